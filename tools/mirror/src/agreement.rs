@@ -23,6 +23,7 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
     ) -> Result<Vec<Surveyed>, Error> {
         let mut topics = self.survey(source, target).await?;
+        self.exclusions.borrow().refuse(&mut topics);
         let mut changes = Vec::new();
         for topic in
             topics.iter_mut().filter(|it| it.step == Step::Copy && self.config.mode == Mode::Exact)
@@ -69,12 +70,13 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
-    /// Refuses the topics for which a process with this file would end.
+    /// Refuses the topics for which a process with this file would end, or which it would not copy.
     pub async fn refuse_other_rules(
         &self,
         target: &mut Cluster<N>,
         topics: &mut [Surveyed],
     ) -> Result<(), Error> {
+        self.read_exclusions(target).await?.0.refuse(topics);
         let mut progress = Changes::new();
         if self.config.mode == Mode::Copy && topics.iter().any(|it| it.step == Step::Copy) {
             match ProgressReader::default().read_to_end(target, &self.config).await {

@@ -14,6 +14,7 @@ use flowstone_protect::Fingerprint;
 use flowstone_types::{Instant, Timestamp};
 
 use crate::config::{FlowConfig, Mode};
+use crate::exclusions::Exclusions;
 use crate::selection::LeftOut;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
@@ -92,6 +93,8 @@ pub struct Flow<N> {
     pub(crate) unused_entries: RefCell<Vec<String>>,
     /// What the last survey has left out.
     pub(crate) left_out: RefCell<Vec<LeftOut>>,
+    /// The exclusions that were in force when this process last joined the group.
+    pub(crate) exclusions: RefCell<Exclusions>,
     /// Why the flow has stopped itself.
     pub(crate) disagreement: RefCell<Option<Error>>,
     /// Until then, the coordinator lets no process with another file into the group.
@@ -121,6 +124,7 @@ impl<N: Network + Clone> Flow<N> {
             host,
             state: RefCell::default(),
             left_out: RefCell::default(),
+            exclusions: RefCell::default(),
             disagreement: RefCell::default(),
             member_until: Cell::new(Instant(0)),
             share: Cell::new(None),

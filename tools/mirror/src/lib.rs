@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `sharing.rs` | finds the share of this process among several; the other tasks begin again when it changes |
 //! | `agreement.rs` | compares the field rules of this process with those that the copies were written with |
+//! | `exclusions.rs` | keeps the `topics.exclude` of earlier processes in force |
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
@@ -22,6 +23,7 @@ mod acls;
 mod agreement;
 mod compare;
 mod config;
+mod exclusions;
 mod failback;
 mod flow;
 mod fork;

@@ -82,6 +82,11 @@ impl Policy {
         [alias, "checkpoints", "internal"].join(&self.internal_separator)
     }
 
+    /// The topic with the `topics.exclude` of all flows into a cluster.
+    pub fn exclusions(&self) -> String {
+        ["mm2-exclusions", "internal"].join(&self.internal_separator)
+    }
+
     /// With an empty separator, the source's alias is empty too.
     fn keeps_name(&self, topic: &str) -> bool {
         self.separator.is_empty() || (self.is_identity && !topic.ends_with(HEARTBEATS))
@@ -95,6 +100,8 @@ pub struct Patterns {
     pub text: String,
     /// The file does not have the list.
     pub is_default: bool,
+    /// The items in their own order, which matters for flags and groups. `None` without items.
+    pub expression: Option<String>,
     pattern: Option<Pattern>,
     /// Each entry, with its own pattern unless it is a plain name.
     entries: BTreeMap<String, Option<Pattern>>,
@@ -104,13 +111,20 @@ impl Patterns {
     pub fn parse(list: &str) -> Result<Self, String> {
         let mut items: Vec<&str> =
             list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
-        let pattern = (!items.is_empty()).then(|| Pattern::new(&items.join("|"))).transpose()?;
+        let expression = (!items.is_empty()).then(|| items.join("|"));
+        let pattern = expression.as_deref().map(Pattern::new).transpose()?;
         items.sort_unstable();
         let entries = entries(list).into_iter().map(|entry| {
             let own = if is_name(&entry) { None } else { Pattern::new(&entry).ok() };
             (entry, own)
         });
-        Ok(Self { text: items.join("|"), is_default: false, pattern, entries: entries.collect() })
+        Ok(Self {
+            text: items.join("|"),
+            is_default: false,
+            expression,
+            pattern,
+            entries: entries.collect(),
+        })
     }
 
     pub fn by_default(list: &str) -> Self {
@@ -142,7 +156,7 @@ impl Patterns {
     }
 
     /// `None` if the search has reached its limit of steps.
-    fn matches(&self, name: &str) -> Option<bool> {
+    pub fn matches(&self, name: &str) -> Option<bool> {
         self.pattern.as_ref().map_or(Some(false), |pattern| pattern.matches(name).ok())
     }
 }

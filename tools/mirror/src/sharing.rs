@@ -163,6 +163,12 @@ impl<N: Network + Clone> Flow<N> {
         check(what, synced.error_code, None)?;
         let share = Share::of_assignment(&synced.assignment)
             .ok_or_else(|| Error::Invalid(format!("{}: the assignment is not valid", what())))?;
+        let exclusions = Box::pin(self.store_exclusions(target)).await?;
+        if self.exclusions.replace(exclusions.clone()) != exclusions && self.share.get().is_some() {
+            // Another file has run while this process was cut off. The lanes end before the session lets them write again.
+            self.change(|_| self.share.set(None));
+            self.sleep(RETRY_AFTER).await;
+        }
         if self.share.replace(Some(share)) != Some(share) {
             let Share { rank, count } = share;
             self.log(format_args!("this process copies share {} of {count}", rank + 1));

@@ -7,6 +7,7 @@ pub const OF_FLOW: &[&str] = &[
     "target.cluster.alias",
     "topics",
     "topics.exclude",
+    "topics.exclude.version",
     "topics.blacklist",
     "groups",
     "groups.exclude",

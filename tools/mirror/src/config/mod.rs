@@ -82,6 +82,8 @@ pub struct FlowConfig {
     pub(crate) group: String,
     pub(crate) offsets_topic: String,
     pub(crate) offsets_partitions: i32,
+    /// `topics.exclude.version`.
+    pub(crate) exclude_version: i64,
     /// All flows of the file. In them, this list is empty.
     all: Rc<[FlowConfig]>,
     /// How many flows share the memory of the process.
@@ -361,6 +363,8 @@ impl FlowKeys<'_> {
             offsets_topic: self
                 .text("offset.storage.topic", &format!("mm2-offsets.{source}.internal")),
             offsets_partitions: partitions.unwrap_or(25) as i32,
+            exclude_version: number(self.find("topics.exclude.version"), 0..=i32::MAX.into())?
+                .unwrap_or(0),
             all: Rc::from([]),
             flows: 1,
         })

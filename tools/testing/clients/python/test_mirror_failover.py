@@ -368,6 +368,24 @@ def test_a_group_before_the_first_copied_record_begins_with_that_record(sites: S
     assert committed(b, name, name) == 0
 
 
+@pytest.mark.parametrize("keys", [{}, pytest.param(COPY, marks=pytest.mark.whole)], ids=["exact", "copy"])
+def test_an_old_file_does_not_undo_an_exclusion(sites: Sites, new_mirror: NewMirror, name: str, keys: dict[str, str]) -> None:
+    (a, b), secret = sites, f"{name}-payroll"
+    for topic in (name, secret):
+        a.cli(f"topics create {topic}")
+        a.write(topic, "one")
+    catch_up(new_mirror(keys | {"topics.exclude": secret}))
+    stale = new_mirror(keys)
+    assert "topics.exclude.version = 1" in stale.fails("plan", 1)
+    a.write(name, "two")
+    stale.start()
+    until(lambda: stale.has_logged("has excluded it") and b.read(f"a.{name}") == ["one", "two"])
+    stale.stop()
+    assert secret not in b.cli.run("topics list").stdout
+    new_mirror(keys | {"topics.exclude.version": "1"}).start()
+    until(lambda: secret in b.cli.run("topics list").stdout)
+
+
 def masking(topic: str, keys: dict[str, str] | None = None) -> dict[str, str]:
     rule = {"r.topics": topic, "r.format": "json", "r.keep": "*", "r.mask": "card"} | (keys or {})
     return IDENTITY | {f"a->b.protect.{key}": value for key, value in rule.items()}

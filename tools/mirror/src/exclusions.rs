@@ -1,0 +1,140 @@
+//! Keeps a process with an old file from copying a topic that a newer file has excluded.
+//!
+//! The group refuses such a process only while another one runs. So the target keeps each `topics.exclude` of a flow, in a
+//! compacted topic with the flow's group as key. All of them stay in force until a file has a higher `topics.exclude.version`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_batch::{Codec, Limits, records};
+use flowstone_client::{Acks, Cluster, Error, Network, Outgoing, Producer};
+use flowstone_wire::ErrorCode;
+use serde_json::{Value, json};
+
+use crate::flow::Flow;
+use crate::names::Patterns;
+use crate::reader::Reader;
+use crate::survey::{Step, Surveyed};
+use crate::topics::internal_topic;
+
+/// The exclusions of all files that have run a flow.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Exclusions {
+    version: i64,
+    /// Each `topics.exclude`, as one regular expression.
+    lists: BTreeSet<String>,
+}
+
+impl Exclusions {
+    /// What is in force once a file with this version and this list runs.
+    fn with(&self, version: i64, list: &Patterns) -> Self {
+        let mut after =
+            if version > self.version { Self { version, ..Self::default() } } else { self.clone() };
+        if version == after.version && !list.is_default {
+            after.lists.extend(list.expression.clone());
+        }
+        after
+    }
+
+    /// Refuses the selected topics that another file has excluded.
+    pub fn refuse(&self, topics: &mut [Surveyed]) {
+        for list in &self.lists {
+            let patterns = Patterns::parse(list).ok();
+            for topic in topics.iter_mut().filter(|it| matches!(it.step, Step::Create | Step::Copy))
+            {
+                if patterns.as_ref().and_then(|it| it.matches(&topic.source.name)) != Some(false) {
+                    topic.step = Step::Refused(format!(
+                        "topics.exclude of another file of this flow has excluded it. Give this process the current file. If the topic may leave now, set topics.exclude.version = {}",
+                        self.version.saturating_add(1)
+                    ));
+                }
+            }
+        }
+    }
+
+    fn parse(value: &[u8]) -> Option<Self> {
+        let value: Value = serde_json::from_slice(value).ok()?;
+        let lists = serde_json::from_value(value["lists"].clone()).ok()?;
+        Some(Self { version: value["version"].as_i64()?, lists })
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// The exclusions that are in force for this file, and whether the target lacks some of them.
+    pub(crate) async fn read_exclusions(
+        &self,
+        target: &mut Cluster<N>,
+    ) -> Result<(Exclusions, bool), Error> {
+        let config = &self.config;
+        let stored = match stored(target, &config.policy.exclusions(), &config.group).await {
+            // A process that cannot store its exclusions warns of that.
+            Err(error)
+                if error.is(ErrorCode::UnknownTopicOrPartition)
+                    || error.is(ErrorCode::TopicAuthorizationFailed) =>
+            {
+                Exclusions::default()
+            }
+            stored => stored?,
+        };
+        let all = stored.with(config.exclude_version, &config.topics.exclude);
+        let is_new = all != stored;
+        Ok((all, is_new))
+    }
+
+    /// Stores the exclusions of this file, and returns all that are in force. Only a member of the flow's group may do so.
+    pub(crate) async fn store_exclusions(
+        &self,
+        target: &mut Cluster<N>,
+    ) -> Result<Exclusions, Error> {
+        let (config, (all, is_new)) = (&self.config, self.read_exclusions(target).await?);
+        if !is_new {
+            return Ok(all);
+        }
+        let topic = config.policy.exclusions();
+        let record = Outgoing {
+            key: Some(config.group.clone().into()),
+            value: Some(json!({ "version": all.version, "lists": all.lists }).to_string().into()),
+            headers: Vec::new(),
+            timestamp: self.host.wall_clock().0,
+        };
+        let written = async {
+            internal_topic(target, &topic, 1, config.replication.offsets).await?;
+            let mut producer = Producer::new(target, &topic, Acks::All, Codec::None).await?;
+            producer.send(target, &BTreeMap::from([(0, vec![record])])).await?;
+            Ok::<_, Error>(())
+        };
+        match written.await {
+            Err(error) if !error.may_pass() => self.warn(format_args!(
+                "topics.exclude is not stored in {topic}, so a process with an older file could copy the excluded topics: {error}"
+            )),
+            written => written?,
+        }
+        Ok(all)
+    }
+}
+
+async fn stored(
+    target: &mut Cluster<impl Network>,
+    topic: &str,
+    group: &str,
+) -> Result<Exclusions, Error> {
+    target.forget(topic);
+    target.topic(topic).await?;
+    let (mut reader, mut last) = (Reader::new(target, topic, 0), None);
+    while let Some((_, batch)) = reader.next().await? {
+        for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
+            let record = record.map_err(|it| reader.damaged(&it))?;
+            if record.key.as_deref() == Some(group.as_bytes()) {
+                last = record.value;
+            }
+        }
+    }
+    let unreadable = || {
+        Error::Invalid(format!(
+            "the record of {group} in {topic} is not valid. Delete that key, and start the process with the current file first"
+        ))
+    };
+    last.map_or_else(
+        || Ok(Exclusions::default()),
+        |value| Exclusions::parse(&value).ok_or_else(unreadable),
+    )
+}
