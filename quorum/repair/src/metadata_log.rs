@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
+use flowstone_log::End;
 use flowstone_metadata::features::METADATA_VERSION;
 use flowstone_metadata::log::LogError;
 use flowstone_metadata::records::AbortTransactionRecord;
@@ -94,10 +95,13 @@ pub fn read(
         }
     }
     let (segments, mut has_ended) = (dir.segments(), false);
+    let mut has_unreadable_end = false;
     for segment in segments_from(&segments, prefix.id.end) {
         // Damage in a part that the snapshot covers does not matter. Other damage leaves a gap before the next segment.
-        dir.each_batch(*segment, |header, batch| {
+        let mut last = prefix.id.end;
+        let end = dir.each_batch(*segment, |header, batch| {
             let id = SnapshotId { end: header.last_offset().plus(1), epoch: header.leader_epoch };
+            last = id.end;
             if has_ended || id.end <= prefix.id.end || id.epoch > epoch_max {
                 return Ok(());
             }
@@ -107,10 +111,12 @@ pub fn read(
             }
             Ok::<_, InspectError>(())
         })?;
+        has_unreadable_end = end != End::Clean || last > prefix.id.end;
     }
     let known = ids.last().map_or(flushed, |newest| newest.end.max(flushed));
     let is_damaged = prefix.id.end < known;
-    let mut metadata = Metadata { is_damaged, ..prefix.finish().map_err(unreadable)? };
+    let mut metadata =
+        Metadata { is_damaged, has_unreadable_end, ..prefix.finish().map_err(unreadable)? };
     salvage::collect(dir, epoch_max, &mut metadata)?;
     Ok(metadata)
 }

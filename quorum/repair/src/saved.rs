@@ -94,6 +94,8 @@ schema! {
         deleted_topics: Vec<Uuid> [tag(1)],
         /// The last registration of each broker that is in the log.
         registrations: Vec<Registration> [tag(2)],
+        /// Whether unreadable bytes follow the last batch. After a crash, they are a torn write or a damaged committed batch.
+        has_unreadable_end: bool [tag(3)],
     }
 
     /// The start of a broker.

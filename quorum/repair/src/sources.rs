@@ -69,7 +69,9 @@ impl<'a> Sources<'a> {
             return Err(PlanError::NoMetadata);
         }
         let has_lost_changes = |node: &&NodeState| {
-            node.metadata.is_damaged || (node.has_lost_metadata() && !node.replicas.is_empty())
+            node.metadata.is_damaged
+                || (node.metadata.has_unreadable_end && node.metadata.end >= position.end.0)
+                || (node.has_lost_metadata() && !node.replicas.is_empty())
         };
         let brokers = nodes.iter().filter(|node| node.config.is_broker);
         let mut sources = Self {

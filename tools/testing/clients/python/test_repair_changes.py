@@ -106,6 +106,18 @@ def test_changes_after_a_damaged_record_survive(start):
     assert cluster.read("orders") == ["old"]
 
 
+def test_a_damaged_last_batch_is_not_taken_for_a_torn_write(start):
+    cluster, flowstone = start(SINGLE)
+    flowstone("users set reader", "secret")
+    flowstone("users delete reader --yes")
+    cluster.first.kill()
+    (segment,) = (cluster.first.data / METADATA).glob("*.log")
+    content = segment.read_bytes()
+    segment.write_bytes(content[: content.rindex(b"reader")].ljust(len(content), b"\0"))
+    cluster.inspect()
+    assert rows(flowstone(cluster.line("recover"))["differences"], "name", "change") == [("reader", "unverified")]
+
+
 def test_a_controller_does_not_truncate_its_damaged_metadata_log(start):
     cluster, _ = start(SINGLE)
     cluster.stop()

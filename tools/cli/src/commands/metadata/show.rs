@@ -31,6 +31,7 @@ pub fn nodes(states: &[NodeState]) -> Table {
         let roles: Vec<_> = roles.iter().filter(|(_, has)| *has).map(|(name, _)| name).collect();
         let condition = match (metadata.is_damaged, metadata.exists()) {
             (true, _) => "damaged",
+            (false, true) if metadata.has_unreadable_end => "unreadable-end",
             (false, true) => "whole",
             (false, false) => "none",
         };

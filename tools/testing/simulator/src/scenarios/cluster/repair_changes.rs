@@ -356,10 +356,11 @@ impl Site {
                     path.starts_with(&dir) && path.extension().is_some_and(|it| it == "log")
                 });
                 let (path, bytes) = files.pop_last().expect("the metadata log has a segment");
-                // After a crash, nothing tells damage of the last batch from a torn write.
                 let batches = flowstone_batch::batches(&bytes).map_while(Result::ok);
-                if let Some((last @ 1.., ..)) = batches.last() {
-                    let at = random_u64() as usize % last;
+                if let Some((last @ 1.., _, batch)) = batches.last() {
+                    // After a crash, damage of the last batch looks like a torn write.
+                    let from = *any(&[0, 0, last]);
+                    let at = from + random_u64() as usize % (last + batch.len() - from);
                     self.control.note(format_args!("damages byte {at} of node {}", member.id));
                     let flipped = bytes[at] ^ (1 << (random_u64() % 8));
                     self.control.corrupt(member.machine, &path, at as u64, &[flipped]);
