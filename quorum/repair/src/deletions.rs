@@ -4,6 +4,7 @@ use alloc::string::String;
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_types::{NodeId, Timestamp, is_internal_topic};
 
+use crate::plan::PartitionChange;
 use crate::restore::default_key;
 use crate::saved::Replica;
 use crate::sources::Sources;
@@ -17,7 +18,7 @@ pub const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.ms", "retent
 pub struct Deletion {
     /// The topic's name.
     pub topic: String,
-    /// The value of each of [`RETENTION_KEYS`], if a file shows it.
+    /// The value of each of [`RETENTION_KEYS`], if a file shows it, on the broker that deletes most.
     pub configs: [Option<String>; 3],
     /// The records of the new leaders.
     pub records: i64,
@@ -27,37 +28,45 @@ pub struct Deletion {
     pub truncated: i64,
 }
 
-/// `leaders` has the first leader of each partition. `None` if there is nothing to show.
+/// `None` if there is nothing to show.
 pub fn of_topic(
     image: &Image,
     sources: &Sources<'_>,
     topic: &Chosen<'_>,
-    leaders: impl Iterator<Item = Option<NodeId>>,
+    partitions: &[PartitionChange],
 ) -> Option<Deletion> {
     let mut row = Deletion { topic: topic.name.into(), ..Deletion::default() };
     let is_internal = is_internal_topic(topic.name);
-    for (index, leader) in (0..).zip(leaders) {
-        let Some(logs) = topic.logs.get(&index) else { continue };
+    let value = |broker: NodeId, key: &str| {
+        let brokers = [ConfigResource::broker(broker), ConfigResource::all_brokers()];
+        let dynamic = || brokers.iter().find_map(|it| image.config(it, default_key(key)));
+        let mut in_file =
+            sources.brokers.get(&broker).into_iter().flat_map(|it| &it.config.topic_defaults);
+        let in_file = in_file.find(|it| it.key == key).map(|it| &*it.value);
+        topic.configs.get(key).map(String::as_str).or_else(dynamic).or(in_file).map(String::from)
+    };
+    let mut most = 0_i64;
+    for placed in partitions {
+        let Some(logs) = topic.logs.get(&placed.index) else { continue };
+        let leader = placed.eligible.first().or(placed.replicas.first()).copied();
         let leader = logs.iter().find(|it| Some(it.broker) == leader);
         let Some(leader) = leader.or(logs.iter().max_by_key(|it| it.rank())) else { continue };
-        let value = |key: &str| {
-            let brokers = [ConfigResource::broker(leader.broker), ConfigResource::all_brokers()];
-            let dynamic = || brokers.iter().find_map(|it| image.config(it, default_key(key)));
-            let mut in_file = sources.brokers.get(&leader.broker)?.config.topic_defaults.iter();
-            let in_file = in_file.find(|it| it.key == key).map(|it| &*it.value);
-            topic
-                .configs
-                .get(key)
-                .map(String::as_str)
-                .or_else(dynamic)
-                .or(in_file)
-                .map(String::from)
-        };
-        row.configs = RETENTION_KEYS.map(value);
         row.records += leader.log.end - leader.log.start;
         row.truncated += logs.iter().map(|other| leader.lacks(other)).max().unwrap_or(0);
-        if !is_internal {
-            row.expired += expired(leader.log, &row.configs, sources.time);
+        // Each replica deletes by the defaults of its own broker, and any of them may lead later.
+        let by_broker = placed
+            .replicas
+            .iter()
+            .filter(|it| sources.brokers.contains_key(*it))
+            .chain([&leader.broker])
+            .map(|broker| {
+                let configs = RETENTION_KEYS.map(|key| value(*broker, key));
+                (if is_internal { 0 } else { expired(leader.log, &configs, sources.time) }, configs)
+            });
+        let (count, configs) = by_broker.max_by_key(|it| it.0).expect("there is a leader");
+        row.expired += count;
+        if count >= most {
+            (most, row.configs) = (count, configs);
         }
     }
     let is_in_doubt = sources.may_be_outdated && !is_internal && row.records > 0;

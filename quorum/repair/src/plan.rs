@@ -143,8 +143,7 @@ pub fn plan(
             set(&mut image, ConfigResource::topic(name), restore::UNCLEAN_KEY, "false");
             topics.changes.push((name.to_string(), TopicChange::UncleanElection));
         }
-        let leaders = placed.iter().map(|it| it.eligible.first().or(it.replicas.first()).copied());
-        deletions.extend(deletions::of_topic(&image, &sources, topic, leaders));
+        deletions.extend(deletions::of_topic(&image, &sources, topic, &placed));
         partitions.extend(placed.into_iter().filter(|it| it.outcome != Outcome::Unchanged));
     }
     set(&mut image, ConfigResource::all_brokers(), REPAIR_PENDING_KEY, "true");

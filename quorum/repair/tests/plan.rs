@@ -15,7 +15,7 @@ use flowstone_raft::SnapshotId;
 use flowstone_raft::control::{KraftVoters, VoterEndpoint};
 use flowstone_repair::{
     Backup, Change, Choices, InternalTopic, ItemKind, Metadata, NodeState, Outcome, Plan,
-    PlanError, Registration, Replica, Saved, SavedError, SegmentSummary, TopicChange,
+    PlanError, Registration, Replica, Saved, SavedError, SegmentSummary, TopicChange, TopicDefault,
 };
 use flowstone_types::{
     CONSUMER_OFFSETS, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
@@ -614,6 +614,18 @@ fn the_plan_counts_the_records_that_expire_or_are_truncated() {
         let row = plan(Some(&backup(&told)), &nodes, &[]).unwrap().deletions.remove(0);
         assert_eq!((row.records, row.expired, row.truncated), (60, expired, 7), "{key}={value}");
     }
+    for (node, ms) in [(1, "-1"), (2, "70")] {
+        let default =
+            TopicDefault { key: "retention.ms".into(), value: ms.into(), ..Default::default() };
+        nodes[node].config.topic_defaults.push(default);
+    }
+    let row =
+        plan(Some(&backup(&cluster(&[4, 5], &[4], 2))), &nodes, &[]).unwrap().deletions.remove(0);
+    assert_eq!(
+        (row.expired, row.configs[1].as_deref()),
+        (40, Some("70")),
+        "by the follower's file"
+    );
 }
 
 #[test]
