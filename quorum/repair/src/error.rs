@@ -73,6 +73,12 @@ pub enum PlanError {
         ids = list(.0)
     )]
     MissingBrokers(Vec<NodeId>),
+    /// The nodes could not authenticate to each other.
+    #[error(
+        "the nodes authenticate to each other as the SCRAM users {0:?}, which the repaired metadata would lack. \
+         Add --node-users to create them with the passwords in the nodes' JAAS configurations"
+    )]
+    MissingUsers(Vec<String>),
     /// A counter would overflow.
     #[error("an epoch, an offset or a producer id of this cluster is too high to be raised")]
     Exhausted,

@@ -17,6 +17,7 @@ mod error;
 mod inspect;
 mod install;
 mod metadata_log;
+mod node_users;
 mod placement;
 mod plan;
 mod restore;
@@ -36,7 +37,7 @@ pub use install::{InstallError, Step, install};
 pub use placement::Outcome;
 pub use plan::{PartitionChange, Plan, plan};
 pub use saved::{
-    Backup, InternalTopic, Metadata, NodeConfig, NodeState, Registration, Replica, Saved,
+    Backup, InternalTopic, Metadata, NodeConfig, NodeState, NodeUser, Registration, Replica, Saved,
     SavedError, SegmentSummary, TopicDefault,
 };
 pub use sources::Choices;

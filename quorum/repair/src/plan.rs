@@ -30,6 +30,7 @@ use crate::deletions::{self, Deletion};
 use crate::diff::{self, Difference};
 use crate::error::PlanError;
 use crate::metadata_log::snapshot;
+use crate::node_users;
 use crate::placement::{Found, Outcome, place};
 use crate::restore;
 use crate::saved::{Backup, Metadata, NodeState};
@@ -123,6 +124,10 @@ pub fn plan(
         Some(backup) => restore::merge(latest, backup, choices.restores_credentials),
         None => latest.clone(),
     };
+    if choices.sets_node_users {
+        node_users::set(&mut image, &sources);
+    }
+    node_users::check(&image, &sources)?;
     (image.topics, image.next_producer_id) = (Topics::default(), counters.producer_id);
     image.configs =
         image.configs.into_iter().filter(|(it, _)| it.kind != ResourceKind::Topic).collect();

@@ -60,6 +60,16 @@ schema! {
         internal_topics: Vec<InternalTopic>,
         /// The retention of a topic for which the metadata sets none.
         topic_defaults: Vec<TopicDefault> [tag(0)],
+        /// The SCRAM users as which the node authenticates to other nodes.
+        users: Vec<NodeUser> [tag(1)],
+    }
+
+    /// A SCRAM user in a node's JAAS configuration.
+    struct NodeUser {
+        /// Whether it is for the controller listener. Otherwise it is for other brokers.
+        is_for_controllers: bool,
+        /// A `UserScramCredentialRecord` for its password, in version 0.
+        credential: Bytes,
     }
 
     /// The default of a topic config.

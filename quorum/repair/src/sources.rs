@@ -23,6 +23,8 @@ pub struct Choices {
     pub topics: BTreeMap<String, Option<Uuid>>,
     /// Whether credentials return to the backup too.
     pub restores_credentials: bool,
+    /// Whether the SCRAM users of the nodes get the passwords in the nodes' JAAS configurations.
+    pub sets_node_users: bool,
 }
 
 /// What a plan is made from.

@@ -115,6 +115,9 @@ pub struct Repair {
     /// The id of the live topic with this name, or none if the topic was deleted. May be given several times
     #[arg(long, value_name = "NAME=ID", value_parser = topic_choice)]
     topic: Vec<(String, Option<Uuid>)>,
+    /// Create or update the SCRAM users as which the nodes authenticate, with the passwords in their JAAS configurations
+    #[arg(long)]
+    node_users: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -135,7 +138,14 @@ impl Metadata {
                 Ok(done(common.json, &value, line)?)
             }
             Self::Inspect { config, file } => {
-                let state = StoppedNode::lock(&config)?.inspect()?;
+                let node = StoppedNode::lock(&config)?;
+                let mut state = node.inspect()?;
+                match node.users() {
+                    Ok(users) => state.config.users = users,
+                    Err(why) => eprintln!(
+                        "flowstone: the repair cannot check this node's own SCRAM users: {why:#}"
+                    ),
+                }
                 let file = file.unwrap_or(format!("node-{}.state", state.config.node_id).into());
                 write(&file, &state)?;
                 show::nodes(&[state]).print(common.json)?;
@@ -163,8 +173,12 @@ impl Repair {
         let mut states: Vec<NodeState> = states.collect::<Result<_, _>>()?;
         states.sort_by_key(|state| state.config.node_id);
         let without: Vec<NodeId> = self.without.iter().copied().map(NodeId).collect();
-        let choices =
-            Choices { without, topics: self.topic.iter().cloned().collect(), restores_credentials };
+        let choices = Choices {
+            without,
+            topics: self.topic.iter().cloned().collect(),
+            restores_credentials,
+            sets_node_users: self.node_users,
+        };
         if let Some((name, _)) = self.topic.iter().find(|(name, id)| choices.topics[name] != *id) {
             bail!(Failure::Usage(format!("--topic gives {name} two different ids")));
         }

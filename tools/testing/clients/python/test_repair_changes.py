@@ -7,6 +7,7 @@ import time
 import pytest
 from harness.broker import BrokerDied, Kafka, chosen
 from harness.command import PATIENT, Command
+from harness.places import free_port
 from harness.site import METADATA, Site
 from harness.until import until
 
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the commands are Flow
 
 SINGLE = ["broker,controller"]
 PAIR = ["broker,controller", "broker"]
+SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
 SETTINGS = {
     "log.retention.check.interval.ms": "100",
     "broker.session.timeout.ms": "3000",
@@ -259,6 +261,28 @@ def test_a_restore_keeps_the_latest_users_and_shows_the_acls(start):
     kept = [(name, "not-restored") for name in ("nodes", "reader", "User:reader")]
     assert rows(plan["differences"], "name", "change") == [*kept, ("User:shop", "added")]
     assert ("User:reader", "Allow Read on Topic:Literal:orders from *") in rows(flowstone(f"metadata show {cluster.backup}"), "name", "key")
+
+
+def test_a_restore_does_not_lose_the_user_of_the_brokers(start):
+    cluster, flowstone = start(PAIR)
+    cluster.back_up()
+    flowstone("users set nodes", "secret")
+    cluster.stop(loses_metadata=True)
+    scram = {
+        "security.inter.broker.protocol": "SASL_PLAINTEXT",
+        "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+        "sasl.enabled.mechanisms": "SCRAM-SHA-512",
+        "sasl.mechanism.inter.broker.protocol": "SCRAM-SHA-512",
+        "listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config": f'{SCRAM_MODULE} required username="nodes" password="secret";',
+        "super.users": "User:ANONYMOUS;User:nodes",
+    }
+    for host in cluster.site.brokers:
+        host.configure(cluster.first.controller, SETTINGS | scram)
+        host.properties.write_text(host.properties.read_text().replace("listeners=", f"listeners=SASL_PLAINTEXT://127.0.0.1:{free_port()},"))
+    cluster.inspect()
+    assert 'SCRAM users ["nodes"]' in flowstone.fails(cluster.line("restore"), 1)
+    assert rows(cluster.repair("restore", "--node-users")["differences"], "name", "change") == [("nodes", "added")]
+    cluster.write("orders", "replicated")
 
 
 @pytest.mark.parametrize("command", ["recover", "restore"])

@@ -10,13 +10,18 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use flowstone_config::Config;
 use flowstone_log::names;
-use flowstone_repair::{Disk, DiskError, Entry, InspectError, NodeState, Plan, Step};
+use flowstone_repair::{Disk, DiskError, Entry, InspectError, NodeState, NodeUser, Plan, Step};
+use flowstone_schema::Message;
+use flowstone_security_settings::login::accounts::Accounts;
+use flowstone_tls::account::Mechanism;
+use flowstone_tls::credentials::Credentials;
 use flowstone_types::{NodeId, Timestamp};
 use rustix::fs::{FlockOperation, fcntl_lock, syncfs};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
+use crate::commands::add_scram;
 use crate::commands::format::{load, own_host_name};
 use crate::commands::produce::now_ms;
 use crate::durable::sync_parent;
@@ -59,6 +64,26 @@ impl StoppedNode {
             flush(dir).with_context(|| format!("cannot flush {dir}"))?;
         }
         Ok(flowstone_repair::inspect(&Files, &self.config, &own_host_name(), Timestamp(now_ms()))?)
+    }
+
+    /// The SCRAM users as which it authenticates to other nodes.
+    pub fn users(&self) -> anyhow::Result<Vec<NodeUser>> {
+        let Accounts { to_brokers, to_controllers } = Accounts::new(&self.config)?;
+        let mut users = Vec::new();
+        for (is_for_controllers, login) in
+            [(false, to_brokers.and_then(Result::ok)), (true, to_controllers)]
+        {
+            if let Some(Credentials::Password(account)) = login
+                && account.mechanism != Mechanism::Plain
+                && !account.is_token
+            {
+                let mechanism = account.mechanism.name();
+                let record = add_scram::of_password(mechanism, &account.user, &account.password);
+                let credential = record.to_vec(0)?.into();
+                users.push(NodeUser { is_for_controllers, credential, ..NodeUser::default() });
+            }
+        }
+        Ok(users)
     }
 
     /// The steps that apply a plan to this node.
