@@ -258,7 +258,9 @@ pub(super) async fn inspect(control: &Control, member: &Member) -> NodeState {
     let state = flowstone_repair::inspect(&disk, &member.config(), "", wall_clock());
     control.power_loss(member.machine);
     control.power_on(member.machine);
-    through_file(&state.expect("the node can be inspected"))
+    let state = state.expect("the node can be inspected");
+    member.witness().note_inspection(&state);
+    through_file(&state)
 }
 
 /// `syncfs`.

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use flowstone_broker::{Probe, ReplicaState};
 use flowstone_metadata::{ConfigResource, Delta, Image};
+use flowstone_repair::NodeState;
 use flowstone_runtime::sim::Control;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 
@@ -105,6 +106,17 @@ impl Witness {
         let Some(epoch) = seen.sessions.broker_epochs(node).max() else { return };
         let unflushed = seen.partitions.iter().filter(|(_, it)| it.is_unflushed_on(node));
         seen.metadata.note_kill(node, epoch, unflushed.map(|(id, _)| *id).collect());
+    }
+
+    /// `flowstone metadata inspect` has read the logs of a stopped node.
+    pub fn note_inspection(&self, state: &NodeState) {
+        let (seen, node) = (&mut *self.0.borrow_mut(), NodeId(state.config.node_id));
+        for log in state.replicas.iter().filter(|log| !log.is_future) {
+            let id = PartitionId { topic: log.topic_id, index: log.index };
+            if let Some(partition) = seen.partitions.get_mut(&id) {
+                partition.inspected(node, Offset(log.end), LeaderEpoch(log.last_epoch));
+            }
+        }
     }
 
     /// The newest image that any shard follows, and its offset.

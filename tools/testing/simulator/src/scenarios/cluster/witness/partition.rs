@@ -89,6 +89,16 @@ impl Partition {
         self.has_lost |= may_lose;
     }
 
+    /// An inspection says that the log of a stopped broker ends at `end`. The broker may have ended between a write and its flush,
+    /// so records count that it was seen to append. If the log then opens without them, [`Self::changed`] checks the replica again.
+    pub fn inspected(&mut self, node: NodeId, end: Offset, last_epoch: LeaderEpoch) {
+        let is_unflushed = |it: &&mut Replica| it.state.durable < end && end <= it.state.end;
+        if let Some(replica) = self.replicas.get_mut(&node).filter(is_unflushed) {
+            replica.state.durable = end;
+            replica.durable_epoch = last_epoch.min(replica.last_epoch);
+        }
+    }
+
     /// A replica has a new state. `last` is its state after the step before, if it had one.
     pub fn changed(
         &mut self,
@@ -256,13 +266,8 @@ impl Partition {
         for node in told.isr.iter().chain(&told.eligible) {
             // Records of a later epoch are from a leader that has all committed ones.
             let has_it = |it: &Replica| {
-                // The broker of an eligible replica may have ended before it saw its last flush. A log that opens shorter is checked again.
-                let (end, last_epoch) = if told.isr.contains(node) {
-                    (it.state.durable, it.durable_epoch)
-                } else {
-                    (it.state.end, it.last_epoch)
-                };
-                offset < end && (last_epoch >= epoch || offset < it.highest_start)
+                offset < it.state.durable
+                    && (it.durable_epoch >= epoch || offset < it.highest_start)
             };
             let replica = self.replicas.get(node);
             assert!(
