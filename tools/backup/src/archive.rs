@@ -6,8 +6,8 @@ use flowstone_protect::{KeyId, Keys, NotOpened};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ACTIONS_AT_ONCE, Action, Entry, Error, Manifest, OBJECT_BYTES_MAX, Outcome, Started, Store,
-    StoreError, sha256_hex,
+    ACTIONS_AT_ONCE, Action, Entry, Error, Manifest, OBJECT_BYTES_MAX, Outcome, Page, Started,
+    Store, StoreError, sha256_hex,
 };
 
 /// The version of the format.
@@ -46,9 +46,16 @@ impl Archive {
             Err(error) if error.is_damage() => 0,
             latest => latest?,
         };
-        let names = self.names(MANIFESTS, |_| true).await?;
-        let numbers = names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok());
-        Ok(numbers.fold(latest, u64::max))
+        // A store that forbids deletions has all earlier manifests.
+        let (after, mut newest, mut token) = (format!("{latest:020}"), latest, None);
+        loop {
+            let Page { names, next } = self.page(MANIFESTS, Some(after.clone()), token).await?;
+            let numbers = names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok());
+            (newest, token) = (numbers.fold(newest, u64::max), next);
+            if token.is_none() {
+                return Ok(newest);
+            }
+        }
     }
 
     /// The number in the object `latest`.
@@ -183,30 +190,31 @@ impl Archive {
         let number_of = |name: &str| {
             name.split_once('.').filter(|(digits, _)| digits.len() == 20)?.0.parse::<u64>().ok()
         };
-        let names = self.names(directory, |name| number_of(name) < Some(number)).await?;
-        let own = names.iter().filter(|name| number_of(name).is_some());
-        self.change_all(own.map(|name| (format!("{directory}{name}"), Action::Delete)).collect())
-            .await
+        let mut token = None;
+        loop {
+            // Page by page, so that a store that forbids deletions is not listed to its end.
+            let Page { names, next } = self.page(directory, None, token).await?;
+            let old = names.iter().filter(|name| number_of(name).is_some_and(|it| it < number));
+            self.change_all(
+                old.map(|name| (format!("{directory}{name}"), Action::Delete)).collect(),
+            )
+            .await?;
+            token = next;
+            if token.is_none() || names.iter().any(|name| number_of(name) >= Some(number)) {
+                return Ok(());
+            }
+        }
     }
 
-    /// The names in a directory, before the first one that is not wanted.
-    async fn names(
+    async fn page(
         &self,
         directory: &str,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<String>, Error> {
-        let (mut names, mut token) = (Vec::new(), None);
-        loop {
-            let Outcome::Page(page) = self.store.start(directory, Action::List(token)).await?
-            else {
-                unreachable!("a store answers a listing with a page");
-            };
-            let with_all = names.len() + page.names.len();
-            names.extend(page.names.into_iter().take_while(|name| is_wanted(name)));
-            token = page.next;
-            if token.is_none() || names.len() < with_all {
-                return Ok(names);
-            }
+        after: Option<String>,
+        token: Option<String>,
+    ) -> Result<Page, Error> {
+        match self.store.start(directory, Action::List { after, token }).await? {
+            Outcome::Page(page) => Ok(page),
+            _ => unreachable!("a store answers a listing with a page"),
         }
     }
 

@@ -25,8 +25,13 @@ pub enum Action {
     Create(Vec<u8>),
     /// Deletes the object, if it exists.
     Delete,
-    /// Lists a directory, whose name ends with a slash, from the token of a [`Page`] on.
-    List(Option<String>),
+    /// Lists a directory, whose name ends with a slash.
+    List {
+        /// The store may leave out the names up to this one.
+        after: Option<String>,
+        /// The token of the previous [`Page`].
+        token: Option<String>,
+    },
 }
 
 /// The result of an [`Action`].
@@ -76,8 +81,9 @@ impl Action {
                 objects.remove(name);
                 Outcome::Done
             }
-            Self::List(token) => {
-                let after = Bound::Excluded(format!("{name}{}", token.unwrap_or_default()));
+            Self::List { after, token } => {
+                let after =
+                    Bound::Excluded(format!("{name}{}", token.or(after).unwrap_or_default()));
                 let names = objects.range((after, Bound::Unbounded)).take(2);
                 let names: Vec<String> =
                     names.filter_map(|(it, _)| Some(it.strip_prefix(name)?.to_owned())).collect();

@@ -74,7 +74,7 @@ impl<'a> Exchange<'a> {
     pub fn new(bucket: &'a Bucket, name: &'a str, action: &'a Action) -> Self {
         let (method, is_conditional) = match action {
             Action::Create(_) if !bucket.lacks_conditions.load(Ordering::Relaxed) => ("PUT", true),
-            Action::Get | Action::List(_) | Action::Create(_) => ("GET", false),
+            Action::Get | Action::List { .. } | Action::Create(_) => ("GET", false),
             Action::Put(_) => ("PUT", false),
             Action::Delete => ("DELETE", false),
         };
@@ -86,10 +86,21 @@ impl<'a> Exchange<'a> {
     pub fn request(&self, credentials: &Credentials, now: Timestamp) -> Signed<'a> {
         let Bucket { host, path, prefix, region, write_headers, .. } = self.bucket;
         let (method, key) = (self.method, escaped(&format!("{prefix}{}", self.name)));
-        let (path, query) = if let Action::List(token) = self.action {
-            let after = token.as_ref().map(|it| format!("continuation-token={}&", escaped(it)));
+        let (path, query) = if let Action::List { after, token } = self.action {
+            let after = after
+                .as_ref()
+                .filter(|_| token.is_none())
+                .map(|it| format!("&start-after={key}{}", escaped(it)));
+            let token = token.as_ref().map(|it| format!("continuation-token={}&", escaped(it)));
             let path = if path.is_empty() { "/" } else { path };
-            (path.to_owned(), format!("{}list-type=2&prefix={key}", after.unwrap_or_default()))
+            (
+                path.to_owned(),
+                format!(
+                    "{}list-type=2&prefix={key}{}",
+                    token.unwrap_or_default(),
+                    after.unwrap_or_default()
+                ),
+            )
         } else {
             (format!("{path}/{}", key.replace("%2F", "/")), String::new())
         };
@@ -152,7 +163,7 @@ impl<'a> Exchange<'a> {
             Action::Get => Ok(Outcome::Object(body)),
             Action::Create(_) if self.method == "GET" => Ok(Outcome::Exists),
             Action::Put(_) | Action::Create(_) | Action::Delete => Ok(Outcome::Done),
-            Action::List(token) => match listing(&body, &format!("{prefix}{}", self.name)) {
+            Action::List { token, .. } => match listing(&body, &format!("{prefix}{}", self.name)) {
                 // A server that repeats its token would be asked without end.
                 Some(page) if page.next.is_none() || page.next != *token => Ok(Outcome::Page(page)),
                 _ => Err(StoreError(format!(

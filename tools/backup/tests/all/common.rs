@@ -1,5 +1,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -91,8 +92,12 @@ impl Memory {
 impl Store for Memory {
     fn start(&self, name: &str, action: Action) -> Started {
         let outcome: Result<Outcome, _> = match action {
-            _ if self.refused.as_ref() == Some(&action) => Err(StoreError("refused".to_owned())),
-            Action::Get | Action::List(_) => Ok(action.apply(name, &mut self.objects.borrow_mut())),
+            _ if self.refused.as_ref().map(discriminant) == Some(discriminant(&action)) => {
+                Err(StoreError("refused".to_owned()))
+            }
+            Action::Get | Action::List { .. } => {
+                Ok(action.apply(name, &mut self.objects.borrow_mut()))
+            }
             _ => self.change(|objects| action.apply(name, objects)),
         };
         let (now_ms, end_ms) = (Rc::clone(&self.now_ms), self.now_ms.get() + 50);

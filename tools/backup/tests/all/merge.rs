@@ -85,7 +85,7 @@ fn a_merged_object_is_no_damage_if_the_newest_manifest_cannot_be_found() {
     let mut writer = backup(&store, sizes(100), 4);
     let old = store.manifest().unwrap();
     merge(&mut writer).unwrap();
-    let failing = Memory { refused: Some(Action::List(None)), ..store };
+    let failing = Memory { refused: Some(Action::List { after: None, token: None }), ..store };
     assert!(matches!(failing.read_in(&old, &[FIRST]), Err(Error::Store(_))));
 }
 

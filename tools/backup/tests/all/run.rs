@@ -174,6 +174,17 @@ fn a_run_without_merges_needs_no_deletions() {
 }
 
 #[test]
+fn manifests_that_cannot_be_deleted_do_not_slow_the_next_one() {
+    let store = Memory { refused: Some(Action::Delete), ..Memory::default() };
+    let mut writer = store.writer().unwrap();
+    let times = [(); 40].map(|()| {
+        drop(at_once(writer.commit(0)));
+        store.now_ms.take()
+    });
+    assert_eq!((times[39], at_once(store.archive().newest())), (times[9], Ok(40)));
+}
+
+#[test]
 fn an_empty_response_does_not_end_a_partition() {
     assert_eq!(once(&[], &[]), (false, 0));
     assert_eq!(once(&[], &[(4, Vec::new()), (4, log(0..4))]), (true, 4));

@@ -27,7 +27,7 @@ impl BlockingStore for Directory {
             }
             Action::Create(bytes) => create(&path, bytes),
             Action::Delete => delete(&path, name.matches('/').count()),
-            Action::List(_) => list(&path),
+            Action::List { after, .. } => list(&path, after.as_deref()),
         });
         done.map_err(|why| StoreError(format!("{}: {why}", path.display())))
     }
@@ -63,10 +63,11 @@ fn delete(path: &Path, depth: usize) -> io::Result<Outcome> {
     Ok(Outcome::Done)
 }
 
-fn list(path: &Path) -> io::Result<Outcome> {
+fn list(path: &Path, after: Option<&str>) -> io::Result<Outcome> {
     let files = if_exists(fs::read_dir(path))?.into_iter().flatten();
     let names = files.map(|file| Ok(file?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| Some(name.as_str()) > after);
     names.sort();
     Ok(Outcome::Page(Page { names, next: None }))
 }
