@@ -90,6 +90,8 @@ def test_a_broker_joins_and_another_one_leaves(start):
     until(lambda: [(row["drained"], row["cordoned"]) for row in flowstone("cluster brokers")] == [(True, False), (False, False), (False, False)])
     assert "broker 2 is drained" in [row["found"] for row in flowstone("cluster health")]
     assert flowstone.changes("partitions elect") == []
+    leaders = [row["leaders"]["before"] for row in flowstone("cluster balance --measure 0 --dry-run")["brokers"]]
+    assert leaders == [[leader for leader, _ in layout()].count(broker) for broker in (2, 3, 4)]
     flowstone("cluster drain 2 --undo")
     until(lambda: layout() == before)
 
@@ -164,7 +166,8 @@ def test_a_slow_move_holds_up_no_drain_and_can_be_unthrottled(start):
     for _ in range(4):
         fill(hosts[2].bootstrap, "large", [900_000])
     flowstone("partitions move large --replicas 4 --throttle 1")
-    assert "still leads large-0" in flowstone.fails("cluster drain 2", 1)
+    said = flowstone.fails("cluster drain 2", 1)
+    assert ("still leads large-0" in said, "broker 2 stays drained" in said) == (True, True), said
     until(lambda: partitions(flowstone, "led")[0]["leader"] == 3)
     flowstone("cluster drain 2 --replicas --throttle 0")
     assert stored(flowstone)[2] == 0

@@ -112,23 +112,34 @@ impl Drain {
             )?;
         }
         let changes_cordon = !by_state || self.replicas || self.undo && was_cordoned;
-        if changes_cordon && (serves || self.undo) {
-            cordon(cluster, id, !self.undo)?;
-        } else if changes_cordon {
+        let mut stays = by_state.then_some("drained");
+        let mut carry_out = || {
+            if changes_cordon && (serves || self.undo) {
+                cordon(cluster, id, !self.undo)?;
+                stays = Some(if by_state { "drained and cordoned" } else { "cordoned" });
+            } else if changes_cordon {
+                eprintln!(
+                    "flowstone: broker {id} does not run, so it gets no cordon. Repeat the command after its start"
+                );
+            }
+            // Leaders move at once: the moves in progress may take hours.
+            if self.replicas {
+                self.mover.resume(cluster)?;
+            }
+            self.mover.carry_out(cluster, &plan)?;
+            match (self.undo, self.replicas) {
+                (true, _) => take_back(cluster, id),
+                (_, true) => empty(cluster, &self.mover, id),
+                _ => hand_over(cluster, id, by_state),
+            }
+        };
+        let done: anyhow::Result<()> = carry_out();
+        if let Some(state) = stays.filter(|_| done.is_err() && !self.undo) {
             eprintln!(
-                "flowstone: broker {id} does not run, so it gets no cordon. Repeat the command after its start"
+                "flowstone: broker {id} stays {state} until `flowstone cluster drain {id} --undo`"
             );
         }
-        // Leaders move at once: the moves in progress may take hours.
-        if self.replicas {
-            self.mover.resume(cluster)?;
-        }
-        self.mover.carry_out(cluster, &plan)?;
-        match (self.undo, self.replicas) {
-            (true, _) => take_back(cluster, id),
-            (_, true) => empty(cluster, &self.mover, id),
-            _ => hand_over(cluster, id, by_state),
-        }
+        done
     }
 
     fn plan(&self, state: &State, by_state: bool) -> anyhow::Result<Plan> {

@@ -110,7 +110,18 @@ impl State {
         let in_fewer_racks = planner.in_fewer_racks(&before).into_iter();
         let in_fewer_racks = in_fewer_racks.map(|at| self.places[at].clone()).collect();
         let loads = before.loads().into_iter().zip(planner.loads().into_values());
-        let loads = loads.map(|((id, before), after)| (id, [before, after])).collect();
+        let mut loads: BTreeMap<i32, [Load; 2]> =
+            loads.map(|((id, before), after)| (id, [before, after])).collect();
+        // The planner counts preferred leaders. The next replica leads in place of a drained one.
+        loads.values_mut().flatten().for_each(|load| load.leaders = 0);
+        for (place, old) in self.places.iter().zip(&self.partitions) {
+            let new = changes.get(place).map_or(&old.replicas, |change| &change.new);
+            for (side, replicas) in [&old.replicas, new].into_iter().enumerate() {
+                if let Some(leader) = replicas.iter().min_by_key(|id| self.facts.is_drained(**id)) {
+                    loads.entry(*leader).and_modify(|both| both[side].leaders += 1);
+                }
+            }
+        }
         Plan {
             changes,
             bytes,
