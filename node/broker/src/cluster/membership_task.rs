@@ -42,12 +42,15 @@ const RECONNECT: Duration = Duration::from_millis(10);
 const HANDOVER_MAX: Duration = Duration::from_mins(1);
 /// The same, if no controller answers. An election takes a few seconds.
 const HANDOVER_UNANSWERED_MAX: Duration = Duration::from_secs(10);
+/// The first pause of a broker that waits for the controller to unfence it, or to let it stop. No image shows when the other
+/// brokers have reported its handover. The pause doubles up to [`RETRY`].
+const FIRST_WAIT: Duration = Duration::from_millis(5);
+/// How long a broker serves after its handover, so that clients learn the new leaders from responses (KIP-951).
+const REDIRECTS_FOR: Duration = Duration::from_millis(300);
 /// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
 const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
 /// A heartbeat without an answer for this time counts as a lost connection. It is well within the controller's grace.
 const ANSWER_LATE: Duration = Duration::from_millis(100);
-/// How often a change of the own state is looked for in new images.
-const LOOK: Duration = Duration::from_millis(5);
 /// How often the state of the metadata log is looked at.
 const LOOK_AT_DISK: Duration = Duration::from_secs(1);
 
@@ -91,7 +94,7 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
     shard.cluster.membership.is_ready.set(true);
     shard.cluster.membership.changed.notify_all();
     while !shard.view.image().is_active(node.id) {
-        sleep(LOOK).await;
+        shard.cluster.membership.brokers_changed.notified().await;
     }
     Ok(())
 }
@@ -211,7 +214,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
                 troubles(shard)
             );
         }
-        sleep(LOOK).await;
+        deadline(now().after(RETRY), shard.cluster.membership.brokers_changed.notified()).await;
     }
 }
 
@@ -421,11 +424,12 @@ async fn watch_answers(shard: Rc<Shard>) {
 /// Sends heartbeats until the node stops.
 async fn beat(shard: Rc<Shard>) {
     let (node, membership) = (&shard.node, &shard.cluster.membership);
-    let (mut told, mut failing) = (String::new(), None);
+    let (mut told, mut failing, mut wait) = (String::new(), None, FIRST_WAIT);
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         register_directories(&shard, &mut told).await;
+        // A change while this heartbeat is under way needs another one.
+        let changed = membership.changed.notified();
         let request = heartbeat(&shard);
-        let reported = request.unreachable_brokers.clone();
         let late = async {
             sleep(ANSWER_LATE).await;
             membership.note_controller(true);
@@ -443,13 +447,9 @@ async fn beat(shard: Rc<Shard>) {
                 }
                 // A broker that has just caught up is unfenced by its next heartbeat.
                 let waits = membership.leaves.get() || (is_fenced && membership.is_ready.get());
-                if membership.unreachable() != reported {
-                    Duration::ZERO
-                } else if waits {
-                    RETRY
-                } else {
-                    interval(node)
-                }
+                let pause = if waits { wait } else { interval(node) };
+                wait = if waits { RETRY.min(2 * wait) } else { FIRST_WAIT };
+                pause
             }
             Ok(response) => {
                 let (by, permission) = ("the active controller", "ClusterAction on the cluster");
@@ -478,7 +478,7 @@ async fn beat(shard: Rc<Shard>) {
             membership.note_controller(true);
             sleep(RECONNECT).await;
         };
-        let changed = or(membership.changed.notified(), controller_changed);
+        let changed = or(changed, controller_changed);
         deadline(now().after(pause), changed).await;
     }
 }
@@ -531,5 +531,9 @@ pub async fn leave(shard: &Rc<Shard>) {
             return;
         }
         deadline(until.min(unanswered), membership.changed.notified()).await;
+    }
+    let image = shard.view.image();
+    if image.brokers.keys().any(|id| *id != shard.node.id && image.is_active(*id)) {
+        sleep(REDIRECTS_FOR).await;
     }
 }

@@ -151,20 +151,26 @@ async fn follow(shard: Rc<Shard>, published: Published) {
         enforce_acls(&shard, &published.image).await;
     }
     read_references(&shard.node, &published).await;
+    let changes_brokers = !published.delta.brokers.is_empty();
+    let is_one_leaving =
+        published.image.brokers.values().any(|it| it.in_controlled_shutdown && !it.fenced);
     if shard.cluster.quorum.opens_logs.get() {
         flushed_run::follow(&shard, &published.image, &published.delta).await;
-        let changes_brokers = !published.delta.brokers.is_empty();
         take_over(&shard, published).await;
-        if changes_brokers {
-            shard.cluster.membership.brokers_changed.notify_all();
-        }
-        return;
+    } else {
+        let watch = move |shard: Rc<Shard>| {
+            let published = published.clone();
+            async move { image_changes::watch(&shard, published) }
+        };
+        shard.on_all(watch).await;
     }
-    let watch = move |shard: Rc<Shard>| {
-        let published = published.clone();
-        async move { image_changes::watch(&shard, published) }
-    };
-    shard.on_all(watch).await;
+    if changes_brokers {
+        shard.cluster.membership.brokers_changed.notify_all();
+    }
+    if is_one_leaving {
+        // That broker may stop once the heartbeats of all others have reported this image.
+        shard.cluster.membership.changed.notify_all();
+    }
 }
 
 /// Reads what the dynamic configs of this broker refer to, if they have changed.

@@ -20,7 +20,7 @@ pub struct Membership {
     pub beats: Cell<bool>,
     /// When the controller has last answered one.
     pub answered: Cell<Instant>,
-    /// One of these has changed.
+    /// One of these has changed, or a heartbeat is due for another reason.
     pub changed: Notify,
     /// The brokers that it watches, and whether the connection to each is lost.
     pub neighbours: RefCell<BTreeMap<NodeId, bool>>,
