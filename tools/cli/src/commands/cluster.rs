@@ -34,7 +34,7 @@ pub enum ClusterCommand {
     /// Check that all brokers, voters and replicas are there
     #[command(after_help = HEALTH_EXAMPLES)]
     Health(Wait),
-    /// Check that the cluster stays available while one node is stopped
+    /// Check that the cluster stays available while a node or a rack is stopped
     #[command(after_help = CAN_STOP_EXAMPLES)]
     CanStop(CanStop),
     /// Move replicas and leaders until the brokers carry the same load

@@ -26,6 +26,7 @@ It is 1 otherwise. Only the topics that the principal may describe are checked."
 pub const CAN_STOP_EXAMPLES: &str = "\
 Examples:
   flowstone cluster can-stop 4 --wait 10m && ssh b4 sudo systemctl restart flowstone
+  flowstone cluster can-stop --rack room-a 1
   sudo flowstone cluster can-stop -c /etc/flowstone/server.properties --allow-unavoidable
 
 The exit status is 0 if each partition keeps a leader and min.insync.replicas, and the quorum keeps its majority.
@@ -45,9 +46,12 @@ pub struct Wait {
 /// `flowstone cluster can-stop`.
 #[derive(Args, Debug)]
 pub struct CanStop {
-    /// The node id of a broker or a controller
-    #[arg(required_unless_present = "config", conflicts_with = "config")]
-    id: Option<i32>,
+    /// The node ids of brokers or controllers that stop together
+    #[arg(required_unless_present_any = ["config", "rack"], conflicts_with = "config")]
+    id: Vec<i32>,
+    /// Also all nodes with this broker.rack. A dedicated controller has no rack, so give its id too
+    #[arg(long, conflicts_with = "config")]
+    rack: Option<String>,
     /// The node's server.properties, in place of its id. Without -b, that node is asked
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -64,11 +68,11 @@ type Ask = fn(&mut Cluster) -> Result<ClusterFacts, Failure>;
 impl CanStop {
     /// Does it.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let (mut common, mut node, mut ask) =
-            (common.clone(), self.id, doctor::ask_availability as Ask);
+        let (mut common, mut ids, mut ask) =
+            (common.clone(), self.id.clone(), doctor::ask_availability as Ask);
         if let Some(file) = &self.config {
             let (config, security) = (load(file)?, common.security()?);
-            node = Some(config.settings.node_id);
+            ids.push(config.settings.node_id);
             if common.bootstrap_server.is_none() {
                 let own = if config.roles.broker {
                     match doctor::of_node(&config, |it| security.is_for(it)) {
@@ -86,11 +90,41 @@ impl CanStop {
                 common.bootstrap_server = Some(own.ok_or_else(|| Failure::Usage(why.to_owned()))?);
             }
         }
-        let node = node.expect("clap requires the id or the file");
-        self.wait.pass(&common, ask, &format!("node {node} cannot stop safely"), |facts| {
-            let unknown = || Failure::Usage(format!("node {node} is neither a broker nor a voter"));
-            doctor::can_stop(facts, node, self.allow_unavoidable).ok_or_else(unknown)
-        })
+        let names = self.rack.iter().map(|rack| format!("rack {rack}"));
+        let names: Vec<_> = names.chain(ids.iter().map(|id| format!("node {id}"))).collect();
+        let verdict = format!("{} cannot stop safely", names.join(" with "));
+        self.wait.pass(&common, ask, &verdict, |facts| self.judge(facts, ids.clone()))
+    }
+
+    fn judge(&self, facts: &ClusterFacts, mut ids: Vec<i32>) -> Result<Vec<Finding>, Failure> {
+        let mut of_rack = None;
+        if let Some(rack) = &self.rack {
+            let (nodes, unplaced) = doctor::nodes_of_rack(facts, rack);
+            if nodes.is_empty() {
+                return Err(Failure::Usage(format!(
+                    "no broker has the rack {rack}; `flowstone cluster brokers` shows the racks"
+                )));
+            }
+            // Unless the operator has named the rack's controllers, one that runs counts as stopped.
+            let is_named = unplaced.iter().any(|id| ids.contains(id));
+            let voters = facts.quorum.iter().flat_map(|it| &it.voters);
+            let voters = voters.filter(|it| !is_named && unplaced.contains(&it.id));
+            let assumed = voters.min_by_key(|it| (it.lag.is_none(), it.silent_ms)).map(|it| it.id);
+            ids.extend(nodes);
+            let more = if assumed.is_some() {
+                ", and one dedicated controller is assumed to be there"
+            } else {
+                ""
+            };
+            of_rack = Some(Finding::good("rack", format!("the nodes {ids:?} would stop{more}")));
+            ids.extend(assumed);
+        }
+        let check = |ids: &[i32]| doctor::can_stop(facts, ids, self.allow_unavoidable);
+        let findings = check(&ids).ok_or_else(|| {
+            let unknown = ids.iter().find(|id| check(&[**id]).is_none()).expect("one is unknown");
+            Failure::Usage(format!("node {unknown} is neither a broker nor a voter"))
+        })?;
+        Ok(of_rack.into_iter().chain(findings).collect())
     }
 }
 

@@ -1,9 +1,9 @@
-//! Whether a cluster is healthy, and whether it stays available without one node.
+//! Whether a cluster is healthy, and whether it stays available without some nodes.
 
 use std::collections::BTreeSet;
 
 use super::cluster::{availability, min_in_sync, partitions};
-use super::{ClusterFacts, Topic, judge};
+use super::{ClusterFacts, Topic, Voter, host_of, judge};
 use crate::client::Partition;
 use crate::commands::quorum::SILENCE_MS_MAX;
 use crate::finding::{Finding, State};
@@ -17,26 +17,30 @@ pub fn health(cluster: &ClusterFacts) -> Vec<Finding> {
         .collect()
 }
 
-/// The checks of `flowstone cluster can-stop`. `None` if the cluster has no such node.
+/// The checks of `flowstone cluster can-stop`. `None` if the cluster lacks one of the nodes.
 ///
 /// An outage is unavoidable if no waiting helps: all other replicas of the partition, or all other voters, are there.
 pub fn can_stop(
     cluster: &ClusterFacts,
-    node: i32,
+    nodes: &[i32],
     allows_unavoidable: bool,
 ) -> Option<Vec<Finding>> {
     let voters = cluster.quorum.as_ref().map_or(&[][..], |quorum| &quorum.voters);
-    let is_voter = voters.iter().any(|voter| voter.id == node);
-    if !is_voter && !voters.is_empty() && cluster.brokers.iter().all(|broker| broker.id != node) {
+    let is_known = |id: &i32| {
+        voters.iter().any(|it| it.id == *id) || cluster.brokers.iter().any(|it| it.id == *id)
+    };
+    if !voters.is_empty() && !nodes.iter().all(is_known) {
         return None;
     }
     // The ISR keeps a broker that has just failed until its session expires.
     let running = cluster.brokers.iter().filter(|it| it.serves());
-    let others: BTreeSet<i32> = running.map(|it| it.id).filter(|id| *id != node).collect();
+    let others: BTreeSet<i32> = running.map(|it| it.id).filter(|id| !nodes.contains(id)).collect();
+    let stopping = |ids: &[i32]| ids.iter().filter(|id| nodes.contains(id)).count();
     let left = |partition: &Partition| {
         let left = partition.isr.iter().filter(|id| others.contains(*id)).count();
-        let is_allowed = allows_unavoidable && left + 1 == partition.replicas.len();
-        (partition.leader >= 0 && partition.isr.contains(&node) && !is_allowed).then_some(left)
+        let is_allowed =
+            allows_unavoidable && left + stopping(&partition.replicas) == partition.replicas.len();
+        (partition.leader >= 0 && stopping(&partition.isr) > 0 && !is_allowed).then_some(left)
     };
     let offline = partitions(cluster, |_, partition| left(partition) == Some(0));
     let refusing = partitions(cluster, |topic: &Topic, partition| {
@@ -62,12 +66,15 @@ pub fn can_stop(
     ];
     findings.extend(cluster.quorum.as_ref().map(|quorum| {
         let heard = voters.iter().filter(|it| it.lag.is_some() && it.silent_ms <= SILENCE_MS_MAX);
-        let (left, all) = (heard.filter(|voter| voter.id != node).count(), voters.len());
+        let stays = |voter: &&Voter| !nodes.contains(&voter.id);
+        let (left, all) = (heard.filter(stays).count(), voters.len());
         let found = format!("{left} of {all} voters would run");
         if quorum.leader < 0 {
             let advice = "No other replica can become the leader. Start the controllers first.";
             Finding::new("controllers", State::Wrong, "there is no active controller", advice)
-        } else if 2 * left > all || allows_unavoidable && left + usize::from(is_voter) == all {
+        } else if 2 * left > all
+            || allows_unavoidable && left == voters.iter().filter(stays).count()
+        {
             Finding::good("controllers", found)
         } else {
             let advice =
@@ -77,6 +84,26 @@ pub fn can_stop(
     }));
     findings.extend(unanswered(cluster));
     Some(findings)
+}
+
+/// The brokers of a rack, and the dedicated controllers on their hosts, unless another rack has a broker there too. Also
+/// returns the dedicated controllers whose rack nothing shows.
+pub fn nodes_of_rack(cluster: &ClusterFacts, rack: &str) -> (Vec<i32>, Vec<i32>) {
+    let brokers = || cluster.brokers.iter();
+    let mut nodes: Vec<i32> =
+        brokers().filter(|it| it.rack.as_deref() == Some(rack)).map(|it| it.id).collect();
+    let mut unplaced = Vec::new();
+    let voters = cluster.quorum.iter().flat_map(|it| &it.voters);
+    for voter in voters.filter(|voter| brokers().all(|it| it.id != voter.id)) {
+        let beside = brokers().filter(|it| Some(host_of(&it.address)) == voter.host.as_deref());
+        let racks: BTreeSet<_> = beside.map(|it| it.rack.as_deref()).collect();
+        if racks.len() != 1 {
+            unplaced.push(voter.id);
+        } else if racks.contains(&Some(rack)) {
+            nodes.push(voter.id);
+        }
+    }
+    (nodes, unplaced)
 }
 
 fn unanswered(cluster: &ClusterFacts) -> impl Iterator<Item = Finding> {

@@ -21,7 +21,7 @@ mod target;
 
 pub use bundle::write as write_bundle;
 pub use collect::{Sources, ask, ask_availability, ask_quorum, collect};
-pub use health::{can_stop, health};
+pub use health::{can_stop, health, nodes_of_rack};
 pub use nodes::ask as ask_nodes;
 pub use target::{Target, of_node};
 
@@ -338,7 +338,7 @@ fn is_denial(why: &str) -> bool {
 }
 
 /// The host of host:port.
-fn host_of(address: &str) -> &str {
+pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
 }
 

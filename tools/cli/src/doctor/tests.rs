@@ -578,7 +578,7 @@ fn directories_on_one_file_system_count_once() {
 fn against_stop(node: i32, change: impl FnOnce(&mut Facts)) -> Option<Vec<&'static str>> {
     let mut facts = healthy();
     change(&mut facts);
-    let findings = can_stop(cluster(&mut facts), node, false)?.into_iter();
+    let findings = can_stop(cluster(&mut facts), &[node], false)?.into_iter();
     Some(findings.filter(|it| it.state != State::Good).map(|it| it.check).collect())
 }
 
@@ -643,7 +643,7 @@ fn symptoms_displaced_leaders_and_missing_permissions_are_named() {
 #[test]
 fn an_outage_is_unavoidable_only_if_all_other_replicas_and_voters_are_there() {
     let failed = |facts: &mut Facts, node, allows| {
-        let findings = problems(can_stop(cluster(facts), node, allows).unwrap());
+        let findings = problems(can_stop(cluster(facts), &[node], allows).unwrap());
         findings.iter().map(|it| it.check).collect::<Vec<_>>()
     };
     let facts = &mut healthy();
