@@ -22,8 +22,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "clients"))
 from confluent_kafka import KafkaException  # type: ignore[import-not-found]
 from harness.broker import BrokerDied
 from harness.cluster import Cluster, Node
+from harness.command import Command
 from harness.load import Load
 from harness.places import BUILD
+from harness.roll import restart, roll
 from harness.show import Wrong, end_cleanly_on_signals, say, step, timed
 from harness.tools import Tools
 
@@ -172,6 +174,15 @@ class Show:
             self.others_lead(node)
             self.restart(node)
 
+    def rolled(self) -> None:
+        nodes = self.cluster.nodes
+        with self.loss("Roll the cluster", list(nodes.values()), "`flowstone cluster roll` restarts each node, and producing goes on", LEADER_STOPPED):
+            began = time.monotonic()
+            status, order, _ = roll(Command(self.cluster.bootstrap), lambda number: restart(nodes[number]), "--wait 2m", say)
+            self.whole_seconds = time.monotonic() - began
+            self.hold((status, sorted(order)) == (0, list(nodes)), f"the roll ended with exit status {status} after the nodes {order}")
+            self.load.wait_for_acks()
+
     def follower_controller(self) -> Node:
         active = self.cluster.active_controller()
         return next(node for node in self.cluster.controllers if node is not active)
@@ -228,6 +239,7 @@ def show(cluster: Cluster) -> list[str]:
     losses.leader_killed()
     losses.leader_paused()
     losses.leader_stopped()
+    losses.rolled()
 
     step("Check every record")
     load.stop()

@@ -116,6 +116,8 @@ fn all_nodes(image: &Image) -> Nodes {
         nodes::Node {
             id: id.0,
             software: flowstone_audit::kept(software),
+            incarnation: broker
+                .map_or_else(|| image.controllers[&id].incarnation_id, |it| it.incarnation_id),
             supports_drain: version.is_some(),
             is_drained: image.is_drained(id),
             is_cordoned: !reported.is_empty() || configured.is_some_and(|it| !it.trim().is_empty()),

@@ -2,6 +2,7 @@
 //! the cluster. A broker that does not know the field answers without it.
 
 use flowstone_schema::{Message, schema};
+use flowstone_types::Uuid;
 
 use crate::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
@@ -27,6 +28,8 @@ schema! {
         is_drained: bool,
         /// Whether one of its log directories is cordoned.
         is_cordoned: bool,
+        /// The id of the process that has registered last.
+        incarnation: Uuid [tag(0)],
     }
 }
 

@@ -12,6 +12,7 @@ use super::change::fail_with_last;
 use super::health::{CAN_STOP_EXAMPLES, CanStop, HEALTH_EXAMPLES, Wait};
 use super::quorum;
 use super::rebalance::{Balance, Decommission, Drain};
+use super::roll::Roll;
 use crate::Common;
 use crate::client::{Cluster, wait_up_to};
 use crate::failure::{Failure, check, code_name};
@@ -37,6 +38,8 @@ pub enum ClusterCommand {
     /// Check that the cluster stays available while a node or a rack is stopped
     #[command(after_help = CAN_STOP_EXAMPLES)]
     CanStop(CanStop),
+    /// Restart all nodes, one at a time, with a command of yours
+    Roll(Roll),
     /// Move replicas and leaders until the brokers carry the same load
     Balance(Balance),
     /// Move the leaderships or the replicas off a broker, for maintenance
@@ -72,6 +75,7 @@ impl ClusterCommand {
         match self {
             Self::Health(wait) => wait.health(common),
             Self::CanStop(can_stop) => can_stop.run(common),
+            Self::Roll(roll) => roll.run(common),
             Self::Balance(balance) => balance.run(common),
             Self::Drain(drain) => drain.run(common),
             Self::Decommission(decommission) => decommission.run(common),

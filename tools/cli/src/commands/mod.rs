@@ -33,6 +33,7 @@ pub mod profiles;
 pub mod quorum;
 pub mod quotas;
 mod rebalance;
+mod roll;
 mod share_offsets;
 pub mod size;
 pub mod tokens;

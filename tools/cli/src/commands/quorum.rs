@@ -113,7 +113,8 @@ impl Replica {
         self.silent_ms.is_some_and(|ms| ms <= SILENCE_MS_MAX)
     }
 
-    fn address(&self) -> Option<String> {
+    /// `listener` as host:port.
+    pub fn address(&self) -> Option<String> {
         self.listener.as_ref().map(|(host, port)| address(host, *port))
     }
 }
@@ -368,7 +369,7 @@ fn show_without_leader(common: &Common, cluster: &mut Cluster) -> anyhow::Result
 
 /// The addresses of the controllers, with their node ids where those are known. A controller lists the registered
 /// ones. A broker has them in its configuration.
-fn controllers(cluster: &mut Cluster) -> Result<BTreeMap<String, Option<i32>>, Failure> {
+pub fn controllers(cluster: &mut Cluster) -> Result<BTreeMap<String, Option<i32>>, Failure> {
     if cluster.is_controller_listener()? {
         let all = cluster.controllers()?.addresses.into_iter();
         return Ok(all.map(|(id, address)| (address, Some(id))).collect());

@@ -290,7 +290,7 @@ fn successor(facts: &doctor::ClusterFacts, partition: &Partition, id: i32) -> Op
 }
 
 /// Whether the broker is the preferred replica and is in sync, and another broker leads.
-fn is_due(partition: &Partition, id: i32) -> bool {
+pub fn is_due(partition: &Partition, id: i32) -> bool {
     partition.replicas.first() == Some(&id)
         && partition.isr.contains(&id)
         && ![id, -1].contains(&partition.leader)

@@ -9,5 +9,6 @@ mod mover;
 mod state;
 
 pub use balance::Balance;
-pub use drain::{Decommission, Drain};
+pub use drain::{Decommission, Drain, is_due};
+pub use mover::prefer;
 pub use state::is_cordoned;

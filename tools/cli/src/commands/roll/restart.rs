@@ -1,0 +1,110 @@
+//! The evidence that a node has a new process.
+//!
+//! A Flowstone broker tells the incarnation id of each node. Apache Kafka and Flowstone 0.1.0 tell none. There, the evidence is
+//! a listener that has ended a connection, and accepts connections again.
+
+use std::io::{ErrorKind, Read};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use flowstone_types::Uuid;
+
+use super::nodes::{self, Node};
+use crate::client::{Cluster, connect};
+use crate::doctor::{self, ClusterFacts};
+use crate::failure::Failure;
+
+/// A connection is replaced after this time, so that no timeout for idle connections or for handshakes ends it.
+const HELD_FOR: Duration = Duration::from_secs(1);
+/// A listener at its connection limit, or a proxy without a server, closes a new connection within this time.
+const REFUSED_WITHIN: Duration = Duration::from_millis(100);
+
+/// Watches one node until it is dropped.
+pub struct Restart {
+    id: i32,
+    incarnation: Option<Uuid>,
+    /// The address of a dedicated controller. A broker's return shows in its answers, also at another address.
+    controller: Option<String>,
+    has_stopped: Arc<AtomicBool>,
+}
+
+impl Restart {
+    /// Begins before the node stops.
+    pub fn watch(node: &Node, facts: &ClusterFacts, timeout: Duration) -> anyhow::Result<Self> {
+        check_visible(node, facts, timeout)?;
+        let (incarnation, is_down) =
+            (incarnation(facts.nodes.get(&node.id)), nodes::down(facts).contains(&node.id));
+        let has_stopped = Arc::new(AtomicBool::new(false));
+        // A downgrade may restart the last broker that tells incarnation ids.
+        if node.is_broker || incarnation.is_none() {
+            match connect(&node.address, timeout) {
+                Ok(stream) => {
+                    let (address, has_stopped) = (node.address.clone(), Arc::clone(&has_stopped));
+                    thread::spawn(move || hold(stream, &address, timeout, &has_stopped));
+                }
+                Err(_) if is_down => has_stopped.store(true, Ordering::Relaxed),
+                Err(error) => {
+                    return Err(error)
+                        .with_context(|| format!("cannot connect to node {}", node.id));
+                }
+            }
+        }
+        let controller = (!node.is_broker).then(|| node.address.clone());
+        Ok(Self { id: node.id, incarnation, controller, has_stopped })
+    }
+
+    /// Whether a process of this node that answers from now on is a new one.
+    pub fn has_happened(&self, cluster: &mut Cluster) -> Result<bool, Failure> {
+        if let Some(before) = self.incarnation {
+            cluster.refresh(Some(&[]))?;
+            let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
+            if let Some(now) = incarnation(doctor::ask_nodes(cluster, &brokers).get(&self.id)) {
+                return Ok(now != before);
+            }
+        }
+        Ok(self.has_stopped.load(Ordering::Relaxed)
+            && self.controller.as_ref().is_none_or(|it| accepts(it, cluster.timeout)))
+    }
+}
+
+/// Fails if a restart of this node would leave no evidence.
+pub fn check_visible(node: &Node, facts: &ClusterFacts, timeout: Duration) -> anyhow::Result<()> {
+    ensure!(
+        incarnation(facts.nodes.get(&node.id)).is_some()
+            || nodes::down(facts).contains(&node.id)
+            || accepts(&node.address, timeout),
+        "this host cannot connect to node {} at {:?}, so it would not see its restart. Run the roll on a node's host, or leave that node out with --nodes",
+        node.id,
+        node.address
+    );
+    Ok(())
+}
+
+fn incarnation(node: Option<&flowstone_wire::nodes::Node>) -> Option<Uuid> {
+    node.map(|it| it.incarnation).filter(|it| !it.is_zero())
+}
+
+/// Keeps a connection until the listener ends or refuses one, or until nobody else has `has_stopped`.
+fn hold(first: TcpStream, address: &str, timeout: Duration, has_stopped: &Arc<AtomicBool>) {
+    let mut stream = Ok(first);
+    while stream.as_ref().is_ok_and(|it| stays_open(it, HELD_FOR)) {
+        if Arc::strong_count(has_stopped) == 1 {
+            return;
+        }
+        stream = connect(address, timeout);
+    }
+    has_stopped.store(true, Ordering::Relaxed);
+}
+
+fn accepts(address: &str, timeout: Duration) -> bool {
+    connect(address, timeout).is_ok_and(|it| stays_open(&it, REFUSED_WITHIN))
+}
+
+fn stays_open(mut stream: &TcpStream, time: Duration) -> bool {
+    let read = stream.set_read_timeout(Some(time)).and_then(|()| stream.read(&mut [0]));
+    read.is_err_and(|it| matches!(it.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted))
+}
