@@ -1,0 +1,158 @@
+use crate::{PartitionLoad, Planner, ShardLoad, Shards, home_of};
+use alloc::collections::BTreeSet;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+use flowstone_types::{Instant, PartitionId, Uuid};
+
+const SHARDS: usize = 16;
+const PARTITIONS: usize = 96;
+
+/// A broker with one topic.
+struct Broker {
+    planner: Planner,
+    owners: Vec<usize>,
+    now: Instant,
+    /// The CPU time of an operation.
+    cost: Duration,
+    can_move: bool,
+}
+
+fn id(index: usize) -> PartitionId {
+    PartitionId { topic: Uuid(0xfeed_0000_0000_0001), index: index as i32 }
+}
+
+fn homes() -> Vec<usize> {
+    (0..PARTITIONS).map(|index| home_of(id(index), &(0..SHARDS))).collect()
+}
+
+impl Broker {
+    fn with_cpus(cpus: usize) -> Self {
+        let now = Instant(1);
+        let planner = Planner::new(Shards { all: 0..SHARDS, cpus, offset: 3 }, now);
+        Self { planner, owners: homes(), now, cost: Duration::from_micros(5), can_move: true }
+    }
+
+    /// Each partition has `rate` operations in each second. Returns the number of moves that were asked for.
+    fn run(&mut self, seconds: u64, mut rate: impl FnMut(usize) -> u32) -> usize {
+        let mut count = 0;
+        for _ in 0..seconds {
+            let mut loads = vec![ShardLoad::default(); SHARDS];
+            for (index, owner) in self.owners.iter().enumerate() {
+                let (rate, load) = (rate(index), &mut loads[*owner]);
+                let used = PartitionLoad { id: id(index), operations: rate.into(), bytes: 0 };
+                load.partitions.extend((rate > 0).then_some(used));
+                load.busy += self.cost * rate;
+            }
+            self.now = self.now.after(Duration::from_secs(1));
+            let moves = self.planner.plan(&loads, self.now);
+            count += moves.len();
+            if self.can_move {
+                for it in &moves {
+                    let owner = &mut self.owners[it.id.index as usize];
+                    assert_eq!(core::mem::replace(owner, it.to), it.from);
+                }
+                self.planner.moved(&moves);
+            }
+        }
+        count
+    }
+
+    fn used(&self) -> usize {
+        self.owners.iter().collect::<BTreeSet<_>>().len()
+    }
+
+    /// The work of the busiest shard, in percent of the mean.
+    fn busiest(&self, rate: impl Fn(usize) -> u32) -> u32 {
+        let mut work = [0; SHARDS];
+        for (index, owner) in self.owners.iter().enumerate() {
+            work[*owner] += rate(index);
+        }
+        work.iter().max().unwrap() * 100 / (work.iter().sum::<u32>() / SHARDS as u32)
+    }
+}
+
+#[test]
+fn a_topics_partitions_begin_evenly_spread() {
+    assert_eq!(Broker::with_cpus(16).busiest(|_| 1), 100);
+}
+
+#[test]
+fn the_shards_in_use_follow_the_load() {
+    let mut broker = Broker::with_cpus(16);
+    for (seconds, rate, used) in [(3, 30, 1), (1, 400, 4), (1, 5000, 16), (29, 30, 16), (2, 30, 1)]
+    {
+        broker.run(seconds, |_| rate);
+        assert_eq!(broker.used(), used, "after {seconds} s at {rate}");
+    }
+    broker.run(301, |_| 0);
+    assert_eq!((broker.planner.partitions(), broker.owners), (0, homes()));
+}
+
+#[test]
+fn a_load_that_needs_all_cpus_moves_nothing() {
+    assert_eq!(Broker::with_cpus(16).run(60, |_| 5000), 0);
+    assert_eq!(Broker::with_cpus(2).run(60, |_| 200), 0);
+}
+
+#[test]
+fn sporadic_traffic_and_a_single_partition_move_nothing() {
+    let mut broker = Broker::with_cpus(16);
+    for _ in 0..5 {
+        assert_eq!(broker.run(1, |_| 1) + broker.run(15, |index| u32::from(index == 0)), 0);
+    }
+}
+
+#[test]
+fn uneven_partitions_are_evened_out_once() {
+    let every_fourth = |index: usize| if index.is_multiple_of(4) { 9000 } else { 2000 };
+    let mut broker = Broker::with_cpus(16);
+    assert!(broker.busiest(every_fourth) > 200);
+    broker.run(30, every_fourth);
+    assert!(broker.busiest(every_fourth) <= 120, "{}", broker.busiest(every_fourth));
+    assert_eq!(broker.run(60, every_fourth), 0);
+}
+
+#[test]
+fn noise_moves_nothing_at_any_rate() {
+    let mut state = 1_u32;
+    for rate in [100, 142, 213, 284, 426, 853, 1137, 1706] {
+        let mut noisy = |_| {
+            state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            rate / 2 + (state >> 16) % rate
+        };
+        let mut broker = Broker::with_cpus(16);
+        broker.run(40, &mut noisy);
+        assert_eq!(broker.run(100, &mut noisy), 0, "at {rate}");
+    }
+}
+
+#[test]
+fn bursts_keep_their_shards() {
+    let mut broker = Broker::with_cpus(16);
+    broker.run(5, |_| 30);
+    broker.run(1, |_| 5000);
+    for _ in 0..5 {
+        assert_eq!(broker.run(20, |_| 30) + broker.run(1, |_| 5000), 0);
+    }
+}
+
+#[test]
+fn an_overloaded_shard_is_relieved_and_is_tried_ever_less_often() {
+    let mut broker = Broker { cost: Duration::from_micros(300), ..Broker::with_cpus(16) };
+    let mut overloaded = 0;
+    for _ in 0..1000 {
+        broker.run(1, |_| 30);
+        overloaded += usize::from(broker.used() == 1);
+    }
+    assert!((2..=10).contains(&overloaded), "{overloaded} seconds");
+}
+
+#[test]
+fn a_move_that_fails_is_tried_ever_less_often() {
+    let mut broker = Broker { can_move: false, ..Broker::with_cpus(16) };
+    assert!(broker.run(200, |_| 30) <= 10 * PARTITIONS);
+    broker.can_move = true;
+    broker.run(60, |_| 30);
+    assert_eq!(broker.used(), 1);
+}
