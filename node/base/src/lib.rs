@@ -8,6 +8,7 @@ pub mod life;
 pub mod memory_plan;
 pub mod node;
 pub mod own_rights;
+pub mod owners;
 pub mod peer_log;
 pub mod per_minute;
 pub mod references;
@@ -23,6 +24,7 @@ use cluster_view::ClusterView;
 use life::Life;
 use node::Node;
 use own_rights::OwnRights;
+use owners::Owners;
 use peer_log::PeerLog;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -35,6 +37,8 @@ pub struct Base {
     pub node: Arc<Node>,
     /// The latest cluster metadata that the shard has.
     pub view: Rc<ClusterView>,
+    /// Which shard owns which partition.
+    pub owners: Owners,
     /// Whether the shard starts, serves or stops.
     pub life: Rc<Life>,
     /// Limits the log lines that clients and other nodes can cause.
@@ -49,6 +53,7 @@ impl Base {
         Self {
             index,
             view: Rc::new(ClusterView::new(&node.config)),
+            owners: Owners::new(index, node.data_shards.clone()),
             node,
             life: Rc::default(),
             peer_log: PeerLog::default(),

@@ -13,7 +13,7 @@ use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::Retention;
 use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters, VoterEndpoint};
 use flowstone_store::{Cleaner, LogDir};
-use flowstone_types::{NodeId, PartitionId, Timestamp, Uuid};
+use flowstone_types::{NodeId, Timestamp, Uuid};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -157,20 +157,7 @@ pub struct Endpoint {
     pub port: u16,
 }
 
-/// The shard that owns `id`, out of `count`. The partitions of a topic follow each other round all shards. Each
-/// topic starts on another shard.
-fn owner_of(id: PartitionId, count: usize) -> usize {
-    let folded = (id.topic.0 ^ (id.topic.0 >> 64)) as u64;
-    (folded.wrapping_add(id.index as u64) % count as u64) as usize
-}
-
 impl Node {
-    /// The shard that owns a partition.
-    #[inline]
-    pub fn owner_of(&self, id: PartitionId) -> usize {
-        self.data_shards.start + owner_of(id, self.data_shards.len())
-    }
-
     /// The shards that may get a new connection to this kind of listeners.
     pub fn shards_for(&self, for_controllers: bool) -> Range<usize> {
         let is_dedicated = !self.data_shards.contains(&CONTROLLER_SHARD);
@@ -316,14 +303,5 @@ mod tests {
         assert_eq!(shards(&[(KEY, "false")], 8), (0..8, 0..8));
         assert_eq!(shards(&[(KEY, "true")], 2), (1..2, 1..2));
         assert_eq!(shards(&[(KEY, "true")], 1), (0..1, 0..1));
-    }
-
-    #[test]
-    fn a_topics_partitions_are_spread_evenly() {
-        let mut per_shard = [0; 3];
-        for index in 0..30 {
-            per_shard[owner_of(PartitionId { topic: Uuid(0xfeed_0000_0000_0001), index }, 3)] += 1;
-        }
-        assert_eq!(per_shard, [10, 10, 10]);
     }
 }

@@ -11,6 +11,7 @@ mod coordinator;
 mod daemon;
 mod metrics;
 mod network;
+mod placement;
 mod share;
 
 pub use daemon::log_filter;

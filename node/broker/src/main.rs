@@ -14,7 +14,7 @@ use flowstone_store::{Action, StorageError};
 use flowstone_tls::{fips, fips_status};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -269,6 +269,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     );
     let served = if dev { Served::Dev } else { Served::Formatted };
     let boot = Boot::new(config, cpus.len(), memory, served, unlocked);
+    boot.run_on(cpus.iter().collect::<BTreeSet<_>>().len());
     let shards = boot.clone();
     let run_shard = move |index| shards.clone().run(index);
     match cpu_quota {

@@ -6,7 +6,8 @@ use crate::deleted_topics::DeletedTopics;
 use crate::fetch::session::SessionIds;
 use crate::open_queue::OpenQueue;
 use crate::partition::Partition;
-use crate::partition::shell::Shell;
+use crate::partition::hand_over::DetachedPartition;
+use crate::partition::shell::{Ack, Shell};
 use crate::replication::work::Work;
 use crate::store_room::StoreRoom;
 use crate::traffic::add;
@@ -198,6 +199,33 @@ impl Replicas {
         }
         self.open.borrow_mut().insert(id, Rc::clone(&partition));
         Some(partition)
+    }
+
+    /// Takes a partition out for another shard, if its log is paused and no task uses it. `number` is called for each produce that
+    /// waits.
+    pub fn detach(
+        &self,
+        id: PartitionId,
+        number: impl FnMut(Ack) -> u64,
+    ) -> Option<DetachedPartition> {
+        if !self.open.borrow().get(&id)?.may_detach() {
+            return None;
+        }
+        let partition = self.open.borrow_mut().remove(&id)?;
+        Some(partition.detach(number))
+    }
+
+    /// Takes over a partition of another shard. `ack` is called with the number of each produce that waits.
+    pub fn attach(
+        &self,
+        me: NodeId,
+        store: &Store,
+        partition: DetachedPartition,
+        ack: impl FnMut(u64) -> Ack,
+    ) {
+        let partition = partition.attach(me, store, &self.work, ack);
+        let before = self.open.borrow_mut().insert(partition.id, Rc::new(partition));
+        assert!(before.is_none(), "a partition has one owner");
     }
 
     /// Sees to it that nobody opens this log before [`Replicas::delete`] is done.

@@ -19,6 +19,8 @@ use std::rc::Rc;
 type Answered<R> = Option<Result<R, Refusal>>;
 /// An item for a partition. The first field is the place of its answer: topic and partition within the request.
 type Sent<T> = ((usize, usize), PartitionId, T);
+/// The same on the shard that owns the partition.
+type Arrived<T> = ((usize, usize), Result<Rc<Partition>, Refusal>, T);
 
 /// Partitions of one request that a shard works on at once. Each has a task.
 const TASKS_AT_ONCE: usize = 1000;
@@ -62,10 +64,15 @@ where
     })
 }
 
+/// Finds partitions of this shard. They stay on it until their work is done.
+fn find_all<T>(shard: &Shard, items: Vec<Sent<T>>) -> Vec<Arrived<T>> {
+    let find = |(place, id, item)| (place, shard.replicas.for_reading(id), item);
+    items.into_iter().map(find).collect()
+}
+
 /// Runs `work` for partitions of this shard.
 async fn work_all<T, R, F>(
-    shard: Rc<Shard>,
-    items: Vec<Sent<T>>,
+    items: Vec<Arrived<T>>,
     work: impl Fn(Rc<Partition>, T) -> F,
 ) -> Vec<((usize, usize), Result<R, Refusal>)>
 where
@@ -75,9 +82,9 @@ where
     let mut done = Vec::with_capacity(items.len());
     let mut items = items.into_iter().peekable();
     while items.peek().is_some() {
-        let start = |(place, id, item): Sent<T>| {
+        let start = |(place, partition, item): Arrived<T>| {
             let (sender, result) = oneshot();
-            match shard.replicas.for_reading(id) {
+            match partition {
                 Ok(partition) => {
                     let working = work(partition, item);
                     spawn(async move { drop(sender.send(working.await)) });
@@ -148,6 +155,25 @@ impl Shard {
         spread(Rc::clone(self), 0..self.mail.count(), work).await
     }
 
+    /// The same for work that must see each partition once. If partitions move meanwhile, it is repeated once, and then no move begins.
+    pub async fn survey<T, F, W>(self: &Rc<Self>, work: W) -> Vec<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + 'static,
+        W: Fn(Rc<Self>) -> F + Clone + Send + 'static,
+    {
+        if !self.owners.holds_any() {
+            let generation = self.owners.generation();
+            let results = self.on_all(work.clone()).await;
+            if self.owners.generation() == generation {
+                return results;
+            }
+        }
+        let _pin = self.owners.pin();
+        self.owners.all_settled().await;
+        self.on_all(work).await
+    }
+
     /// Runs `work` for each item on the shard that owns its partition, with one hop to each owner. On an owner, all of
     /// the work begins before any of it is awaited. The results have the order of the items.
     pub async fn on_owners<T, R, F, W>(
@@ -161,9 +187,10 @@ impl Shard {
         F: Future<Output = R> + 'static,
         W: Fn(&Rc<Self>, PartitionId, T) -> F + Copy + Send + 'static,
     {
+        self.owners.settled(items.iter().map(|(id, _)| *id)).await;
         let mut by_owner: BTreeMap<usize, Vec<(usize, PartitionId, T)>> = BTreeMap::new();
         for (at, (id, item)) in items.into_iter().enumerate() {
-            by_owner.entry(self.node.owner_of(id)).or_default().push((at, id, item));
+            by_owner.entry(self.owners.of(id)).or_default().push((at, id, item));
         }
         let begin = move |owner: &Rc<Self>, items: Vec<(usize, PartitionId, T)>| {
             let begun = items.into_iter().map(|(at, id, item)| (at, work(owner, id, item)));
@@ -227,6 +254,7 @@ impl Shard {
         F: Future<Output = Result<R, Refusal>> + 'static,
         W: Fn(Rc<Partition>, T) -> F + Copy + Send + 'static,
     {
+        self.owners.all_settled().await;
         let mut answers: Vec<(N, Vec<Answered<R>>)> = Vec::new();
         let mut by_owner: BTreeMap<usize, Vec<Sent<T>>> = BTreeMap::new();
         for (topic_at, (topic, items)) in topics.enumerate() {
@@ -235,7 +263,7 @@ impl Shard {
                 results.push(match id {
                     Ok(id) => {
                         let place = (topic_at, at);
-                        by_owner.entry(self.node.owner_of(id)).or_default().push((place, id, item));
+                        by_owner.entry(self.owners.of(id)).or_default().push((place, id, item));
                         None
                     }
                     Err(refusal) => Some(Err(refusal)),
@@ -246,10 +274,10 @@ impl Shard {
         let here = by_owner.remove(&self.index);
         let mut coming = Vec::with_capacity(by_owner.len());
         for (owner, items) in by_owner {
-            let all = move |shard: &Rc<Self>| work_all(Rc::clone(shard), items, work);
+            let all = move |shard: &Rc<Self>| work_all(find_all(shard, items), work);
             coming.push(self.post(owner, all).await);
         }
-        let mut done = work_all(Rc::clone(self), here.unwrap_or_default(), work).await;
+        let mut done = work_all(find_all(self, here.unwrap_or_default()), work).await;
         for answer in coming {
             done.extend(answer.get().await);
         }

@@ -27,6 +27,8 @@ pub struct ShardMail<S> {
     answers: RefCell<HashMap<u64, local::Sender<Box<dyn Any + Send>>>>,
     next_answer: Cell<u64>,
     messages: Cell<u64>,
+    /// Each task that waits for room in a mailbox has a clone.
+    waiting: Rc<()>,
 }
 
 impl<S: 'static> ShardMail<S> {
@@ -37,6 +39,7 @@ impl<S: 'static> ShardMail<S> {
             answers: RefCell::default(),
             next_answer: Cell::new(0),
             messages: Cell::new(0),
+            waiting: Rc::default(),
         }
     }
 
@@ -69,8 +72,14 @@ impl<S: 'static> ShardMail<S> {
     pub async fn send(&self, to: usize, mut job: Job<S>) {
         while let Err(refused) = self.try_send(to, job) {
             job = refused;
+            let _waiting = Rc::clone(&self.waiting);
             sleep(FULL_MAILBOX_PAUSE).await;
         }
+    }
+
+    /// Whether a job of this shard waits for room in a mailbox.
+    pub fn is_waiting(&self) -> bool {
+        Rc::strong_count(&self.waiting) > 1
     }
 
     /// Prepares for the answer of another shard. Returns the key that the answer must carry.

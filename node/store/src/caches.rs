@@ -116,6 +116,7 @@ impl Shard {
         self.cursors.borrow_mut().forget(|(owner, _)| *owner == log);
         self.reads.borrow_mut().forget(log, None);
         self.tails.borrow_mut().remove(log);
+        self.with_traffic.borrow_mut().remove(&log);
     }
 
     /// Keeps the indexes of a sealed segment while there is memory for them.

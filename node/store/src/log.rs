@@ -21,11 +21,13 @@ use crate::dir::LogDir;
 use crate::disk::Disk;
 use crate::ends::Ends;
 use crate::error::{AppendError, StorageError};
+use crate::hand_over::Departure;
 use crate::moving::Moving;
 use crate::read::DamageLines;
 use crate::store::Shard;
 use crate::tail::{Tail, Waiting};
 use crate::tasks::Tasks;
+use crate::traffic::LogTraffic;
 use crate::truncation::Truncations;
 use crate::write_back::WriteBackQueues;
 
@@ -98,6 +100,7 @@ pub(crate) struct Inner {
     pub stored_high_watermark: Offset,
     /// Whether it is among the changed logs of its shard.
     pub is_changed: Cell<bool>,
+    pub traffic: Cell<LogTraffic>,
 }
 
 pub(crate) enum Pending {
@@ -158,6 +161,7 @@ pub(crate) struct Unflushed {
     pub is_due: bool,
 }
 
+/// A field that must outlast a change of the shard also belongs in [`crate::DetachedLog`].
 pub(crate) struct State {
     pub core: Core,
     pub health: Health,
@@ -176,6 +180,8 @@ pub(crate) struct State {
     pub cleaning: Cleaning,
     /// Its move to another log directory.
     pub moving: Option<Box<Moving>>,
+    /// Its move to another shard.
+    pub departure: Departure,
     /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
     pub unflushed: Unflushed,
@@ -207,6 +213,7 @@ impl State {
             truncations: Truncations::default(),
             cleaning: Cleaning::default(),
             moving: None,
+            departure: Departure::Stays,
             unretired: Vec::new(),
             unflushed: Unflushed::default(),
             group: GroupPart::default(),
@@ -561,6 +568,7 @@ impl Inner {
     /// Queues a batch, which has its place, for the next group.
     pub fn enqueue(&self, state: &mut State, batch: Waiting) {
         let (base, records) = (batch.base, batch.last.0 - batch.base.0 + 1);
+        self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });
         state.room_waiting += batch.bytes.len();
         self.disk().room.take(batch.bytes.len());
         state.pending.push_back(Pending::Batch(batch.behind(self.committer().running_since())));

@@ -28,6 +28,14 @@ use crate::store::{Shard, Store};
 /// How often it is looked whether the log of a deleted topic is gone.
 const LOOK: Duration = Duration::from_millis(5);
 
+/// Which partition a log has, and where.
+pub(crate) struct Identity {
+    pub dir: usize,
+    pub path: PathBuf,
+    pub topic: Arc<str>,
+    pub id: PartitionId,
+}
+
 impl Store {
     /// Opens a log: makes its directory, or loads or recovers what is there. A directory of another
     /// topic of this name is put aside; while that topic's log is still being deleted, this waits. Any number of opens may
@@ -169,6 +177,34 @@ impl Store {
         let stored_high_watermark = stored.high_watermark.max(committed).min(opened.end);
         let mut core = Core::new(config, random_u64(), opened);
         core.lead(leader_epoch);
+        let cleaning = Cleaning::new(cleaned, tombstones);
+        let state = State { cleaning, ..State::new(core, writer, unstored, is_stored) };
+        let identity = Identity { dir: at, path, topic, id };
+        let log = self.new_log(identity, state, stored_high_watermark, watcher, is_apart);
+        // The high watermark as it was stored: whoever knows more tells it from now on.
+        let (start, end) = (log.log_start(), log.durable_end());
+        log.0.note_offsets(end, start, stored_high_watermark);
+        log.0.store_sealed();
+        if gave_up {
+            dir.checkpoint().await?;
+            load::remove(&log.path(), &[names::CUT_ALLOWED.to_owned()]).await?;
+        }
+        shard.logs.borrow_mut().insert(log.0.id, log.clone());
+        log.0.begin_housekeeping();
+        crate::moving::resume_move(&log.0);
+        Ok(log)
+    }
+
+    /// Makes a log of this store, which does not list it yet.
+    pub(crate) fn new_log(
+        &self,
+        identity: Identity,
+        state: State,
+        stored_high_watermark: Offset,
+        watcher: Rc<dyn Watcher>,
+        is_apart: bool,
+    ) -> Log {
+        let (shard, Identity { dir: at, path, topic, id }) = (&self.0, identity);
         let number = shard.next_id.get();
         shard.next_id.set(number + 1);
         let log = Log(Rc::new(Inner {
@@ -180,29 +216,16 @@ impl Store {
             topic,
             partition: id,
             watcher,
-            state: RefCell::new(State {
-                cleaning: Cleaning::new(cleaned, tombstones),
-                ..State::new(core, writer, unstored, is_stored)
-            }),
+            state: RefCell::new(state),
             tasks: Rc::default(),
             indexing: Semaphore::new(1),
             damage: DamageLines::default(),
             stored_high_watermark,
             is_changed: Cell::new(false),
+            traffic: Cell::default(),
         }));
         log.0.count_indexes(&mut log.0.state.borrow_mut());
-        // The high watermark as it was stored: whoever knows more tells it from now on.
-        let (start, end) = (log.log_start(), log.durable_end());
-        log.0.note_offsets(end, start, stored_high_watermark);
-        log.0.store_sealed();
-        if gave_up {
-            dir.checkpoint().await?;
-            load::remove(&log.path(), &[names::CUT_ALLOWED.to_owned()]).await?;
-        }
-        shard.logs.borrow_mut().insert(number, log.clone());
-        log.0.begin_housekeeping();
-        crate::moving::resume_move(&log.0);
-        Ok(log)
+        log
     }
 }
 

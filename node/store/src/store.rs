@@ -1,7 +1,7 @@
 //! The storage of one shard: its open logs, its memory, its files.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use flowstone_runtime::{File, local, now};
@@ -44,6 +44,8 @@ pub(crate) struct Shard {
     pub logs: RefCell<BTreeMap<u64, Log>>,
     /// Logs that may have changed since the last checkpoint.
     pub changed: LogSet,
+    /// Logs whose traffic was not taken yet.
+    pub with_traffic: RefCell<BTreeSet<u64>>,
     /// How often a log was listed.
     pub visits: Cell<u64>,
     /// Logs that are compacted.
@@ -100,6 +102,7 @@ impl Store {
             unstored: RefCell::default(),
             logs: RefCell::default(),
             changed: LogSet::default(),
+            with_traffic: RefCell::default(),
             visits: Cell::new(0),
             compacted: LogSet::default(),
             to_open: RefCell::default(),

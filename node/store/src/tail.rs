@@ -189,6 +189,21 @@ impl Tail {
         }
     }
 
+    /// The newest runs, up to `bytes_max`, in memory of this shard. All runs must be in their segments.
+    pub fn copy_newest(&self, bytes_max: usize) -> Self {
+        let mut copy = Self { read_until: self.read_until.clone(), ..Self::default() };
+        for run in self.runs.iter().rev() {
+            if copy.memory + run.memory() > bytes_max {
+                break;
+            }
+            let mut pages = copy.buffer(run.pages.len());
+            pages.extend_from_slice(&run.pages);
+            copy.memory += run.memory();
+            copy.runs.push_front(Run { pages: pages.freeze(), built: now(), ..*run });
+        }
+        copy
+    }
+
     /// When the oldest run was built.
     pub fn oldest(&self) -> Option<Instant> {
         self.runs.front().map(|run| run.built)

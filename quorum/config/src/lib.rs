@@ -53,5 +53,5 @@ pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,
-    List, LogFormat, MirrorState, Range, TimestampType, Value, duration_ms,
+    List, LogFormat, MirrorState, Range, ShardPlacement, TimestampType, Value, duration_ms,
 };

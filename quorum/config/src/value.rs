@@ -439,6 +439,15 @@ choices! {
         /// When it is in memory, as by default in Kafka.
         Memory = "memory",
     }
+    /// `flowstone.shard.placement`: which shard owns a partition.
+    ShardPlacement {
+        /// Partitions with traffic use as few shards as their load allows.
+        Load = "load",
+        /// A hash decides, and no partition moves.
+        Fixed = "fixed",
+        /// Partitions with traffic move all the time.
+        Random = "random",
+    }
     /// `flowstone.mirror.state`: who may write to a topic that is a copy of another topic.
     MirrorState {
         /// The topic is not a mirror topic.

@@ -51,7 +51,7 @@ impl Respond for DescribeLogDirsRequest {
             });
             named.collect()
         });
-        let held = shard.on_all(|shard: Rc<Shard>| async move { held(&shard) }).await;
+        let held = shard.survey(|shard: Rc<Shard>| async move { held(&shard) }).await;
         let mut by_directory: BTreeMap<Uuid, BTreeMap<Arc<str>, Vec<DescribeLogDirsPartition>>> =
             BTreeMap::new();
         for log in held.into_iter().flatten() {

@@ -223,7 +223,7 @@ async fn fetch_all(
         spawn(async move {
             let (places, fetches): (Vec<_>, Vec<_>) = fetches.into_iter().unzip();
             let fetch = move |shard: &Rc<Shard>| fetch_offsets(Rc::clone(shard), id, fetches);
-            let answers = shard.call(shard.node.owner_of(id), fetch).await;
+            let answers = shard.call(shard.owners.of(id), fetch).await;
             drop(sender.send(places.into_iter().zip(answers)));
         });
         coming

@@ -31,7 +31,7 @@ impl Respond for OffsetForLeaderEpochRequest {
                 let id = allowed.clone().and_then(find);
                 if let (true, Ok(id)) = (is_from_replica, &id) {
                     // A leader asks this of a follower that lacks the first records of a new partition.
-                    let (id, owner) = (*id, shard.node.owner_of(*id));
+                    let (id, owner) = (*id, shard.owners.of(*id));
                     shard.dispatch(owner, Box::new(move |owner| owner.replicas.hurry(id)));
                 }
                 (id, (asked.current_leader_epoch, asked.leader_epoch))

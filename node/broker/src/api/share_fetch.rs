@@ -163,7 +163,7 @@ async fn handle(
         results.entry(id).or_default().acknowledged = result;
     }
     for (id, result) in found {
-        client.touches(shard.node.owner_of(id));
+        client.touches(shard.owners.of(id));
         if let Ok(records) = &result {
             let bytes = records.parts.iter().map(Bytes::len).sum();
             client.count_use(&shard.node.status.users, id.topic, false, bytes, wall_clock());

@@ -165,7 +165,7 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
             .collect()
     };
     let mut to_open = Vec::new();
-    for id in ids.into_iter().filter(|id| node.owner_of(*id) == shard.index) {
+    for id in ids.into_iter().filter(|id| shard.owners.of(*id) == shard.index) {
         let Some(told) = image.topics.partition(id) else { continue };
         let open = replicas.find(id);
         match open {
@@ -320,6 +320,11 @@ async fn open_hurried(shard: Rc<Shard>) {
 }
 
 async fn open_log(shard: &Shard, id: PartitionId, is_new: bool) {
+    // Two images may have queued this log. Then it is open by now, and may have moved.
+    shard.owners.settled(std::iter::once(id)).await;
+    if !shard.owners.is_here(id) {
+        return;
+    }
     let (node, store, view, replicas) = (&shard.node, &shard.store, &shard.view, &shard.replicas);
     let before = view.settings(id.topic).ok();
     let opened = replicas.open(node.id, store, view, id, is_new).await;

@@ -40,7 +40,7 @@ async fn ask_partition(
     sender: Sender,
 ) -> Answer {
     let ask = move |shard: &Rc<Shard>| shard.coordinators.groups.ask(id, request, sender);
-    shard.call(shard.node.owner_of(id), ask).await
+    shard.call(shard.owners.of(id), ask).await
 }
 
 /// Asks the coordinators of several partitions at once. Returns the answers in the order of the questions.

@@ -111,6 +111,11 @@ impl Probe {
         })
     }
 
+    /// How many partitions the shard has taken over from others.
+    pub fn moves(&self) -> u64 {
+        self.0.upgrade().map_or(0, |shard| shard.metrics.partitions_moved.get())
+    }
+
     /// How many connections the shard has accepted so far.
     pub fn accepted(&self) -> u64 {
         self.0.upgrade().map_or(0, |shard| shard.connections.counts.accepted())

@@ -12,6 +12,7 @@ use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, 
 use crate::coordinator::markers;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
+use crate::placement;
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
 use flowstone_base::memory_plan::{CoordinatorPercents, MemoryPlan};
@@ -62,6 +63,8 @@ pub struct Boot {
     served: Served,
     mailers: Vec<Mailer<Job<Shard>>>,
     room: StoreRoom,
+    /// How many CPUs the shards have, if not one each.
+    cpus: OnceLock<usize>,
     /// Set by the simulator only.
     routing: OnceLock<RouteLimits>,
     audit: Way,
@@ -116,12 +119,18 @@ impl Boot {
             served,
             mailers,
             room: StoreRoom::new(shards),
+            cpus: OnceLock::new(),
             routing: OnceLock::new(),
             mailboxes,
             starts,
             failure: Mutex::new(None),
             unlocked,
         })
+    }
+
+    /// Tells how many CPUs the shards have together. The first call counts.
+    pub fn run_on(&self, cpus: usize) {
+        self.cpus.get_or_init(|| cpus);
     }
 
     /// For the simulator: the stores choose between journal and segments by these limits. The first call counts.
@@ -358,6 +367,7 @@ impl Boot {
         announce(shard, metrics, now().since(began));
         systemd::tell_of_serving(shard);
         audit_topic::start(shard);
+        placement::task::start(shard, self.cpus.get().copied().unwrap_or(self.shards));
         spawn(systemd::keep_watchdog(Rc::clone(shard), Stage::Stopping));
         if self.served == Served::Dev && io::stdout().is_terminal() {
             welcome(&shard.node, metrics);
@@ -512,6 +522,7 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
     shard.connections.counts.close();
     let was_ready = shard.life.stage() == Stage::Ready;
     shard.on_all(drain).await;
+    shard.owners.all_settled().await; // No log is between two stores, and none moves from now on.
     if served && was_ready {
         usage_file::stop(shard).await;
     }

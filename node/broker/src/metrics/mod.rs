@@ -567,6 +567,15 @@ metrics! {
     Counter "flowstone_shard_busy_seconds_total" [shard]
         "Time that a shard was busy." =
         |all, out| all.by_shard(out, |shard| seconds(shard.busy_nanos));
+    Gauge "flowstone_shard_partitions" [shard]
+        "Replicas that a shard owns." =
+        |all, out| all.by_shard(out, |shard| shard.partitions.len() as f64);
+    Counter "flowstone_shard_partition_moves_total" [shard]
+        "Replicas that a shard has taken over from other shards." =
+        |all, out| all.by_shard(out, |shard| shard.partitions_moved as f64);
+    Counter "flowstone_shard_messages_total" [shard]
+        "Messages between shards that a shard has sent and received." =
+        |all, out| all.by_shard(out, |shard| shard.messages as f64);
     Gauge "flowstone_shard_mailbox_jobs" [shard]
         "Queued messages from other shards." =
         |all, out| all.by_shard(out, |shard| shard.mailbox_jobs as f64);

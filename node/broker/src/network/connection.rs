@@ -314,7 +314,9 @@ async fn requests(
                 of_partitions = Some(fetches.hold(bytes));
             }
         }
-        if !is_of_follower {
+        if is_of_follower {
+            state.client.follows(shard.owners.generation());
+        } else {
             state.client.transfers(frame.len());
             if handle.socket.is_secured() {
                 state.client.stay();

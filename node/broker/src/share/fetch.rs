@@ -10,7 +10,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_replicas::fetch::memory::{Allowance, memory_for};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::local::Notify;
-use flowstone_runtime::{deadline, now, yield_now};
+use flowstone_runtime::{deadline, now, sleep, yield_now};
 use flowstone_shard::shard::Shard;
 use flowstone_shard::share::settings::Delivery;
 use flowstone_share::{Key, Text};
@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// How often a fetch looks again that has found some records, but fewer than `fetch.min.bytes`.
 const MIN_BYTES_LOOK: Duration = Duration::from_millis(20);
+/// How soon a fetch looks again whose partition changes its shard.
+const MOVE_LOOK: Duration = Duration::from_millis(2);
 
 /// One ShareFetch.
 #[derive(Clone)]
@@ -47,6 +49,8 @@ struct Round {
     found: Found,
     /// The bytes that the partitions have. It is `Some` if the round only counts them.
     surveyed: Option<usize>,
+    /// Whether a partition was left out because it changes its shard.
+    has_missed: bool,
 }
 
 /// Acquires records of `partitions`, in their order as far as the shards allow. The returned memory must live as long as the
@@ -57,14 +61,7 @@ pub async fn acquire(
     partitions: &[PartitionId],
     connection: &FetchWait,
 ) -> (Found, Held) {
-    let mut by_owner: Vec<(usize, Vec<PartitionId>)> = Vec::new();
-    for id in partitions {
-        let owner = shard.node.owner_of(*id);
-        match by_owner.iter_mut().find(|(other, _)| *other == owner) {
-            Some((_, ids)) => ids.push(*id),
-            None => by_owner.push((owner, vec![*id])),
-        }
-    }
+    let (mut by_owner, mut routed_in) = (Vec::new(), None);
     let (holder, woken) = (fetch.budget.ask.holder, Rc::new(Notify::new()));
     shard.shares.waiting.borrow_mut().insert(holder, Rc::clone(&woken));
     let budgets = shard.connections.memory.for_responses(false);
@@ -74,9 +71,13 @@ pub async fn acquire(
         if connection.is_over() {
             break Vec::new();
         }
+        if routed_in != Some(shard.owners.generation()) {
+            (by_owner, routed_in) = (route(shard, partitions), Some(shard.owners.generation()));
+        }
         let is_last = now() >= fetch.until;
         let surveyed = (!has_enough && !is_last).then_some(0);
-        let mut round = Round { budget: fetch.budget, found: Vec::new(), surveyed };
+        let mut round =
+            Round { budget: fetch.budget, found: Vec::new(), surveyed, has_missed: false };
         // The shards before the first one that lacks memory.
         let mut served = 0;
         for (owner, ids) in &by_owner {
@@ -113,11 +114,25 @@ pub async fn acquire(
                 by_owner.rotate_left(served); // The first shard gets the memory.
                 or(async { memory = budgets.response_with(lack).await }, connection.over()).await;
             }
+            _ if round.has_missed => sleep(MOVE_LOOK).await,
             _ => _ = deadline(fetch.until, or(next_wake, connection.over())).await,
         }
     };
     shard.shares.waiting.borrow_mut().remove(&holder);
     (found, memory.held)
+}
+
+/// Groups partitions by their shards, in the order of the first partition of each.
+fn route(shard: &Shard, partitions: &[PartitionId]) -> Vec<(usize, Vec<PartitionId>)> {
+    let mut by_owner: Vec<(usize, Vec<PartitionId>)> = Vec::new();
+    for id in partitions {
+        let owner = shard.owners.of(*id);
+        match by_owner.iter_mut().find(|(other, _)| *other == owner) {
+            Some((_, ids)) => ids.push(*id),
+            None => by_owner.push((owner, vec![*id])),
+        }
+    }
+    by_owner
 }
 
 impl Round {
@@ -142,6 +157,10 @@ async fn visit(
     for id in ids {
         if round.is_full() {
             break;
+        }
+        if !shard.owners.is_here(id) {
+            round.has_missed = true;
+            continue;
         }
         key.partition = id;
         let result = async {

@@ -62,7 +62,8 @@ pub fn enter(
     Ok(led)
 }
 
-async fn run(shard: Rc<Shard>, led: Rc<Led>) {
+/// The task of a share partition.
+pub async fn run(shard: Rc<Shard>, led: Rc<Led>) {
     match load(&shard, &led).await {
         Ok(state_epoch) => {
             let Err(why) = or(
@@ -89,6 +90,9 @@ async fn run(shard: Rc<Shard>, led: Rc<Led>) {
 
 /// Reads the state. Returns its epoch.
 async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
+    if let Some(epoch) = led.state_epoch.get() {
+        return Ok(epoch); // It comes from another shard.
+    }
     let read = Operation::Read { leader_epoch: led.leader_epoch.get().0 };
     let stored = loop {
         if led.users.borrow().is_empty() {
@@ -102,6 +106,7 @@ async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
         NO_OFFSET => SharePartition::begin(first_offset(shard, led).await?.0),
         start => SharePartition::load(start, &stored.batches),
     });
+    led.state_epoch.set(Some(stored.state_epoch));
     Ok(stored.state_epoch)
 }
 

@@ -94,7 +94,7 @@ async fn ask_once(shard: &Rc<Shard>, key: &Key, operation: Operation) -> Outcome
     if leader == shard.node.id {
         let key = key.clone();
         let ask = move |owner: &Rc<Shard>| owner.coordinators.share_states.ask(id, &key, operation);
-        return shard.call(shard.node.owner_of(id), ask).await;
+        return shard.call(shard.owners.of(id), ask).await;
     }
     let to = address(&image, leader, &shard.node.config.inter_broker_listener);
     let to = to.ok_or(ErrorCode::CoordinatorNotAvailable)?;

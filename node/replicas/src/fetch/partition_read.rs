@@ -124,6 +124,7 @@ pub async fn read_partition<K>(
     add(&traffic.fetch_requests, 1);
     match &attempt.result {
         Ok(read) => {
+            partition.log.count_read(read.bytes);
             if reader.is_follower() {
                 add(&traffic.replicated_out, read.bytes as u64);
                 partition.has_sent(read.bytes);

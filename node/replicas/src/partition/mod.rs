@@ -5,6 +5,7 @@
 //! leader does for followers and for the controller, `throttled.rs` slows replication.
 
 mod following;
+pub mod hand_over;
 mod leading;
 mod mirrored;
 pub mod shell;
@@ -85,6 +86,10 @@ impl Partition {
     pub fn open(id: PartitionId, topic: Arc<str>, log: Log, shell: Rc<Shell>) -> Self {
         let log = Rc::new(log);
         shell.opened(&log);
+        Self::of(id, topic, log, shell)
+    }
+
+    fn of(id: PartitionId, topic: Arc<str>, log: Rc<Log>, shell: Rc<Shell>) -> Self {
         let refused = Cell::new((LeaderEpoch::NONE, Instant::default()));
         let (traffic, throttled) = (Traffic::default(), Cell::default());
         Self { id, topic, log, traffic, shell, refused, throttled }

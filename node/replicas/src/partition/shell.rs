@@ -104,6 +104,12 @@ impl Shell {
         assert!(self.log.set(Rc::downgrade(log)).is_ok(), "a log is opened once");
     }
 
+    /// The same for a log and a replica that come from another shard.
+    pub fn continues(&self, log: &Rc<Log>, replica: Core) {
+        self.replica.replace(replica);
+        assert!(self.log.set(Rc::downgrade(log)).is_ok(), "a shell has one log");
+    }
+
     /// The replica, for questions.
     #[inline]
     pub fn replica(&self) -> Ref<'_, Core> {

@@ -22,6 +22,7 @@
 //! | `reads.rs` | what a consumer may read, epochs, the preferred read replica |
 //! | `rest.rs` | when a partition without traffic needs no look |
 //! | `waits.rs` | waiting requests and their deadlines |
+//! | `hand_over.rs` | whether a replica may change its shard |
 //! | `throttle.rs` | replication throttles |
 
 #![no_std]
@@ -30,6 +31,7 @@ extern crate alloc;
 mod confirm;
 mod effect;
 mod follower;
+mod hand_over;
 mod isr;
 mod leader;
 mod metadata;

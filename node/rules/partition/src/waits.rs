@@ -55,6 +55,12 @@ impl<A, W> Waits<A, W> {
         }
     }
 
+    /// The same acknowledgements as other values, and no wake-ups.
+    pub fn map_acks<B, V>(self, mut map: impl FnMut(A) -> B) -> Waits<B, V> {
+        let (committed, durable) = (self.committed.map(&mut map), self.durable.map(map));
+        Waits { committed, durable, changes: self.changes, ..Waits::new() }
+    }
+
     /// Keeps `wake` until the next ring or until `deadline`. It is returned once.
     pub fn wait(&mut self, on: On, deadline: Instant, wake: W) -> WaitKey {
         let number = self.next_number;
@@ -113,6 +119,11 @@ pub(crate) struct Acknowledgements<A> {
 impl<A> Acknowledgements<A> {
     const fn new() -> Self {
         Self { waiting: VecDeque::new(), earliest: Instant::NEVER }
+    }
+
+    fn map<B>(self, mut map: impl FnMut(A) -> B) -> Acknowledgements<B> {
+        let waiting = self.waiting.into_iter().map(|(end, until, ack)| (end, until, map(ack)));
+        Acknowledgements { waiting: waiting.collect(), earliest: self.earliest }
     }
 
     pub fn push(&mut self, end: Offset, deadline: Instant, ack: A) {

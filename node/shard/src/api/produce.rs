@@ -94,6 +94,7 @@ type Place = (usize, usize);
 struct Entry {
     place: Place,
     id: PartitionId,
+    /// It is looked up just before the batch is sent, because partitions move.
     owner: usize,
     batch: Checked,
 }
@@ -188,10 +189,7 @@ async fn begin(
             };
             match checked {
                 Err(refusal) => fill(&mut answer.partition_responses[at], &Err(refusal)),
-                Ok((id, batch)) => {
-                    let owner = shard.node.owner_of(id);
-                    entries.push(Entry { place, id, owner, batch });
-                }
+                Ok((id, batch)) => entries.push(Entry { place, id, owner: shard.index, batch }),
             }
         }
         begun.response.responses.push(answer);
@@ -209,16 +207,31 @@ async fn begin(
             begun.fill(place, &Err(refusal));
         }
     }
-    // Stable, so that the batches of a partition keep their order.
-    entries.sort_by_key(|entry| entry.owner);
-    let mut entries = entries.into_iter();
-    while let Some(&Entry { owner, .. }) = entries.as_slice().first() {
+    let (mut entries, mut routed_in) = (entries.into_iter(), None);
+    while !entries.as_slice().is_empty() {
+        if routed_in != Some(shard.owners.generation()) {
+            if shard.owners.holds_any() {
+                Box::pin(shard.owners.settled(entries.as_slice().iter().map(|it| it.id))).await;
+            }
+            routed_in = Some(shard.owners.generation());
+            for entry in entries.as_mut_slice() {
+                entry.owner = shard.owners.of(entry.id);
+            }
+            // Stable, so that the batches of a partition keep their order.
+            entries.as_mut_slice().sort_by_key(|entry| entry.owner);
+        }
+        let owner = entries.as_slice()[0].owner;
         client.touches(owner);
         let count = entries.as_slice().partition_point(|entry| entry.owner == owner);
         let mut hanging = Vec::new();
         if !produce_room::is_at(shard, owner) {
             let ids = entries.as_slice()[..count].iter().map(|entry| entry.id);
             hanging = Box::pin(produce_room::wait(shard, owner, ids)).await;
+            let has_moved =
+                |it: &Entry| shard.owners.is_held(it.id) || shard.owners.of(it.id) != owner;
+            if entries.as_slice()[..count].iter().any(has_moved) {
+                continue;
+            }
         }
         let mut away = Vec::new();
         if owner == shard.index {
@@ -298,7 +311,8 @@ pub async fn append_own(
             commit(appended, waits, until).await.map(drop)
         }
     };
-    shard.call(shard.node.owner_of(id), work).await
+    shard.owners.all_settled().await;
+    shard.call(shard.owners.of(id), work).await
 }
 
 impl Begun {

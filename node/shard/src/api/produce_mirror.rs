@@ -48,7 +48,7 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
     let Call { shard, client, permissions, reply_to, began } = call;
     let until = began.after(Duration::from_millis(request.timeout_ms.max(0) as u64));
     let mut response = ProduceResponse::default();
-    let mut by_owner: BTreeMap<usize, Vec<(Place, Write)>> = BTreeMap::new();
+    let mut checked = Vec::new();
     for (topic_at, topic) in request.topic_data.into_iter().enumerate() {
         // The name is copied, because a slice of the frame would keep all records in memory.
         let answer = TopicProduceResponse::default().with_name(topic_name(&topic.name));
@@ -58,22 +58,22 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
             response.responses[topic_at].partition_responses.push(answer);
             let id = permissions.partition_to_write(&topic.name, topic.topic_id, data.index);
             match id.and_then(|id| check(shard, client, id, data)) {
-                Ok(write) => {
-                    by_owner
-                        .entry(shard.node.owner_of(write.id))
-                        .or_default()
-                        .push(((topic_at, at), write));
-                }
+                Ok(write) => checked.push(((topic_at, at), write)),
                 Err(refusal) => fill(&mut response, (topic_at, at), Err(refusal)),
             }
         }
     }
-    let mut answers = Vec::new();
-    for (owner, mut writes) in by_owner {
+    let mut with_room = Vec::new();
+    for (owner, mut writes) in by_owner(shard, checked) {
         let hanging = produce_room::wait(shard, owner, writes.iter().map(|(_, it)| it.id)).await;
         for (place, _) in writes.extract_if(.., |(_, write)| hanging.contains(&write.id)) {
             fill(&mut response, place, Err(ErrorCode::RequestTimedOut.into()));
         }
+        with_room.append(&mut writes);
+    }
+    shard.owners.all_settled().await;
+    let mut answers = Vec::new();
+    for (owner, writes) in by_owner(shard, with_room) {
         let work = move |owner: &Rc<Shard>| {
             let append = |(place, write)| (place, append(owner, write, until));
             commit_all(writes.into_iter().map(append).collect(), until)
@@ -92,6 +92,14 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
         }
         counted(response).encode(&shard, reply_to, began)
     })
+}
+
+fn by_owner(shard: &Shard, writes: Vec<(Place, Write)>) -> BTreeMap<usize, Vec<(Place, Write)>> {
+    let mut by_owner: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+    for (place, write) in writes {
+        by_owner.entry(shard.owners.of(write.id)).or_default().push((place, write));
+    }
+    by_owner
 }
 
 fn check(

@@ -109,7 +109,7 @@ pub async fn read(
         if notes_names && name.is_none() {
             *name = shard.view.topic_name(key.topic_id);
         }
-        Ok(Found { id, owner: shard.node.owner_of(id) })
+        Ok(Found { id, owner: shard.owners.of(id) })
     };
     let memory = &shard.connections.memory;
     let (budgets, mut has_waited) = (memory.for_responses(is_follower), false);
@@ -354,7 +354,9 @@ impl Round<'_> {
             let claim = |has: usize| has.min(usize::try_from(wanted.max_bytes).unwrap_or(0)).max(1);
             let partition = match due.at(place).found() {
                 Err(refusal) => Err(refusal.clone()),
-                Ok(Found { id, owner }) if owner == shard.index => shard.replicas.for_reading(id),
+                Ok(Found { id, owner }) if owner == shard.index && shard.owners.is_here(id) => {
+                    shard.replicas.for_reading(id)
+                }
                 Ok(Found { id, owner }) => {
                     let (wanted, watch) =
                         (wanted.without_key(), needs_watch.then(|| watch.clone()));

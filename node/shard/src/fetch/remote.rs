@@ -9,6 +9,7 @@ use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::fetch::watch::WatchRef;
 use flowstone_types::PartitionId;
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::rc::Rc;
 
 /// One partition to read.
@@ -104,7 +105,15 @@ async fn read_here(
     wants_all: bool,
 ) -> Results {
     let mut attempts = Vec::with_capacity(reads.len());
-    for RemoteRead { place, id, wanted, room, watch, .. } in reads {
+    for read in reads {
+        if !shard.owners.is_here(read.id) {
+            let of_owner;
+            (of_owner, memory) =
+                pass_on(Rc::clone(&shard), reader.clone(), read, memory, wants_all).await;
+            attempts.extend(of_owner);
+            continue;
+        }
+        let RemoteRead { place, id, wanted, room, watch, .. } = read;
         let attempt = match shard.replicas.for_reading(id) {
             Ok(partition) => {
                 if let Some(watch) = &watch
@@ -119,4 +128,23 @@ async fn read_here(
         attempts.push((place, attempt));
     }
     (attempts, memory)
+}
+
+/// Reads a partition that moves to another shard, or has moved since the fetch looked it up.
+#[cold]
+fn pass_on(
+    shard: Rc<Shard>,
+    reader: Reader,
+    read: RemoteRead,
+    memory: Allowance,
+    wants_all: bool,
+) -> Pin<Box<dyn Future<Output = Results>>> {
+    Box::pin(async move {
+        shard.owners.settled(std::iter::once(read.id)).await;
+        let owner = shard.owners.of(read.id);
+        let work = move |owner: &Rc<Shard>| {
+            read_here(Rc::clone(owner), reader, vec![read], memory, wants_all)
+        };
+        shard.call(owner, work).await
+    })
 }

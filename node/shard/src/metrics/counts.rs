@@ -28,6 +28,8 @@ pub struct ShardMetrics {
     apart: Cell<Totals>,
     /// The batches that never reached a partition, by topic.
     refused: RefCell<BTreeMap<Uuid, Totals>>,
+    /// Partitions that this shard has taken over from others.
+    pub partitions_moved: Cell<u64>,
     /// Failed accepts. Only shard 0 counts them.
     pub accepts_failed: Cell<u64>,
     /// Partitions of transactional writes that the coordinator has not verified.
@@ -95,6 +97,7 @@ impl Default for ShardMetrics {
     fn default() -> Self {
         let idle = Idle { looked: Instant::default(), busy_nanos: 0, share: 1.0 };
         Self {
+            partitions_moved: Cell::new(0),
             requests: RefCell::default(),
             idle: Cell::new(idle),
             apart: Cell::default(),

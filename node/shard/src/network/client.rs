@@ -12,7 +12,7 @@ use flowstone_tls::printable;
 use flowstone_types::{Timestamp, Uuid};
 use flowstone_wire::usage::User;
 use flowstone_wire::{RequestHeader, string};
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -23,8 +23,10 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// After this many uses of partitions, the client's shard is chosen and counting starts again.
 const HABIT_TOUCHES: u32 = 64;
-/// The connection moves if at least this many of them were for one other shard: three quarters.
-const MOVE_TOUCHES: u32 = HABIT_TOUCHES / 4 * 3;
+/// The connection moves if at least so many eighths of them were for one other shard.
+const MOVE_EIGHTHS: u32 = 6;
+/// It returns to its first shard if fewer eighths were for its present one.
+const STAY_EIGHTHS: u32 = 5;
 /// A larger request or response costs much more than a message to another shard.
 const MOVE_BYTES_MAX: usize = 128 << 10;
 
@@ -40,6 +42,10 @@ pub struct Client {
     pub limits: Limits,
     uses: Uses,
     habit: Cell<Habit>,
+    /// The shard that the listener has chosen for it, once that matters.
+    first_shard: OnceCell<usize>,
+    /// For a follower: the generation of the partitions' owners at its last fetch.
+    followed_in: Option<u64>,
 }
 
 impl Deref for Client {
@@ -85,6 +91,8 @@ struct Habit {
     of_candidate: u32,
     lead: u32,
     stays: bool,
+    /// The next request that uses partitions decides alone.
+    is_urgent: bool,
 }
 
 impl Client {
@@ -107,6 +115,8 @@ impl Client {
             limits: Limits::default(),
             uses: Uses::default(),
             habit: Cell::default(),
+            first_shard: OnceCell::new(),
+            followed_in: None,
         }
     }
 
@@ -184,7 +194,7 @@ impl Client {
         self.habit.set(habit);
     }
 
-    /// Keeps the connection on its shard for now, because it has work that costs more than a move saves. Otherwise the encryption
+    /// Keeps the connection on its first shard for now, because it has work that costs more than a move saves. Otherwise the encryption
     /// and decompression for all clients of a busy partition would share one core.
     pub fn stay(&self) {
         self.habit.update(|habit| Habit { stays: true, ..habit });
@@ -197,16 +207,26 @@ impl Client {
         }
     }
 
-    /// The shard that this connection should move to, if most of its last requests were for one other than
-    /// `here`.
+    /// Notes a fetch of a follower. Its partitions usually share a shard here too, and producers wait for each of its hops. So
+    /// its shard is chosen after its first fetch, and again once the `generation` of the owners has changed.
+    pub fn follows(&mut self, generation: u64) {
+        if self.followed_in.replace(generation) != Some(generation) {
+            self.habit.set(Habit { is_urgent: true, ..Habit::default() });
+        }
+    }
+
+    /// The shard that this connection should move to, unless that is `here`: the one of most of its last requests, or else its
+    /// first one. So connections spread out again with their partitions.
     pub fn better_home(&self, here: usize) -> Option<usize> {
         let habit = self.habit.get();
-        if habit.touches < HABIT_TOUCHES {
+        if habit.touches < if habit.is_urgent { 1 } else { HABIT_TOUCHES } {
             return None;
         }
         self.habit.set(Habit::default());
-        (!habit.stays && habit.candidate != here && habit.of_candidate >= MOVE_TOUCHES)
-            .then_some(habit.candidate)
+        let first = *self.first_shard.get_or_init(|| here);
+        let eighths = if habit.candidate == here { STAY_EIGHTHS } else { MOVE_EIGHTHS };
+        let is_drawn = !habit.stays && habit.of_candidate * 8 >= habit.touches * eighths;
+        Some(if is_drawn { habit.candidate } else { first }).filter(|home| *home != here)
     }
 }
 
@@ -237,6 +257,23 @@ mod tests {
         drop(header);
         assert_eq!(client.id.as_deref(), Some("me"));
         assert!(frame.is_unique());
+    }
+
+    #[test]
+    fn a_follower_moves_at_once_and_returns_when_its_partitions_are_spread() {
+        let mut client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
+        let mut home_after = |generation, owners: &[usize], here| {
+            client.follows(generation);
+            for owner in owners {
+                client.touches(*owner);
+            }
+            client.better_home(here)
+        };
+        assert_eq!(home_after(0, &[3], 7), Some(3));
+        assert_eq!(home_after(0, &[4], 3), None, "no partition has moved");
+        assert_eq!(home_after(2, &[4], 3), Some(4));
+        assert_eq!(home_after(2, &[4, 4, 5].repeat(22), 4), None);
+        assert_eq!(home_after(2, &[4, 5].repeat(32), 4), Some(7));
     }
 
     #[test]

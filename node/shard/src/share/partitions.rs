@@ -53,6 +53,8 @@ pub struct Led {
     pub partition: Rc<Partition>,
     /// The epoch in which it is led.
     pub leader_epoch: Cell<LeaderEpoch>,
+    /// The epoch of its state at the share coordinator, once the state is loaded.
+    pub state_epoch: Cell<Option<i32>>,
     /// The group's configs at the last request.
     pub delivery: Cell<Delivery>,
     state: RefCell<State>,
@@ -72,6 +74,17 @@ pub struct Led {
     pub record_bytes: Cell<usize>,
 }
 
+/// A share partition between two shards. All of its changes are stored.
+pub struct DetachedShare {
+    /// Its group and partition.
+    pub key: Key,
+    leader_epoch: LeaderEpoch,
+    state_epoch: Option<i32>,
+    delivery: Delivery,
+    core: SharePartition,
+    users: BTreeMap<Holder, Option<usize>>,
+}
+
 enum State {
     Loading,
     Serving(SharePartition),
@@ -85,6 +98,7 @@ impl Led {
             key,
             leader_epoch: Cell::new(partition.leader_epoch()),
             partition,
+            state_epoch: Cell::new(None),
             delivery: Cell::new(delivery),
             state: RefCell::new(State::Loading),
             users: RefCell::default(),
@@ -94,6 +108,40 @@ impl Led {
             settled: Notify::new(),
             reading: Semaphore::new(1),
             record_bytes: Cell::new(RECORD_BYTES_ASSUMED),
+        }
+    }
+
+    /// Takes its state out and ends its task, if it serves and all of its changes and dead letters are stored.
+    pub fn detach(&self) -> Option<DetachedShare> {
+        let is_done =
+            self.with(|core| core.version() == self.stored.get() && !core.has_dead_letters());
+        if !matches!(is_done, Ok(Some(true))) {
+            return None;
+        }
+        let ended = State::Ended(ErrorCode::NotLeaderOrFollower.into());
+        let State::Serving(core) = self.state.replace(ended) else {
+            unreachable!("it has a version")
+        };
+        self.changed.notify_all();
+        Some(DetachedShare {
+            key: self.key.clone(),
+            leader_epoch: self.leader_epoch.get(),
+            state_epoch: self.state_epoch.get(),
+            delivery: self.delivery.get(),
+            core,
+            users: self.users.take(),
+        })
+    }
+
+    /// A share partition that goes on where it was detached.
+    pub fn attach(share: DetachedShare, partition: Rc<Partition>) -> Self {
+        Self {
+            leader_epoch: Cell::new(share.leader_epoch),
+            state_epoch: Cell::new(share.state_epoch),
+            stored: Cell::new(share.core.version()),
+            state: RefCell::new(State::Serving(share.core)),
+            users: RefCell::new(share.users),
+            ..Self::new(share.key, partition, share.delivery)
         }
     }
 

@@ -23,7 +23,7 @@ pub async fn ask(shard: &Rc<Shard>, id: &str, operation: Operation) -> Result<Re
     let partition = partition_of(&shard.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
     let request = Request { transactional_id: Text::from(id), operation };
     let ask = move |shard: &Rc<Shard>| shard.coordinators.transactions.ask(partition, request);
-    let answer = shard.call(shard.node.owner_of(partition), ask).await;
+    let answer = shard.call(shard.owners.of(partition), ask).await;
     // These responses have no room for a message.
     let why = match answer {
         Err(Error::NotEnabled) => check_enabled(&shard.view.image()).err().map(|why| why.text()),
@@ -62,7 +62,7 @@ pub async fn describe(shard: &Rc<Shard>, id: &str) -> Result<Transaction, ErrorC
     let id = Text::from(id);
     let describe =
         move |shard: &Rc<Shard>| ready(shard.coordinators.transactions.describe(partition, &id));
-    let found = shard.call(shard.node.owner_of(partition), describe).await;
+    let found = shard.call(shard.owners.of(partition), describe).await;
     found.map_err(code_of)?.ok_or(ErrorCode::TransactionalIdNotFound)
 }
 

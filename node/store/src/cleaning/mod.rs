@@ -231,7 +231,7 @@ impl Store {
             }
             if let Some(Due { config, backlog, .. }) = next_pass(&log, clock.now()) {
                 let is_urgent = config.has_deadline() || config.early_roll_bytes.is_some();
-                due.push((is_urgent, backlog.dirty_ratio(), log));
+                due.push((is_urgent, backlog.dirty_ratio(), Rc::downgrade(&log)));
             }
         }
         due.sort_by(|a, b| b.0.cmp(&a.0).then(b.1.total_cmp(&a.1)));
@@ -241,6 +241,8 @@ impl Store {
             if !is_urgent && now().since(*since.get_or_insert_with(now)) > round {
                 return true;
             }
+            // A log that waits for its pass may have changed its shard.
+            let Some(log) = log.upgrade() else { continue };
             match pass::run(&log, at, clock).await {
                 Ok(is_short) => has_more |= is_short,
                 Err(stop) => cleaning_stopped(&log, &stop),

@@ -25,6 +25,7 @@ use thiserror::Error;
 use tracing::{error, info};
 
 use crate::error::StorageError;
+use crate::hand_over::Departure;
 use crate::log::{Health, Inner, Log, State};
 use crate::store::Store;
 use futures::{discard_futures, make_future};
@@ -99,6 +100,7 @@ impl State {
     /// Whether the log is about to leave its directory, whose journal must not have any of it then.
     pub fn avoids_journal(&self) -> bool {
         self.moving.as_ref().is_some_and(|moving| moving.avoids_journal)
+            || !matches!(self.departure, Departure::Stays)
     }
 }
 

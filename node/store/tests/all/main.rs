@@ -12,6 +12,7 @@ mod epochs;
 mod faults;
 mod follower;
 mod golden;
+mod hand_over;
 mod index_memory;
 mod indexes;
 mod journal;

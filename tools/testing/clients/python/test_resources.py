@@ -35,7 +35,13 @@ ALTER_CONFIGS = 33
 def make_node(new_broker):
     def make(settings=None):
         port = free_port()
-        usual = {"flowstone.metrics.listener": f"127.0.0.1:{port}", "flowstone.shards": "2", "flowstone.memory.bytes": str(LIMIT), "log.retention.ms": "-1"}
+        usual = {
+            "flowstone.metrics.listener": f"127.0.0.1:{port}",
+            "flowstone.shards": "2",
+            "flowstone.shard.placement": "fixed",
+            "flowstone.memory.bytes": str(LIMIT),
+            "log.retention.ms": "-1",
+        }
         node = new_broker(kind=Flowstone, settings=usual | (settings or {}))
         node.metrics_url = f"http://127.0.0.1:{port}/metrics"
         return node

@@ -20,6 +20,8 @@ const TAIL_LINES: usize = 20;
 /// Adds the arguments of `flowstoned dev` with a free port, one shard, and these `key=value` pairs.
 pub fn dev(mut command: Command, data: &Path, keys: &[&str]) -> Command {
     command.args(["dev", "--port", "0", "--set", "flowstone.shards=1", "--data"]).arg(data);
+    // A test that asks for more shards wants its partitions on several of them.
+    command.args(["--set", "flowstone.shard.placement=fixed"]);
     command.args(keys.iter().flat_map(|key| ["--set", key]));
     command
 }

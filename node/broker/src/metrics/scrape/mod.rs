@@ -82,6 +82,10 @@ pub struct Scrape {
 pub struct OfShard {
     /// Time that it worked, in nanoseconds.
     pub busy_nanos: u64,
+    /// Messages that it has sent to shards, and received.
+    pub messages: u64,
+    /// Partitions that it has taken over from other shards.
+    pub partitions_moved: u64,
     /// Jobs in its mailbox.
     pub mailbox_jobs: usize,
     /// Open connections, by listener.
@@ -125,7 +129,8 @@ pub struct OfShard {
     pub isr_expands: u64,
     /// Changes of ISRs that the controller has refused.
     pub isr_refused: u64,
-    partitions: Vec<OfPartition>,
+    /// Its replicas.
+    pub partitions: Vec<OfPartition>,
     apart: Totals,
     /// The batches that never reached a partition, by topic.
     refused: BTreeMap<Uuid, Totals>,
@@ -233,6 +238,8 @@ impl OfShard {
         });
         Self {
             busy_nanos: busy_nanos(),
+            messages: shard.mail.messages(),
+            partitions_moved: shard.metrics.partitions_moved.get(),
             mailbox_jobs: shard.mail.queue_depths().nth(shard.index).unwrap_or(0),
             connections,
             logins: shard.metrics.logins(),
@@ -274,7 +281,7 @@ impl Scrape {
     /// Collects the figures of every shard. Runs on the shard that has the controller and the listeners.
     pub async fn gather(shard: &Rc<Shard>) -> Self {
         let shards =
-            shard.on_all(|shard: Rc<Shard>| async move { OfShard::look(&shard).await }).await;
+            shard.survey(|shard: Rc<Shard>| async move { OfShard::look(&shard).await }).await;
         let mut dirs = Vec::new();
         for (dir, volume) in shard.node.dirs.iter().zip(&shard.node.volumes) {
             let (path, space) = (dir.path().display().to_string(), volume.space().await);

@@ -1,0 +1,216 @@
+//! Gives an open log to the store of another shard.
+//!
+//! First the log leaves this shard's journal, while it goes on in its segments. Then its commits pause, and its state goes to
+//! the other shard, with the batches that wait. That step changes no file, so a power loss finds nothing half done.
+//!
+//! Invariants:
+//! - No journal of this shard has records of the partition. The next owner could not keep a replay from undoing its truncations.
+//! - No task of this shard refers to the log. Its reference count proves that.
+
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use flowstone_log::{Activity, Log as Core};
+use flowstone_runtime::{deadline, now};
+use flowstone_types::{Instant, Offset, PartitionId};
+
+use crate::cleaning::Cleaning;
+use crate::ends::Ends;
+use crate::gather::gather;
+use crate::log::{Health, Inner, Log, Pending, State, Unflushed, Watcher, Writer};
+use crate::opening::Identity;
+use crate::store::Store;
+use crate::tail::{Tail, Waiting};
+use crate::tasks::Guard;
+use crate::traffic::LogTraffic;
+
+/// So much of a log's tail is copied to its next shard, for the readers at its end.
+const TAIL_BYTES_MAX: usize = 128 << 10;
+
+/// How far a log is on its way to another shard.
+#[derive(Default)]
+pub(crate) enum Departure {
+    #[default]
+    Stays,
+    /// Its commits go to its segments.
+    AvoidsJournal,
+    /// The same, and no journal has its records.
+    Prepared,
+    /// The same, and it has no commits.
+    Paused { _suspended: Guard },
+}
+
+/// A log between two shards.
+pub struct DetachedLog {
+    dir: usize,
+    path: PathBuf,
+    topic: Arc<str>,
+    id: PartitionId,
+    stored_high_watermark: Offset,
+    traffic: LogTraffic,
+    core: Core,
+    waiting: Vec<Waiting>,
+    tail: Tail,
+    writer: Writer,
+    is_home_durable: bool,
+    ends: Ends,
+    high_watermark: Option<Offset>,
+    cleaning: Cleaning,
+    unretired: Vec<Offset>,
+    unflushed: Unflushed,
+    touched: bool,
+}
+
+impl Store {
+    /// Has these logs leave the journal. Returns those that have done so by `until`. Each of them must then be detached, or be
+    /// told to [`Log::stay`].
+    pub async fn prepare_to_detach(&self, logs: Vec<Log>, until: Instant) -> Vec<PartitionId> {
+        let logs = gather(logs, |log| avoid_journal(log, until)).await;
+        let logs = logs.into_iter().flatten().collect();
+        gather(logs, |log| leave_journal(log, until)).await.into_iter().flatten().collect()
+    }
+
+    /// Pauses the commits of prepared logs. It waits for the running ones until `until`.
+    pub async fn pause_to_detach(&self, logs: Vec<Log>, until: Instant) {
+        gather(logs, |Log(log)| pause(log, until)).await;
+    }
+
+    /// Takes over a log of another shard. It does nothing until [`Log::stay`].
+    pub fn attach(&self, log: DetachedLog, watcher: Rc<dyn Watcher>) -> Log {
+        let room_waiting = log.waiting.iter().map(|batch| batch.bytes.len()).sum();
+        let state = State {
+            pending: log.waiting.into_iter().map(Pending::Batch).collect(),
+            tail: log.tail.copy_newest(TAIL_BYTES_MAX),
+            is_home_durable: log.is_home_durable,
+            ends: log.ends,
+            high_watermark: log.high_watermark,
+            cleaning: log.cleaning,
+            unretired: log.unretired,
+            unflushed: log.unflushed,
+            room_waiting,
+            ..State::new(log.core, log.writer, Vec::new(), !log.touched)
+        };
+        let (memory, traffic) = (state.tail.memory(), log.traffic);
+        let identity = Identity { dir: log.dir, path: log.path, topic: log.topic, id: log.id };
+        let log = self.new_log(identity, state, log.stored_high_watermark, watcher, false);
+        self.0.logs.borrow_mut().insert(log.0.id, log.clone());
+        log.0.disk().room.take(room_waiting);
+        log.0.follow_cleanup_policy();
+        log.0.count_traffic(traffic);
+        self.0.tail_used(log.0.id, memory);
+        log
+    }
+}
+
+impl Log {
+    /// Has the log go on as usual on this shard.
+    pub fn stay(&self) {
+        let departure = std::mem::take(&mut self.0.state.borrow_mut().departure);
+        drop(departure);
+        resume(&self.0);
+    }
+
+    /// Whether it is paused, and only the store and this value refer to it.
+    pub fn may_detach(&self) -> bool {
+        let state = self.0.state.borrow();
+        matches!(state.departure, Departure::Paused { .. })
+            && Rc::strong_count(&self.0) == 2
+            && is_healthy(&self.0)
+            && state.unwritten_bytes() == 0
+            && state.sealing.is_empty()
+            && state.pending.iter().all(|it| matches!(it, Pending::Batch(_)))
+    }
+
+    /// Takes the log out of its store. [`Log::may_detach`] must allow it.
+    pub fn detach(self) -> DetachedLog {
+        assert!(self.may_detach(), "a log is detached only at rest");
+        let shard = self.0.shard.clone();
+        self.0.committer().journal.segments_removed(); // Its old frames must not outlast retention on the other shard.
+        shard.logs.borrow_mut().remove(&self.0.id);
+        shard.forget_log(self.0.id);
+        let log = Rc::into_inner(self.0).expect("nothing else refers to it");
+        let (dir, path) = (log.dir(), log.path().to_path_buf());
+        let state = log.state.into_inner();
+        shard.disks[dir].room.give(state.room_waiting + state.room_in_flight);
+        shard.active_indexes.set(shard.active_indexes.get() - state.index_bytes);
+        let batch = |pending| match pending {
+            Pending::Batch(batch) => batch,
+            Pending::Seal(_) | Pending::Move(_) => unreachable!("only batches wait"),
+        };
+        DetachedLog {
+            dir,
+            path,
+            topic: log.topic,
+            id: log.partition,
+            stored_high_watermark: log.stored_high_watermark,
+            traffic: log.traffic.get(),
+            core: state.core,
+            waiting: state.pending.into_iter().map(batch).collect(),
+            tail: state.tail,
+            writer: state.writer,
+            is_home_durable: state.is_home_durable,
+            ends: state.ends,
+            high_watermark: state.high_watermark,
+            cleaning: state.cleaning,
+            unretired: state.unretired,
+            unflushed: state.unflushed,
+            touched: state.touched,
+        }
+    }
+}
+
+fn is_healthy(log: &Inner) -> bool {
+    matches!(log.state.borrow().health, Health::Online) && !log.shard.closed.get()
+}
+
+/// Whether it is healthy, and has no task that takes long.
+fn may_leave(log: &Inner) -> bool {
+    let lasting = [Activity::Pass, Activity::Move, Activity::Retention, Activity::Suspend];
+    is_healthy(log) && !lasting.into_iter().any(|activity| log.tasks.has(activity))
+}
+
+fn resume(log: &Rc<Inner>) {
+    if log.state.borrow().goes_on() {
+        log.resume();
+    }
+}
+
+/// Returns the log once none of its batches is on the way to the journal.
+async fn avoid_journal(log: Log, until: Instant) -> Option<Log> {
+    if !may_leave(&log.0) {
+        return None;
+    }
+    let has_ended = deadline(until, log.0.tasks.begin(Activity::Suspend)).await.is_some();
+    if has_ended {
+        log.0.state.borrow_mut().departure = Departure::AvoidsJournal;
+    }
+    resume(&log.0);
+    has_ended.then_some(log)
+}
+
+async fn leave_journal(log: Log, until: Instant) -> Option<PartitionId> {
+    let is_wanted = || now() < until && is_healthy(&log.0);
+    let release = async {
+        for committer in &log.0.shard.committers {
+            committer.journal.release_deleted(log.id(), is_wanted).await?;
+        }
+        log.0.committer().journal.release_below(&log.0, Offset(i64::MAX), is_wanted).await
+    };
+    let is_released = release.await.is_ok();
+    let departure = if is_released { Departure::Prepared } else { Departure::Stays };
+    log.0.state.borrow_mut().departure = departure;
+    is_released.then(|| log.id())
+}
+
+async fn pause(log: Rc<Inner>, until: Instant) {
+    if !matches!(log.state.borrow().departure, Departure::Prepared) || !may_leave(&log) {
+        return;
+    }
+    let Some(guard) = deadline(until, log.tasks.begin(Activity::Suspend)).await else { return };
+    if is_healthy(&log) && log.state.borrow().unwritten_bytes() == 0 {
+        log.committer().forget(&log);
+        log.disk().write_back.forget(&log);
+        log.state.borrow_mut().departure = Departure::Paused { _suspended: guard };
+    }
+}
