@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flowstone_batch::Codec;
 use flowstone_broker::{Boot, Probe, Served};
-use flowstone_config::Config;
+use flowstone_config::{Config, ShardPlacement};
 use flowstone_runtime::sim::{Control, MachineId, World};
 
 use crate::members::Members;
@@ -110,7 +110,9 @@ pub fn play(world: &World) -> Stats {
 
 /// Starts the daemon so that its writes take both routes, and counts them.
 fn start_watched(control: &Control, machine: MachineId, shards: usize, commits: &Commits) {
-    let boot = Boot::new(dev_config(), shards, MEMORY_BYTES, Served::Dev, BTreeMap::new());
+    let mut config = dev_config();
+    config.settings.shard_placement = drawn_placement(control, shards);
+    let boot = Boot::new(config, shards, MEMORY_BYTES, Served::Dev, BTreeMap::new());
     boot.route_by(drawn_limits());
     let commits = commits.clone();
     let watch = move |probe: Probe| commits.watch(move || probe.commits());
@@ -123,9 +125,16 @@ pub fn start(control: &Control, machine: MachineId, shards: usize, memory_bytes:
     run(control, machine, shards, memory_bytes, dev_config(), Served::Dev);
 }
 
+/// How one run of a node places its partitions. Each move empties a journal, so half of the runs have few or none.
+pub fn drawn_placement(control: &Control, shards: usize) -> ShardPlacement {
+    use ShardPlacement::{Fixed, Load, Random};
+    if shards == 1 { Load } else { [Fixed, Load, Random, Random][control.random() as usize % 4] }
+}
+
 fn dev_config() -> Config {
     let set = [
         ("offsets.topic.num.partitions", "3"),
+        ("flowstone.shard.placement", "fixed"),
         // As soon as the broker looks after its logs, once a second.
         ("log.retention.check.interval.ms", "500"),
         // Committed offsets are compacted once a second.

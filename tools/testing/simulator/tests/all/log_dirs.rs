@@ -176,7 +176,8 @@ fn alone(world: &World) -> Stats {
             ("log.retention.check.interval.ms", "500"),
         ]
         .map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let config = Config::dev(DIRS[0], PORT, &set).unwrap().config;
+        let mut config = Config::dev(DIRS[0], PORT, &set).unwrap().config;
+        config.settings.shard_placement = broker::drawn_placement(&control, shards);
         broker::run(&control, machine, shards, 16 << 20, config, Served::Dev);
     };
     play(world, vec![(machine, Box::new(boot))], async {})

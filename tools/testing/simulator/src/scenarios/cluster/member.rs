@@ -17,7 +17,7 @@ use flowstone_runtime::{fs, sleep, wall_clock};
 use flowstone_types::{NodeId, Uuid};
 
 use super::witness::Witness;
-use crate::scenarios::broker::run_probed;
+use crate::scenarios::broker::{drawn_placement, run_probed};
 
 /// What clients connect to.
 pub const PORT: u16 = 9092;
@@ -141,15 +141,12 @@ impl Member {
     /// Starts it with so much memory, and without the checks after each step. `started` gets a probe of each shard.
     pub fn boot_probed(&self, control: &Control, memory_bytes: u64, started: Rc<dyn Fn(Probe)>) {
         let Self { machine, shards, .. } = *self;
-        run_probed(
-            control,
-            machine,
-            shards,
-            memory_bytes,
-            self.config(),
-            Served::Formatted,
-            started,
-        );
+        let mut config = self.config();
+        let shards = config.settings.shards.map_or(shards, |count| count as usize);
+        if !self.properties.contains("flowstone.shard.placement=") {
+            config.settings.shard_placement = drawn_placement(control, shards);
+        }
+        run_probed(control, machine, shards, memory_bytes, config, Served::Formatted, started);
     }
 
     /// Writes what `flowstone format` writes.

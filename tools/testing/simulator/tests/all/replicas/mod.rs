@@ -7,6 +7,7 @@ mod control_plane;
 mod data_path;
 mod membership;
 mod pending_offsets;
+mod placement;
 mod producer;
 mod producer_state;
 mod quiet;

@@ -25,9 +25,8 @@ const TOPIC: &str = "t";
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Several times the `replica.lag.time.max.ms` of these clusters.
 const LONG: Duration = Duration::from_secs(5);
-/// Retention as by default, and checkpoints more often.
-const PROPERTIES: &str =
-    "log.retention.check.interval.ms=300000\nlog.flush.offset.checkpoint.interval.ms=2000\n";
+/// Retention as by default, and checkpoints more often. Partitions stay spread over the shards.
+const PROPERTIES: &str = "log.retention.check.interval.ms=300000\nlog.flush.offset.checkpoint.interval.ms=2000\nflowstone.shard.placement=fixed\n";
 
 /// A controller and brokers 2 to 4. Broker 2 leads all partitions. Only it may have several shards.
 struct Cluster {

@@ -210,3 +210,24 @@ fn a_share_coordinator_is_unloaded_when_its_replica_is_reassigned() {
         assert!(trace.contains("another broker coordinates the share partitions"));
     });
 }
+
+#[test]
+fn records_keep_their_locks_when_their_partition_changes_its_shard() {
+    let moving = "flowstone.shards=3\nflowstone.shard.placement=random\n";
+    Cluster::with_properties(&[ONE_COORDINATOR, moving].concat(), |cluster, _| async move {
+        cluster.place("t", &[4]).await;
+        assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
+        let partition = ShareConsumer::default().assigned(&cluster, 0).await;
+        let mut session = Session::new(&cluster, 4, partition).await;
+        assert_eq!(session.fetch_through(0).await, [0]);
+        cluster.control.keep_trace(usize::MAX);
+        for offset in 1..8 {
+            assert!(cluster.produce(10).await);
+            assert_eq!(session.fetch().await, [offset]);
+            sleep(Duration::from_millis(300)).await;
+            session.acknowledge(&[offset - 1], ACCEPT).await;
+        }
+        assert_eq!(start_offset(&cluster).await, 7);
+        assert!(cluster.control.trace().matches("moved=1").count() > 1);
+    });
+}

@@ -1,0 +1,199 @@
+//! Partitions that change their shard: when they do, what that saves, and that clients do not notice.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_broker::Probe;
+use flowstone_links::{Address, Link, Security};
+use flowstone_runtime::sim::World;
+use flowstone_runtime::{now, sleep, spawn};
+use flowstone_simulator::client::{CLIENT_ID, fetch_request, one_record, produce_request};
+use flowstone_simulator::scenarios::cluster::members_with;
+use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use flowstone_wire::messages::produce_request::PartitionProduceData;
+use flowstone_wire::messages::{BrokerId, CreateTopicsRequest};
+use flowstone_wire::topic_name;
+
+const TOPIC: &str = "t";
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// A controller and brokers 2 to 4, with one topic. Broker 2 leads all partitions.
+struct Cluster {
+    leader: Address,
+    partitions: i32,
+    /// Of the brokers' shards.
+    probes: Rc<RefCell<Vec<Probe>>>,
+}
+
+impl Cluster {
+    fn with<T: 'static>(
+        (shards, placement): (usize, &str),
+        partitions: i32,
+        story: impl AsyncFnOnce(Rc<Self>) -> T + 'static,
+    ) -> T {
+        let (world, of_next) = (World::new(1), Cell::new(1));
+        let properties =
+            format!("flowstone.shard.placement={placement}\nlog.segment.bytes=100000000\n");
+        let members = members_with(&world, 1, false, &properties, || of_next.replace(shards));
+        let control = world.control();
+        world.run(async move {
+            let address = members[1].address(&control);
+            let leader = Address { host: address.ip().to_string(), port: address.port() };
+            let cluster = Rc::new(Self { leader, partitions, probes: Rc::default() });
+            for member in &members {
+                member.format(&control).await;
+                let (probes, is_broker) = (Rc::clone(&cluster.probes), member.is_broker());
+                let started = move |probe| probes.borrow_mut().extend(is_broker.then_some(probe));
+                member.boot_probed(&control, 256 << 20, Rc::new(started));
+            }
+            sleep(Duration::from_secs(4)).await;
+            cluster.create().await;
+            story(cluster).await
+        })
+    }
+
+    fn link(&self) -> Link {
+        Link::new(self.leader.clone(), CLIENT_ID, &Security::default())
+    }
+
+    async fn create(&self) {
+        let assigned = |index| {
+            let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
+            assignment.with_broker_ids([2, 3, 4].map(BrokerId).into())
+        };
+        let mut topic = CreatableTopic::default().with_name(topic_name(TOPIC));
+        (topic.num_partitions, topic.replication_factor) = (-1, -1);
+        topic.assignments = (0..self.partitions).map(assigned).collect();
+        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let response = self.link().call_in(5..=5, &request, PATIENCE).await.unwrap();
+        assert_eq!(response.topics[0].error_code, 0);
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Writes a record to each partition, in one request. Returns their common offset.
+    async fn produce(&self, link: &Link, value: &[u8]) -> i64 {
+        let mut request = produce_request(TOPIC, 0, one_record(value));
+        let data = PartitionProduceData::default().with_records(Some(one_record(value)));
+        let others = (1..self.partitions).map(|index| data.clone().with_index(index));
+        request.topic_data[0].partition_data.extend(others);
+        let response = link.call_in(8..=8, &request, PATIENCE).await.unwrap();
+        let all = &response.responses[0].partition_responses;
+        let offset = all[0].base_offset;
+        assert!(all.iter().all(|it| (it.error_code, it.base_offset) == (0, offset)), "{all:?}");
+        offset
+    }
+
+    async fn trickle(&self, link: &Link, requests: u64, pause: Duration) {
+        for _ in 0..requests {
+            self.produce(link, b"value").await;
+            sleep(pause).await;
+        }
+    }
+
+    fn sum(&self, of_shard: impl Fn(&Probe) -> u64) -> u64 {
+        self.probes.borrow().iter().map(of_shard).sum()
+    }
+
+    /// The shards of all brokers that own a partition.
+    fn shards_in_use(&self) -> u64 {
+        self.sum(|probe| {
+            let mut has_any = false;
+            probe.replicas(|_| has_any = true);
+            has_any.into()
+        })
+    }
+}
+
+/// Waits for records from `offset` on. Returns the high watermark.
+async fn fetch(link: &Link, partition: i32, offset: i64) -> i64 {
+    let request = fetch_request(TOPIC, partition, offset).with_min_bytes(1);
+    let response =
+        link.call_in(11..=11, &request.with_max_wait_ms(60_000), PATIENCE).await.unwrap();
+    let answer = &response.responses[0].partitions[0];
+    assert_eq!(answer.error_code, 0);
+    answer.high_watermark
+}
+
+#[test]
+fn a_light_load_costs_on_sixteen_shards_what_it_costs_on_one() {
+    const REQUESTS: u64 = 10;
+    let [one, gathered, spread] = [(1, "load"), (16, "load"), (16, "fixed")].map(|shards| {
+        Cluster::with(shards, 16, async |cluster| {
+            let link = cluster.link();
+            cluster.trickle(&link, 10, Duration::from_millis(500)).await;
+            let commits = || cluster.sum(|probe| probe.commits().unwrap().groups);
+            let messages = || cluster.sum(|probe| probe.work().messages);
+            let (before, mut fewest) = (commits(), u64::MAX);
+            for _ in 0..REQUESTS {
+                let before = messages();
+                cluster.trickle(&link, 1, Duration::from_millis(20)).await;
+                fewest = fewest.min(messages() - before);
+            }
+            (cluster.shards_in_use(), commits() - before, fewest)
+        })
+    });
+    println!(
+        "shards in use, commits, and messages of one request: {one:?}, {gathered:?}, {spread:?}"
+    );
+    assert_eq!((gathered.0, spread.0), (3, 48));
+    assert!(gathered.1 <= one.1 + one.1 / 5 && spread.1 > 10 * one.1);
+    // The producer's connection may be on another shard: one message each way, which both ends count.
+    assert!(gathered.2 <= 4, "a follower's connection is on another shard");
+}
+
+#[test]
+fn a_heavy_load_spreads_the_partitions_again() {
+    Cluster::with((2, "load"), 2, async |cluster| {
+        let link = cluster.link();
+        cluster.produce(&link, &vec![0; 900_000]).await;
+        cluster.trickle(&link, 10, Duration::from_millis(500)).await;
+        assert_eq!(cluster.shards_in_use(), 3);
+        for consumer in 0..8 {
+            let link = cluster.link();
+            spawn(async move {
+                for _ in 0..25 {
+                    fetch(&link, consumer % 2, 0).await;
+                }
+            });
+        }
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(cluster.shards_in_use(), 4, "only the leader has consumers");
+    });
+}
+
+/// The producer is not idempotent, and has several requests in flight.
+#[test]
+fn clients_get_no_error_no_other_order_and_no_long_pause() {
+    const REQUESTS: i64 = 250;
+    Cluster::with((3, "random"), 3, async |cluster| {
+        let (link, waits, read) =
+            (cluster.link(), Rc::new(RefCell::new(Vec::new())), Rc::new(Cell::new(0)));
+        let (consumer, position) = (cluster.link(), Rc::clone(&read));
+        spawn(async move {
+            while position.get() <= REQUESTS {
+                position.set(fetch(&consumer, 0, position.get()).await);
+            }
+        });
+        cluster.produce(&link, b"first").await;
+        for number in 1..=REQUESTS {
+            let (cluster, link, waits) = (Rc::clone(&cluster), link.clone(), Rc::clone(&waits));
+            spawn(async move {
+                let began = now();
+                assert_eq!(cluster.produce(&link, b"value").await, number);
+                waits.borrow_mut().push(now().since(began));
+            });
+            sleep(Duration::from_millis(if number % 5 == 0 { 20 } else { 1 })).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        let (mut waits, moves) = (waits.take(), cluster.sum(Probe::moves));
+        assert_eq!((waits.len() as i64, read.get()), (REQUESTS, REQUESTS + 1));
+        waits.sort_unstable();
+        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        println!("{moves} moves; acknowledgements took {median:?}, and at most {longest:?}");
+        assert!(moves >= 20 && longest < Duration::from_millis(100));
+        let (image, _) = cluster.probes.borrow()[0].image().unwrap();
+        let mut partitions = image.topics.named(TOPIC).unwrap().partitions();
+        assert!(partitions.all(|(_, it)| it.isr.len() == 3 && it.partition_epoch == 0));
+    });
+}
