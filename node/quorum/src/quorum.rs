@@ -219,6 +219,15 @@ impl MetadataQuorum {
         }
     }
 
+    /// Gives up the leadership if another voter can take it at once. Returns whether it has.
+    pub fn resign_for_successor(&self) -> bool {
+        let epoch = self.leading_epoch().filter(|_| self.0.raft.borrow().has_successor());
+        if let Some(epoch) = epoch {
+            self.tell(Input::Resign(epoch));
+        }
+        epoch.is_some()
+    }
+
     /// Takes part no longer.
     pub async fn stop(&self) {
         self.resign().await;

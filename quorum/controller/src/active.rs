@@ -18,6 +18,7 @@ use crate::heartbeats::Heartbeat;
 use crate::memberships::Memberships;
 use crate::mutations::{Allowance, Enforcement, MutationQuotas};
 use crate::sessions::{ConnectedBroker, ConnectionId, Sessions, Silence};
+use crate::slow_disks::SlowDisks;
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -137,6 +138,7 @@ pub struct Active {
     pub(crate) image: Image,
     pub(crate) members: Memberships,
     pub(crate) sessions: Sessions,
+    pub(crate) slow_disks: SlowDisks,
     mutations: MutationQuotas,
     replay: Replay,
 }
@@ -214,6 +216,7 @@ impl<A> Controller<A> {
         let active = Active {
             members: Memberships::of(&image),
             sessions: Sessions::new(&image, end, now),
+            slow_disks: SlowDisks::default(),
             image: image.clone(),
             settings,
             now,
@@ -379,7 +382,9 @@ impl<A> Controller<A> {
             self.append(records, false, None, effects);
             let every = self.active.settings.balance_interval;
             let pause = if more { Some(Duration::ZERO) } else { every };
-            self.next_balance = pause.map_or(Instant::NEVER, |pause| now.after(pause));
+            let released = self.active.slow_disks.next_release(now);
+            self.next_balance =
+                pause.map_or(Instant::NEVER, |pause| now.after(pause).min(released));
         }
         if self.next_unclean <= now {
             let (records, more) = self.active.elect_uncleanly();

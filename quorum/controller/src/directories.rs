@@ -51,7 +51,7 @@ impl Active {
         Ok(Decision::each(records, answers))
     }
 
-    fn assign(
+    pub(crate) fn assign(
         &self,
         broker: NodeId,
         directory: Uuid,

@@ -107,7 +107,11 @@ impl Active {
     /// whether there may be more.
     pub(crate) fn balance(&self) -> (Vec<MetadataRecord>, bool) {
         let elect = |id| self.election(id, Election::Preferred);
-        one_round(self.members.imbalanced.iter().filter_map(elect))
+        let is_due = |id: &PartitionId| {
+            let preferred = self.image.topics.partition(*id).and_then(|it| it.directories.first());
+            preferred.is_none_or(|directory| !self.slow_disks.holds_back(*directory, self.now))
+        };
+        one_round(self.members.imbalanced.iter().filter(is_due).filter_map(elect))
     }
 
     /// The drained brokers that lead a partition.

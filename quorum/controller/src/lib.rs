@@ -36,6 +36,7 @@ mod reassignments;
 mod repaired;
 mod scram;
 mod sessions;
+mod slow_disks;
 mod topics;
 mod transactions;
 mod undelete;

@@ -77,6 +77,11 @@ impl Image {
         self.configs.get(resource)?.get(key).map(String::as_str)
     }
 
+    /// The rack of a registered broker.
+    pub fn rack(&self, id: NodeId) -> Option<&str> {
+        self.brokers.get(&id)?.rack.as_deref()
+    }
+
     /// Whether the broker can be a leader: it is registered, not fenced, and not shutting down.
     pub fn is_active(&self, broker: NodeId) -> bool {
         self.brokers.get(&broker).is_some_and(|b| !b.fenced && !b.in_controlled_shutdown)

@@ -14,6 +14,7 @@ mod address_range;
 mod apply;
 mod delta;
 pub mod features;
+pub mod floor;
 pub mod format;
 mod image;
 mod initial_controllers;

@@ -200,6 +200,12 @@ impl Raft {
         false
     }
 
+    /// Whether this node leads, and another voter has its whole log. That voter wins the election if this node resigns now.
+    pub fn has_successor(&self) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        self.others().any(|voter| leader.progress(voter).is_some_and(|it| it.end >= self.log.end()))
+    }
+
     pub(crate) fn leader_high_watermark(&self) -> Option<flowstone_types::Offset> {
         match &self.state {
             State::Leader(leader) => leader.high_watermark,

@@ -486,6 +486,12 @@ typed_keys! {
         "Most disk for the journals of a log directory, in which small commits of many partitions share one write; they grow with the load. 0 for none.";
     "flowstone.broker.disconnect.grace.ms" broker_disconnect_grace_ms: i32 = "500", at_least(1), ReadOnly,
         "Time after which the controller fences a broker that alone has lost all its connections, to the controller and to other brokers, if none comes back; broker.session.timeout.ms is the limit all the same.";
+    "flowstone.silence.ms" silence_ms: i32 = "1000", at_least(0), ClusterWide,
+        "Time after which a silent follower, or a replica on a slow disk, leaves the ISR if enough other replicas are healthy. With 0, only Kafka's timeouts apply, and a leader that is cut off keeps its clients waiting.";
+    "flowstone.two.racks" two_racks: bool = "false", ANY, ClusterWide,
+        "Whether the last in-sync replica outside the leader's rack stays in the ISR as long as it makes progress, however far it lags.";
+    "flowstone.controller.witness" controller_witness: bool = "false", ANY, ReadOnly,
+        "Whether this voter resigns as the active controller once another voter has caught up. Set it on the voter at the third site.";
     "flowstone.undelete.ms" undelete_ms: i64 = "0", at_least(0), ClusterWide,
         "Time for which a deleted topic stays on the disks, and can be undeleted; 0 for none. The value of the active controller applies.";
     "flowstone.undelete.free.percent" undelete_free_percent: i32 = "10", between(0, 100), ClusterWide,

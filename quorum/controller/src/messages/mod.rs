@@ -13,7 +13,7 @@ pub use partitions::{
     AlterPartitionRequest, AlterPartitionResponse, AlteredPartition, AlteredTopic,
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, AssignedDirectory,
     AssignedPartition, AssignedTopic, Directory, DirectoryPartition, DirectoryTopic, IsrBroker,
-    IsrPartition, IsrTopic,
+    IsrPartition, IsrTopic, SlowReplica,
 };
 pub use producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 pub use registration::{

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 use flowstone_schema::schema;
-use flowstone_types::Uuid;
+use flowstone_types::{PartitionId, Uuid};
 
 schema! {
     /// Asks for new ISRs of partitions that the broker leads.
@@ -95,6 +95,22 @@ schema! {
         expired_topics: Vec<Uuid> [tag(10_000)],
         /// Deleted topics whose disk space the broker needs. Apache Kafka skips this field.
         released_topics: Vec<Uuid> [tag(10_001)],
+        /// The directories whose writes are slow. Apache Kafka skips this field and the next two.
+        slow_directories: Vec<Uuid> [tag(10_002)],
+        /// Replicas on slow disks, for which the broker asks whether they could leave their ISRs.
+        may_leave: Vec<SlowReplica> [tag(10_003)],
+        /// Replicas on slow disks that are to leave their ISRs.
+        leave: Vec<SlowReplica> [tag(10_004)],
+    }
+
+    /// A replica on a slow disk.
+    struct SlowReplica {
+        /// The id of its topic.
+        topic_id: Uuid,
+        /// The index of its partition.
+        partition_index: i32,
+        /// The epoch in which it leads. -1 if it follows.
+        leader_epoch: i32,
     }
 
     /// A directory of [`AssignReplicasToDirsRequest`].
@@ -127,6 +143,9 @@ schema! {
         error_code: i16,
         /// The directories.
         directories: Vec<AssignedDirectory>,
+        /// For each replica in `may_leave`, whether it could leave its ISR. Then for each one in `leave`, whether it is outside now.
+        /// Empty if the controller does not know those fields.
+        granted: Vec<bool> [tag(10_000)],
     }
 
     /// A directory of [`AssignReplicasToDirsResponse`].
@@ -151,5 +170,12 @@ schema! {
         partition_index: i32,
         /// The error.
         error_code: i16,
+    }
+}
+
+impl SlowReplica {
+    /// Its partition.
+    pub const fn id(&self) -> PartitionId {
+        PartitionId { topic: self.topic_id, index: self.partition_index }
     }
 }

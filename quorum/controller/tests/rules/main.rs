@@ -16,6 +16,7 @@ mod node;
 mod reassignments;
 mod replicas;
 mod scram;
+mod slow_disks;
 mod topics;
 mod transactions;
 mod undelete;

@@ -1,0 +1,158 @@
+//! Replicas on slow disks leave their ISRs, by moving to Kafka's lost directory.
+//!
+//! The controller decides, because several brokers may ask together. If all disks are slow, nothing moves.
+//!
+//! Invariants:
+//!
+//! - The floor of the ISR is kept.
+//! - A leader is replaced only in the leader epoch for which it has asked. That epoch ends even if the leader must stay, so that no
+//!   late copy of its request replaces it when it acknowledges `acks=1` alone again.
+
+use crate::Decision;
+use crate::active::Active;
+use crate::change::{LOST_DIRECTORY, is_online};
+use crate::directories::told_directory;
+use crate::error::ApiError;
+use crate::ids::check_epoch;
+use crate::messages::{AssignReplicasToDirsRequest, SlowReplica};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::time::Duration;
+use flowstone_metadata::records::PartitionChangeRecord;
+use flowstone_metadata::{Partition, features, floor};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Uuid};
+
+/// How long a directory counts as slow after a report. Its broker repeats the report each second.
+const REPORT_LASTS: Duration = Duration::from_secs(5);
+/// How long after the last report a directory that has lost its replicas gets no leaders by `auto.leader.rebalance.enable`.
+const FIRST_HOLD: Duration = Duration::from_mins(1);
+/// The same if it loses them again within this time after a hold.
+const REPEATED_HOLD: Duration = Duration::from_mins(15);
+
+/// The registered log directories that were slow lately. A new controller knows none.
+#[derive(Default, Debug)]
+pub(crate) struct SlowDisks {
+    reported: BTreeMap<Uuid, Instant>,
+    holds: BTreeMap<Uuid, Hold>,
+}
+
+#[derive(Debug)]
+struct Hold {
+    until: Instant,
+    length: Duration,
+}
+
+impl SlowDisks {
+    /// Whether preferred replicas in this directory must wait for their election.
+    pub fn holds_back(&self, directory: Uuid, now: Instant) -> bool {
+        self.holds.get(&directory).is_some_and(|hold| now < hold.until)
+    }
+
+    /// When the next hold ends.
+    pub fn next_release(&self, now: Instant) -> Instant {
+        self.holds
+            .values()
+            .map(|hold| hold.until)
+            .filter(|until| now < *until)
+            .min()
+            .unwrap_or(Instant::NEVER)
+    }
+
+    fn report(&mut self, directories: impl Iterator<Item = Uuid>, now: Instant) {
+        self.reported.retain(|_, at| now.since(*at) < REPORT_LASTS);
+        self.holds.retain(|_, hold| now < hold.until.after(REPEATED_HOLD));
+        for directory in directories {
+            self.reported.insert(directory, now);
+            if let Some(hold) = self.holds.get_mut(&directory).filter(|hold| now < hold.until) {
+                hold.until = now.after(hold.length);
+            }
+        }
+    }
+
+    fn hold(&mut self, directory: Uuid, now: Instant) {
+        if !self.holds_back(directory, now) {
+            let length =
+                if self.holds.contains_key(&directory) { REPEATED_HOLD } else { FIRST_HOLD };
+            self.holds.insert(directory, Hold { until: now.after(length), length });
+        }
+    }
+}
+
+impl Active {
+    /// Decides the fields of a request that are about slow disks. The answer is the field `granted` of the response.
+    pub fn relieve_slow_disks(
+        &mut self,
+        request: &AssignReplicasToDirsRequest,
+    ) -> Result<Decision<Vec<bool>>, ApiError> {
+        let broker = NodeId(request.broker_id);
+        check_epoch(&self.image, broker, request.broker_epoch)?;
+        let own = self.image.brokers[&broker].log_dirs.iter().copied();
+        self.slow_disks.report(own.filter(|it| request.slow_directories.contains(it)), self.now);
+        let (mut records, mut results, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for replica in &request.may_leave {
+            let is_quick = |directory| !self.slow_disks.reported.contains_key(&directory);
+            let partition = self.image.topics.partition(replica.id());
+            results.push(partition.is_some_and(|it| self.may_leave(broker, replica, it, is_quick)));
+        }
+        for replica in &request.leave {
+            let id = replica.id();
+            let Some(before) = self.image.topics.partition(id).filter(|_| seen.insert(id)) else {
+                results.push(false);
+                continue;
+            };
+            // Reports since the question do not count: a leader whose metadata log hangs could not follow a refusal.
+            let leaves = self.may_leave(broker, replica, before, |_| true);
+            let record = if leaves {
+                if let Some(directory) = told_directory(before, broker) {
+                    self.slow_disks.hold(directory, self.now);
+                }
+                self.assign(broker, LOST_DIRECTORY, id)?
+            } else {
+                (before.leader == broker && before.leader_epoch.0 == replica.leader_epoch).then(
+                    || PartitionChangeRecord {
+                        topic_id: id.topic,
+                        partition_id: id.index,
+                        leader: broker.0,
+                        ..PartitionChangeRecord::default()
+                    },
+                )
+            };
+            results.push(leaves || !before.isr.contains(&broker));
+            records.extend(record.map(Into::into));
+        }
+        Ok(Decision::each(records, results))
+    }
+
+    fn may_leave(
+        &self,
+        broker: NodeId,
+        replica: &SlowReplica,
+        partition: &Partition,
+        is_quick: impl Fn(Uuid) -> bool,
+    ) -> bool {
+        let (image, isr) = (&self.image, &partition.isr);
+        let leads_in =
+            if partition.leader == broker { partition.leader_epoch } else { LeaderEpoch::NONE };
+        // A leader of Apache Kafka would take the replica back at its next fetch.
+        let is_flowstone = |node: &NodeId| {
+            image.brokers.get(node).is_some_and(|it| features::is_flowstone(&it.features))
+        };
+        let is_healthy = |node: &&NodeId| {
+            let works = |directory| is_online(image, **node, directory) && is_quick(directory);
+            // The change may complete a reassignment.
+            let stays = **node != broker && !partition.removing.contains(node);
+            stays && image.is_active(**node) && told_directory(partition, **node).is_some_and(works)
+        };
+        let (rack, min_isr) =
+            (|node: &NodeId| image.rack(*node), self.rules(replica.topic_id).min_isr);
+        replica.leader_epoch == leads_in.0
+            && isr.contains(&broker)
+            && told_directory(partition, broker).is_some()
+            && isr.iter().all(is_flowstone)
+            && floor::is_kept(
+                isr.iter().map(rack),
+                isr.iter().filter(is_healthy).map(rack),
+                min_isr,
+            )
+    }
+}

@@ -1,0 +1,108 @@
+//! Replicas on slow disks leave their ISRs.
+
+use crate::common::{self, Cluster, topic};
+use flowstone_controller::messages::{AssignReplicasToDirsRequest, SlowReplica};
+use flowstone_metadata::records::RegisterBrokerRecord;
+use flowstone_types::{NodeId, PartitionId, Uuid};
+use std::time::Duration;
+
+const FOLLOWS: i32 = -1;
+
+fn three() -> (Cluster, Uuid) {
+    three_with(|_| ())
+}
+
+fn three_with(change: fn(&mut RegisterBrokerRecord)) -> (Cluster, Uuid) {
+    let mut image = common::cluster(&[1, 2, 3]);
+    for id in 1..=3 {
+        let mut broker = RegisterBrokerRecord::clone(&image.brokers[&NodeId(id)]);
+        change(&mut broker);
+        common::apply(&mut image, [broker.into()]);
+    }
+    let mut cluster = Cluster::of(image);
+    let t = cluster.create(topic("t", &[&[1, 2, 3]]));
+    (cluster, t)
+}
+
+/// Reports a broker's disk, and asks whether its replica could leave, or that it leaves.
+fn ask(
+    cluster: &mut Cluster,
+    topic_id: Uuid,
+    broker_id: i32,
+    leader_epoch: i32,
+    leaves: bool,
+) -> bool {
+    let mut request = AssignReplicasToDirsRequest {
+        broker_id,
+        broker_epoch: cluster.epoch(broker_id),
+        slow_directories: vec![Uuid(1000 + broker_id as u128)],
+        ..Default::default()
+    };
+    let list = if leaves { &mut request.leave } else { &mut request.may_leave };
+    list.push(SlowReplica { topic_id, leader_epoch, ..Default::default() });
+    cluster.try_decide(|active| active.relieve_slow_disks(&request)).unwrap()[0]
+}
+
+#[test]
+fn a_leader_leaves_only_in_the_epoch_for_which_it_has_asked() {
+    let (mut cluster, t) = three();
+    assert!(ask(&mut cluster, t, 1, 0, false));
+    assert!(!ask(&mut cluster, t, 1, FOLLOWS, true));
+    assert_eq!(cluster.led(t, 0).0, 1);
+    assert!(ask(&mut cluster, t, 1, 0, true));
+    assert!(ask(&mut cluster, t, 1, 0, true), "the first answer may be lost");
+    assert_eq!(cluster.led(t, 0), (2, vec![2, 3], vec![]));
+}
+
+#[test]
+fn a_late_copy_of_a_refused_request_does_nothing() {
+    let (mut cluster, t) = three();
+    cluster.fence(3);
+    assert!(!ask(&mut cluster, t, 1, 0, true));
+    cluster.start(3);
+    cluster.expand(t, 0, &[1, 2, 3]);
+    assert!(!ask(&mut cluster, t, 1, 0, true));
+    assert_eq!(cluster.led(t, 0), (1, vec![1, 2, 3], vec![]));
+}
+
+#[test]
+fn the_floor_is_kept() {
+    let (mut cluster, t) = three();
+    assert_eq!([3, 2].map(|id| ask(&mut cluster, t, id, FOLLOWS, true)), [true, false]);
+
+    let (mut cluster, t) = three();
+    cluster.configure("t", "min.insync.replicas", "3");
+    assert!(!ask(&mut cluster, t, 3, FOLLOWS, true));
+
+    let (mut cluster, t) = three_with(|it| it.rack = Some((it.broker_id / 3).to_string()));
+    assert_eq!([3, 2].map(|id| ask(&mut cluster, t, id, FOLLOWS, true)), [false, true]);
+}
+
+#[test]
+fn nothing_moves_to_another_slow_disk_or_beside_apache_kafka() {
+    let (mut cluster, t) = three();
+    assert_eq!([3, 2].map(|id| ask(&mut cluster, t, id, FOLLOWS, false)), [true, false]);
+    cluster.pass(Duration::from_secs(6));
+    assert!(ask(&mut cluster, t, 2, FOLLOWS, false));
+
+    let (mut cluster, t) = three_with(|it| {
+        it.features.retain(|feature| it.broker_id != 1 || !feature.name.starts_with("flowstone."));
+    });
+    assert!(!ask(&mut cluster, t, 3, FOLLOWS, false));
+}
+
+#[test]
+fn the_leadership_returns_after_a_minute_and_then_after_a_quarter_of_an_hour() {
+    let (mut cluster, t) = three();
+    for seconds in [60, 900] {
+        let (leader_epoch, epoch) = (cluster.partition(t, 0).leader_epoch.0, cluster.epoch(1));
+        assert!(ask(&mut cluster, t, 1, leader_epoch, true));
+        let back = [(Uuid(1001), vec![PartitionId { topic: t, index: 0 }])];
+        cluster.try_decide(|active| active.assign_to_directories(NodeId(1), epoch, &back)).unwrap();
+        cluster.expand(t, 0, &[2, 3, 1]);
+        cluster.pass(Duration::from_secs(seconds - 1));
+        assert_eq!(cluster.led(t, 0).0, 2);
+        cluster.pass(Duration::from_secs(2));
+        assert_eq!(cluster.led(t, 0).0, 1);
+    }
+}
