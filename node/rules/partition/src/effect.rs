@@ -72,6 +72,9 @@ pub enum NotCommitted {
     NotLeader,
     /// The disk is full. They are committed once there is space.
     Stalled,
+    /// The leader is cut off from the controller and a follower, and may have been replaced: NOT_LEADER_OR_FOLLOWER. If it has
+    /// not, they are committed later.
+    CutOff,
     /// The log failed: KAFKA_STORAGE_ERROR.
     Offline,
     /// The topic was deleted: UNKNOWN_TOPIC_OR_PARTITION.
@@ -83,6 +86,8 @@ pub enum NotCommitted {
 pub enum Refused {
     /// NOT_LEADER_OR_FOLLOWER.
     NotLeader(CurrentLeader),
+    /// NOT_LEADER_OR_FOLLOWER: the leader is cut off from the controller and a follower, and may have been replaced.
+    CutOff,
     /// FENCED_LEADER_EPOCH: the client's leader epoch is older than the current one.
     FencedLeaderEpoch(CurrentLeader),
     /// UNKNOWN_LEADER_EPOCH: the client knows a leader epoch that this broker has not heard of yet. Or the

@@ -15,6 +15,7 @@ use crate::isr::{AlterPartition, AlterPartitionError, Altered, ChangeId, Isr, Is
 use crate::metadata::{Broker, Brokers, EpochCache, EpochEnd, LogEnds, Metadata, Rules};
 use crate::progress::{LastFetch, Progress};
 use crate::replica::{Replica, Role};
+use crate::stalls::CutOff;
 use crate::waits::On;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -38,7 +39,7 @@ pub struct Leader {
     pub(crate) isr: Isr,
     pub(crate) followers: Vec<Progress>,
     /// The registration of this broker in the latest image.
-    me: Option<Broker>,
+    pub(crate) me: Option<Broker>,
     /// Whether this leader came from an unclean election and must still report that it has recovered.
     pub(crate) must_report_recovery: bool,
     /// When to check next which followers must leave the ISR.
@@ -47,6 +48,10 @@ pub struct Leader {
     pub(crate) round: u64,
     /// When this leadership began.
     began: Instant,
+    /// Set while this leader sends its clients away.
+    pub(crate) cut_off: Option<CutOff>,
+    /// Set while the controller may elect a successor at this leader's request: the durable end when that began.
+    pub(crate) steps_down_after: Option<Offset>,
 }
 
 /// A follower's fetch of this partition.
@@ -115,6 +120,8 @@ impl Leader {
             next_shrink_check: Instant::NEVER,
             round: 0,
             began: now,
+            cut_off: None,
+            steps_down_after: None,
         };
         leader.assign(told, me, brokers, rules, now);
         leader
@@ -218,16 +225,36 @@ impl Leader {
         }
         let mut lowest = log.durable;
         for follower in &self.followers {
-            // A follower that is about to join also holds back the high watermark. Otherwise it would never
-            // catch up with it.
-            if self.isr.is_maximal_member(follower.node)
-                || (follower.is_caught_up(log.end, now, rules.lag_time_max)
-                    && follower.is_eligible())
-            {
+            if self.counts(follower, log, rules, now) {
                 lowest = lowest.min(follower.end()?);
             }
         }
         Some(lowest)
+    }
+
+    /// Whether a record is committed only once this follower has it. That includes a follower that is about to join. Otherwise it
+    /// would never catch up with the high watermark.
+    pub(crate) fn counts(
+        &self,
+        follower: &Progress,
+        log: &LogEnds,
+        rules: &Rules,
+        now: Instant,
+    ) -> bool {
+        self.isr.is_maximal_member(follower.node)
+            || (follower.is_caught_up(log.end, now, rules.lag_time_max)
+                && self.admits(follower, rules, now))
+    }
+
+    /// The followers in the committed ISR.
+    pub(crate) fn in_sync(&self) -> impl Iterator<Item = &Progress> + Clone {
+        self.followers.iter().filter(|follower| self.isr.committed().contains(&follower.node))
+    }
+
+    /// Whether an in-sync follower has fetched within `time`. Before its first fetch, the start of this leadership counts.
+    pub(crate) fn has_heard(&self, follower: &Progress, now: Instant, time: Duration) -> bool {
+        let awaited_since = follower.caught_up.map(|at| at.min(self.began));
+        follower.last.map(|last| last.at).or(awaited_since).is_some_and(|at| now.since(at) <= time)
     }
 
     /// The lowest log start offset of all live replicas. `None` until all of them have reported theirs.
@@ -239,7 +266,11 @@ impl Leader {
         Some(lowest)
     }
 
-    fn members(&self, me: NodeId, nodes: impl Iterator<Item = NodeId>) -> Vec<IsrMember> {
+    pub(crate) fn members(
+        &self,
+        me: NodeId,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> Vec<IsrMember> {
         let epoch_of = |node| {
             if node == me {
                 return self.me.map_or(-1, |broker| broker.epoch);
@@ -259,6 +290,9 @@ impl<A, W> Replica<A, W> {
     /// must append and call `appended` before any other input.
     pub fn may_append(&self, acks: Option<Acks>) -> Result<LeaderEpoch, Refused> {
         let leader = self.leader_or_refused()?;
+        if acks == Some(Acks::All) && leader.cut_off.is_some() {
+            return Err(Refused::CutOff);
+        }
         if acks == Some(Acks::All) && leader.is_under_min_isr(&self.rules) {
             return Err(Refused::NotEnoughReplicas);
         }
@@ -267,7 +301,8 @@ impl<A, W> Replica<A, W> {
 
     /// The same on a broker that has not heard the controller for a session. Either the quorum is lost, and the followers
     /// go on fetching; or this broker is fenced, and they have another leader. Records that wait for no follower would be
-    /// lost then, so they are refused if no in-sync follower has fetched within `patience`.
+    /// lost then, so they are refused if no in-sync follower has fetched within `patience`. If the ISR has other racks, only
+    /// their followers count: a whole rack may be cut off.
     pub fn may_append_unconfirmed(
         &self,
         acks: Option<Acks>,
@@ -275,13 +310,8 @@ impl<A, W> Replica<A, W> {
         patience: Duration,
     ) -> Result<LeaderEpoch, Refused> {
         let leader = self.leader_or_refused()?;
-        let is_in_sync = |follower: &&Progress| leader.isr.committed().contains(&follower.node);
-        let heard = |follower: &Progress| {
-            let awaited_since = follower.caught_up.map(|at| at.min(leader.began));
-            follower.last.map(|last| last.at).or(awaited_since)
-        };
-        let last_heard = leader.followers.iter().filter(is_in_sync).map(heard).max();
-        let is_left = last_heard.is_some_and(|at| at.is_none_or(|at| now.since(at) > patience));
+        let heard = |follower| leader.has_heard(follower, now, patience);
+        let is_left = leader.farthest_in_sync().map(heard).max() == Some(false);
         if is_left && acks != Some(Acks::All) {
             return Err(self.not_leader());
         }
@@ -382,7 +412,7 @@ impl<A, W> Replica<A, W> {
         let (me, high_watermark) = (self.me, self.high_watermark);
         let Role::Leader(leader) = &mut self.role else { return };
         let may_join = leader.follower(node).is_some_and(|follower| {
-            follower.is_eligible()
+            leader.admits(follower, &self.rules, self.now)
                 && follower.end().is_some_and(|end| end >= high_watermark.max(leader.epoch_start))
         });
         if may_join && leader.isr.is_settled() && !leader.isr.committed().contains(&node) {
@@ -402,7 +432,11 @@ impl<A, W> Replica<A, W> {
         let follows = |known: &Progress| {
             known.is_caught_up(end, now, lag) && !known.holds_up(leader.round, now, lag)
         };
-        let stays = |node: &NodeId| *node == me || leader.follower(*node).is_some_and(follows);
+        let kept =
+            self.rules.two_racks.then(|| leader.last_of_other_racks(follows, now, lag)).flatten();
+        let stays = |node: &NodeId| {
+            *node == me || Some(*node) == kept || leader.follower(*node).is_some_and(follows)
+        };
         let staying = leader.isr.committed().iter().copied().filter(stays);
         if staying.clone().count() < leader.isr.committed().len() {
             let members = leader.members(me, staying);
@@ -410,7 +444,7 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    fn propose(&mut self, isr: Vec<IsrMember>, effects: &mut Vec<Effect<A, W>>) {
+    pub(crate) fn propose(&mut self, isr: Vec<IsrMember>, effects: &mut Vec<Effect<A, W>>) {
         let request = AlterPartition {
             id: ChangeId(self.next_change),
             leader_epoch: self.leader_epoch,
@@ -501,6 +535,7 @@ impl<A, W> Replica<A, W> {
         let leader = Leader::new(told, self.me, brokers, &self.log, &self.rules, self.now);
         self.role = Role::Leader(leader);
         effects.push(Effect::BeginEpoch(told.leader_epoch));
+        self.acknowledge_durable(effects); // It may have tried to step down in the epoch before.
         self.raise_high_watermark(effects);
         self.report_recovery(effects);
     }

@@ -17,6 +17,8 @@
 //! | `leader.rs` | appends, followers' fetches, the high watermark, DeleteRecords |
 //! | `isr.rs` | the ISR, and the AlterPartition in progress |
 //! | `progress.rs` | what the leader knows about one follower |
+//! | `stalls/` | what happens before Kafka's timeouts: silent followers, slow disks, a leader that is cut off |
+//! | `racks.rs` | what a leader does for replicas in other racks |
 //! | `follower.rs` | fetching, truncation, the follower's high watermark |
 //! | `tombstones.rs` | whether a follower may continue its compacted log |
 //! | `reads.rs` | what a consumer may read, epochs, the preferred read replica |
@@ -36,9 +38,11 @@ mod isr;
 mod leader;
 mod metadata;
 mod progress;
+mod racks;
 mod reads;
 mod replica;
 mod rest;
+pub mod stalls;
 mod throttle;
 mod tombstones;
 mod waits;
@@ -51,7 +55,7 @@ pub use follower::{
 pub use isr::{AlterPartition, AlterPartitionError, Altered, Change, ChangeId, Isr, IsrMember};
 pub use leader::{Acks, FollowerAnswer, FollowerFetch, Leader, NextData};
 pub use metadata::{
-    Broker, Brokers, CurrentLeader, EpochCache, EpochEnd, LogEnds, Metadata, Rules,
+    Broker, Brokers, CurrentLeader, EpochCache, EpochEnd, LogEnds, Metadata, Rack, Rules,
 };
 pub use progress::Progress;
 pub use reads::{ConsumerAnswer, ConsumerRead, Isolation};

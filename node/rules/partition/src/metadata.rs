@@ -35,7 +35,13 @@ pub struct Broker {
     pub fenced: bool,
     /// Whether it is in a controlled shutdown.
     pub shutting_down: bool,
+    /// Its `broker.rack`.
+    pub rack: Option<Rack>,
 }
+
+/// Stands for the name of a rack. Equal names have equal numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rack(pub u64);
 
 /// The brokers of a metadata image.
 pub trait Brokers {
@@ -85,6 +91,8 @@ pub struct Rules {
     pub min_insync_replicas: usize,
     /// `replica.lag.time.max.ms`: a replica that has not been caught up for this long leaves the ISR.
     pub lag_time_max: Duration,
+    /// `flowstone.two.racks`: lag alone does not reduce the ISR to one rack.
+    pub two_racks: bool,
     /// `replica.fetch.backoff.ms`: a follower's pause after an error.
     pub fetch_backoff: Duration,
     /// Whether the leader writes live records again before it raises the log start, as a group coordinator does. A replica
@@ -100,6 +108,7 @@ impl Default for Rules {
         Self {
             min_insync_replicas: 1,
             lag_time_max: Duration::from_secs(30),
+            two_racks: false,
             fetch_backoff: Duration::from_secs(1),
             is_rewritten: false,
             is_compacted: false,

@@ -24,6 +24,12 @@ pub struct Progress {
     /// Once its records are durable up to this offset, it was caught up at this time.
     catching_up: Option<(Offset, Instant)>,
     pub(crate) rounds: Rounds,
+    /// When its log end offset last grew.
+    advanced: Option<Instant>,
+    /// Its broker was found silent, and it has not fetched since.
+    pub(crate) is_silent: bool,
+    /// It stays out of the ISR until then, unless the ISR needs it.
+    pub(crate) kept_out_until: Instant,
 }
 
 /// A fetch of a follower, as it was received.
@@ -45,7 +51,17 @@ pub struct LastFetch {
 
 impl Progress {
     pub(crate) fn new(node: NodeId, broker: Option<Broker>, caught_up: Option<Instant>) -> Self {
-        Self { node, broker, last: None, caught_up, catching_up: None, rounds: Rounds::default() }
+        Self {
+            node,
+            broker,
+            last: None,
+            caught_up,
+            catching_up: None,
+            rounds: Rounds::default(),
+            advanced: None,
+            is_silent: false,
+            kept_out_until: Instant::default(),
+        }
     }
 
     /// Whether a fetch with `broker_epoch` comes from an earlier run of the broker (KIP-903).
@@ -76,6 +92,10 @@ impl Progress {
                 self.catching_up.get_or_insert((offset, at));
             }
         }
+        if self.last.is_some_and(|last| fetch.end > last.end) {
+            self.advanced = Some(fetch.at);
+        }
+        self.is_silent = false;
         self.last = Some(fetch);
     }
 
@@ -88,6 +108,11 @@ impl Progress {
     pub fn is_caught_up(&self, leader_end: Offset, now: Instant, lag_time_max: Duration) -> bool {
         self.end() == Some(leader_end)
             || self.caught_up.is_some_and(|at| now.since(at) <= lag_time_max)
+    }
+
+    /// Whether it has got more records, or had all of them, within `time`.
+    pub(crate) fn makes_progress(&self, now: Instant, time: Duration) -> bool {
+        self.advanced.max(self.caught_up).is_some_and(|at| now.since(at) <= time)
     }
 
     /// Whether the controller would accept it in the ISR: its broker is not fenced and not shutting down

@@ -111,6 +111,11 @@ impl<A, W> Replica<A, W> {
         undecided: Option<Offset>,
     ) -> Result<ConsumerAnswer, Refused> {
         self.check_readable(read.leader_epoch, read.rack.is_none())?;
+        if self.sends_consumers_away()
+            && read.offset >= self.readable_end(read.isolation, undecided)
+        {
+            return Err(Refused::CutOff);
+        }
         let log = &self.log;
         if let Some(parted) = log.diverging(read.last_fetched_epoch, read.offset, epochs)? {
             return Ok(ConsumerAnswer::Diverging(parted));

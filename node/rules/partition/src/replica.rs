@@ -27,6 +27,8 @@ pub struct Replica<A, W> {
     pub(crate) leader: Option<NodeId>,
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) partition_epoch: i32,
+    /// The controller has answered that this leader epoch is over. Its metadata is ignored.
+    pub(crate) stepped_down_in: Option<LeaderEpoch>,
     pub(crate) waits: Waits<A, W>,
     pub(crate) next_change: u64,
     /// The latest time that was given as an input. If it is late, a follower counts as caught up for a little
@@ -83,6 +85,7 @@ impl<A, W> Replica<A, W> {
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
+            stepped_down_in: None,
             waits: Waits::new(),
             next_change: 0,
             now: Instant(0),
@@ -153,7 +156,10 @@ impl<A, W> Replica<A, W> {
         effects: &mut Vec<Effect<A, W>>,
     ) {
         self.now = self.now.max(now);
-        if told.partition_epoch < self.partition_epoch || told.leader_epoch < self.leader_epoch {
+        if told.partition_epoch < self.partition_epoch
+            || told.leader_epoch < self.leader_epoch
+            || Some(told.leader_epoch) == self.stepped_down_in
+        {
             return;
         }
         let is_new_epoch = told.leader_epoch > self.leader_epoch;
@@ -200,7 +206,7 @@ impl<A, W> Replica<A, W> {
         match &self.role {
             Role::Offline(_) => {}
             Role::Leader(_) => {
-                self.waits.durable.release(end, effects);
+                self.acknowledge_durable(effects);
                 self.raise_high_watermark(effects);
             }
             Role::Follower(_) => self.durable_at_follower(effects),
@@ -219,6 +225,7 @@ impl<A, W> Replica<A, W> {
         self.high_watermark = committed;
         effects.push(Effect::HighWatermark(committed));
         self.waits.committed.release(committed, effects);
+        self.acknowledge_durable(effects);
         self.waits.ring(On::HighWatermark, effects);
     }
 
@@ -239,7 +246,7 @@ impl<A, W> Replica<A, W> {
         }
         let (reached, queue) = match acks {
             Acks::All => (self.high_watermark, &mut self.waits.committed),
-            Acks::Leader => (self.log.durable, &mut self.waits.durable),
+            Acks::Leader => (self.end_for_acks_1(), &mut self.waits.durable),
         };
         if end <= reached {
             return Some((ack, Ok(())));

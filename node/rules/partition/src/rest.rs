@@ -31,17 +31,15 @@ impl Changes {
 
 impl Leader {
     /// Whether this follower has all records below `end`, and nothing else is expected of it.
-    fn is_done(&self, follower: &Progress, end: Offset) -> bool {
+    pub(crate) fn is_done(&self, follower: &Progress, end: Offset) -> bool {
         follower.end() == Some(end) && !follower.rounds.owes(self.round)
     }
 
     /// Whether a check of the ISR could change nothing, however late it is made. All records below `end` are committed.
     pub(crate) fn is_at_rest(&self, end: Offset) -> bool {
-        let mut in_sync =
-            self.followers.iter().filter(|it| self.isr.committed().contains(&it.node));
         self.isr.is_settled()
             && !self.must_report_recovery
-            && in_sync.all(|follower| self.is_done(follower, end))
+            && self.in_sync().all(|follower| self.is_done(follower, end))
     }
 }
 

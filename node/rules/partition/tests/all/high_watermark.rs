@@ -283,7 +283,7 @@ fn a_restarted_follower_holds_nothing_back_until_it_has_caught_up() {
     sut.apply(&told(1, 5, 21, &[1, 2, 3], &[1, 2]));
     sut.append(20);
     sut.fetch(2, 20);
-    sut.brokers.insert(3, Broker { epoch: 200, fenced: false, shutting_down: false });
+    sut.brokers.insert(3, Broker { epoch: 200, fenced: false, shutting_down: false, rack: None });
     sut.brokers_changed();
     sut.fetch(3, 10);
     sut.append(30);

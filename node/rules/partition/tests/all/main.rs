@@ -6,6 +6,8 @@ mod isr;
 mod pipelining;
 mod reads;
 mod rest;
+mod stall_detection;
+mod stalls;
 mod support;
 mod throttle;
 mod tombstones;

@@ -63,8 +63,12 @@ impl Sut {
         let mut replica = Replica::new(ME, Rules { lag_time_max: LAG, ..Rules::default() });
         let ends = LogEnds { start: Offset(0), end: Offset(end), durable: Offset(end) };
         replica.opened(ends, Offset(high_watermark));
-        let broker =
-            |id| Broker { epoch: 100 + i64::from(id), fenced: false, shutting_down: false };
+        let broker = |id| Broker {
+            epoch: 100 + i64::from(id),
+            fenced: false,
+            shutting_down: false,
+            rack: None,
+        };
         let brokers = (1..=5).map(|id| (id, broker(id))).collect();
         Self { replica, epochs: cache, brokers, now: Instant::default().after(10 * LAG) }
     }

@@ -1,0 +1,25 @@
+//! What a broker does about a stall before Kafka's timeouts end it.
+//!
+//! Invariant: clocks decide only when a step is taken. Each step is safe at any time, and keeps the floor of the ISR
+//! ([`flowstone_metadata::floor`]).
+//!
+//! | file | what it decides |
+//! |---|---|
+//! | `timing.rs` | the times that follow from `flowstone.silence.ms`, and the back-off |
+//! | `silence.rs` | whether another broker is silent |
+//! | `silent_followers.rs` | which silent followers leave the ISR, and when they may return |
+//! | `disk.rs` | whether a disk is slow |
+//! | `step_down.rs` | how a leader on a slow disk gives up its partition without losing a record |
+//! | `cut_off.rs` | when a leader sends its clients away |
+
+mod cut_off;
+mod disk;
+mod silence;
+mod silent_followers;
+mod step_down;
+mod timing;
+
+pub(crate) use cut_off::CutOff;
+pub use disk::{DiskSample, DiskSpeed, DiskWatch, TestWrite};
+pub use silence::{Hearing, Silence};
+pub use timing::{Check, Timing};

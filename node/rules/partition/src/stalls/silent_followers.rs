@@ -1,0 +1,81 @@
+//! A silent follower leaves the ISR as soon as a record or a confirmation waits for it, if the floor is kept.
+
+use super::silence::Hearing;
+use super::timing::Check;
+use crate::effect::Effect;
+use crate::leader::Leader;
+use crate::metadata::Rules;
+use crate::progress::Progress;
+use crate::replica::{Replica, Role};
+use alloc::vec::Vec;
+use flowstone_types::{Instant, NodeId};
+
+impl Leader {
+    /// Whether a follower may join the ISR once it has caught up. Its back-off ends early if the ISR needs it.
+    pub(crate) fn admits(&self, follower: &Progress, rules: &Rules, now: Instant) -> bool {
+        let is_needed = || {
+            let healthy = self.in_sync().filter(|other| !other.is_silent);
+            !self.keeps_floor(self.in_sync().chain([follower]), healthy, rules)
+        };
+        follower.is_eligible()
+            && !follower.is_silent
+            && (now >= follower.kept_out_until || is_needed())
+    }
+}
+
+impl<A, W> Replica<A, W> {
+    /// The followers of a leader. Other roles have none.
+    pub fn followers(&self) -> &[Progress] {
+        self.leader_or_refused().map(Leader::followers).unwrap_or_default()
+    }
+
+    /// Whether a record or a confirmation waits for this follower.
+    pub fn awaits(&self, follower: &Progress) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let lacks_records =
+            self.high_watermark < self.log.end && follower.end() < Some(self.log.end);
+        (lacks_records && leader.counts(follower, &self.log, &self.rules, self.now))
+            || (follower.rounds.owes(leader.round) && leader.isr.is_maximal_member(follower.node))
+    }
+
+    /// Whether anything waits for a follower.
+    pub fn awaits_followers(&self) -> bool {
+        self.followers().iter().any(|follower| self.awaits(follower))
+    }
+
+    /// Stops waiting for the followers whose brokers are silent. Returns those that it proposes to remove from the ISR.
+    pub fn remove_silent(
+        &mut self,
+        hearing: impl Fn(NodeId) -> Hearing,
+        Check { timing, now, .. }: Check,
+        effects: &mut Vec<Effect<A, W>>,
+    ) -> Vec<NodeId> {
+        self.now = self.now.max(now);
+        let Role::Leader(leader) = &mut self.role else { return Vec::new() };
+        for follower in &mut leader.followers {
+            if let Hearing::Silent { kept_out_until } = hearing(follower.node) {
+                (follower.is_silent, follower.kept_out_until) = (true, kept_out_until);
+            } else {
+                follower.is_silent = false;
+            }
+        }
+        self.raise_high_watermark(effects); // One of them may have been about to join.
+        let Role::Leader(leader) = &self.role else { return Vec::new() };
+        let leaving = leader.in_sync().filter(|it| it.is_silent && self.awaits(it));
+        let leaving: Vec<NodeId> = leaving.map(|it| it.node).collect();
+        // Two followers that stop together may be found silent one check apart.
+        let keeps_up = |it: &Progress| {
+            leader.is_done(it, self.log.end) || it.makes_progress(now, timing.limit / 2)
+        };
+        let is_healthy = |it: &&Progress| !it.is_silent && keeps_up(it);
+        let keeps_floor =
+            leader.keeps_floor(leader.in_sync(), leader.in_sync().filter(is_healthy), &self.rules);
+        if leaving.is_empty() || !keeps_floor || !leader.isr.is_settled() {
+            return Vec::new();
+        }
+        let staying = leader.isr.committed().iter().copied().filter(|node| !leaving.contains(node));
+        let members = leader.members(self.me, staying);
+        self.propose(members, effects);
+        leaving
+    }
+}

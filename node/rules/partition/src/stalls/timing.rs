@@ -1,0 +1,66 @@
+//! The times that follow from `flowstone.silence.ms`. The comments give them for the default of one second.
+
+use core::time::Duration;
+use flowstone_types::Instant;
+
+/// `flowstone.silence.ms`, if it is not 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Timing {
+    /// How long a broker may be silent, or a disk slow.
+    pub limit: Duration,
+}
+
+/// One of the periodic checks.
+#[derive(Clone, Copy, Debug)]
+pub struct Check {
+    /// The times in force.
+    pub timing: Timing,
+    /// When it is made.
+    pub now: Instant,
+    /// This broker itself was paused or short of CPU, so the time since the last check proves nothing.
+    pub is_late: bool,
+}
+
+impl Timing {
+    /// `None` if only Kafka's timeouts apply.
+    pub fn of(silence_ms: i32) -> Option<Self> {
+        (silence_ms > 0)
+            .then(|| Self { limit: Duration::from_millis(silence_ms.unsigned_abs().into()) })
+    }
+
+    /// The pause between two checks: 200 ms.
+    pub fn interval(self) -> Duration {
+        self.limit / 5
+    }
+
+    /// A write is slow if it takes this long: 100 ms.
+    pub fn slow_write(self) -> Duration {
+        self.limit / 10
+    }
+
+    /// The check at `now`, after a pause that began at `since`.
+    pub fn check(self, since: Instant, now: Instant) -> Check {
+        Check { timing: self, now, is_late: now.since(since) > 2 * self.interval() }
+    }
+
+    /// 10 s, doubled so many times, and at most a minute.
+    pub(super) fn backoff(self, doublings: u32) -> Duration {
+        self.limit * (10_u32 << doublings.min(3)).min(60)
+    }
+}
+
+/// Counts the stalls of one broker or disk that are less than ten minutes apart.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Repeats {
+    last: Option<Instant>,
+    /// How many came before the last one.
+    pub count: u32,
+}
+
+impl Repeats {
+    pub fn note(&mut self, Check { timing, now, .. }: Check) {
+        let is_repeat =
+            self.last.replace(now).is_some_and(|last| now.since(last) < 600 * timing.limit);
+        self.count = if is_repeat { self.count.saturating_add(1) } else { 0 };
+    }
+}

@@ -1,0 +1,126 @@
+//! When a broker counts as silent, and a disk as slow.
+
+use flowstone_partition::stalls::DiskSpeed::{Doubtful, Quick, Recovering, Slow, Testing};
+use flowstone_partition::stalls::*;
+use flowstone_types::Instant;
+use std::time::Duration;
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+#[derive(Default)]
+struct Checks {
+    now: Instant,
+    silence: Silence,
+    disk: DiskWatch,
+}
+
+impl Checks {
+    fn after(&mut self, pause_ms: u64) -> Check {
+        let since = self.now;
+        self.now = since.after(ms(pause_ms));
+        Timing::of(1000).unwrap().check(since, self.now)
+    }
+
+    /// The result of so many checks of a broker.
+    fn broker(&mut self, count: u32, is_awaited: bool) -> Hearing {
+        for _ in 0..count {
+            let check = self.after(200);
+            self.silence.check(check, is_awaited);
+        }
+        self.silence.hearing()
+    }
+
+    /// The result of so many checks of a disk.
+    fn disk(&mut self, count: u32, sample: DiskSample) -> DiskSpeed {
+        for _ in 0..count {
+            let check = self.after(200);
+            self.disk.check(check, sample);
+        }
+        self.disk.speed()
+    }
+}
+
+const HEALTHY: DiskSample =
+    DiskSample { has_late_commit: false, bytes: 0, test: Some(TestWrite::Took(ms(10))) };
+const CRAWLS: DiskSample =
+    DiskSample { has_late_commit: true, bytes: 4096, test: Some(TestWrite::Took(ms(200))) };
+const HANGS: DiskSample = DiskSample { test: Some(TestWrite::Running(ms(200))), ..CRAWLS };
+
+#[test]
+fn a_broker_is_silent_after_a_second_of_waiting_and_until_it_is_heard() {
+    let mut checks = Checks::default();
+    assert_eq!(checks.broker(100, false), Hearing::Fine);
+    assert_eq!(checks.broker(5, true), Hearing::Overdue);
+    let silent = checks.broker(1, true);
+    assert_eq!(silent, Hearing::Silent { kept_out_until: checks.now });
+    assert_eq!(checks.broker(100, false), silent);
+    checks.silence.heard(checks.now);
+    assert_eq!(checks.broker(1, true), Hearing::Fine);
+}
+
+#[test]
+fn a_busy_broker_that_answers_is_not_silent() {
+    let mut checks = Checks::default();
+    for _ in 0..100 {
+        assert_eq!(checks.broker(5, true), Hearing::Overdue);
+        checks.silence.heard(checks.now);
+    }
+}
+
+#[test]
+fn a_broker_that_was_paused_itself_counts_again() {
+    let mut checks = Checks::default();
+    checks.broker(5, true);
+    let late = checks.after(3000);
+    assert_eq!(checks.silence.check(late, true), Hearing::Fine);
+    assert_eq!(checks.broker(4, true), Hearing::Overdue);
+
+    checks.disk(4, HANGS);
+    let late = checks.after(3000);
+    checks.disk.check(late, HANGS);
+    assert_eq!(checks.disk(4, HANGS), Doubtful);
+}
+
+#[test]
+fn repeated_silence_doubles_the_backoff_until_ten_minutes_pass() {
+    let mut checks = Checks::default();
+    let seconds = [0, 5, 5, 5, 5, 5, 600].map(|pause| {
+        checks.after(pause * 1000);
+        checks.silence.heard(checks.now);
+        let Hearing::Silent { kept_out_until } = checks.broker(6, true) else {
+            panic!("not silent")
+        };
+        kept_out_until.since(checks.now).as_secs()
+    });
+    assert_eq!(seconds, [0, 10, 20, 40, 60, 60, 0]);
+}
+
+#[test]
+fn a_disk_is_slow_after_a_second_and_quick_after_a_doubling_time() {
+    let mut checks = Checks::default();
+    for (fault, seconds) in [(HANGS, 10), (CRAWLS, 20), (HANGS, 40), (CRAWLS, 60)] {
+        assert_eq!(checks.disk(1, HEALTHY), Quick);
+        assert_eq!([1, 3, 1].map(|count| checks.disk(count, fault)), [Testing, Doubtful, Slow]);
+        assert_eq!(checks.disk(5 * seconds, HEALTHY), Recovering);
+    }
+}
+
+#[test]
+fn a_busy_disk_is_not_slow() {
+    let mut checks = Checks::default();
+    assert_eq!(checks.disk(3000, DiskSample { has_late_commit: true, ..HEALTHY }), Testing);
+    assert_eq!(checks.disk(3000, DiskSample { bytes: 20 << 20, ..CRAWLS }), Doubtful);
+    for _ in 0..100 {
+        assert_eq!([checks.disk(1, HEALTHY), checks.disk(4, CRAWLS)], [Quick, Doubtful]);
+    }
+}
+
+#[test]
+fn two_slow_writes_in_a_row_end_a_recovery() {
+    let mut checks = Checks::default();
+    checks.disk(10, HANGS);
+    let speeds = [HEALTHY, CRAWLS, HEALTHY, CRAWLS, CRAWLS].map(|it| checks.disk(1, it));
+    assert_eq!(speeds, [Recovering, Recovering, Recovering, Recovering, Slow]);
+}

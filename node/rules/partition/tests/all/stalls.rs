@@ -1,0 +1,200 @@
+//! What a leader does about silent followers, other racks, its slow disk, and a lost controller.
+
+use crate::support::*;
+use flowstone_partition::stalls::{Hearing, Timing};
+use flowstone_partition::*;
+use flowstone_types::{LeaderEpoch, NodeId, Offset};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const EPOCH: LeaderEpoch = LeaderEpoch(5);
+
+/// Leads one replica for each letter, which is its rack. All have fetched, and then record 10 was appended.
+fn leading(racks: &str, min_insync_replicas: usize) -> Sut {
+    let mut sut = Sut::new(10, 10, &[(4, 0)]);
+    let all: Vec<i32> = (1..=racks.len() as i32).collect();
+    for (id, rack) in all.iter().zip(racks.bytes()) {
+        sut.brokers.get_mut(id).unwrap().rack = (rack != b'-').then_some(Rack(rack.into()));
+    }
+    sut.replica.reconfigure(Rules { min_insync_replicas, ..*sut.replica.rules() }, &mut Vec::new());
+    sut.apply(&told(1, EPOCH.0, 20, &all, &all));
+    for id in &all[1..] {
+        sut.fetch(*id, 10);
+    }
+    sut.append(11);
+    sut
+}
+
+/// A second later, these brokers are silent, and are kept out for ten seconds.
+fn fall_silent(sut: &mut Sut, silent: &[i32]) -> Effects {
+    sut.now = sut.now.after(SECOND);
+    let (kept_out_until, mut effects) = (sut.now.after(10 * SECOND), Vec::new());
+    let hearing = |id: NodeId| {
+        if silent.contains(&id.0) { Hearing::Silent { kept_out_until } } else { Hearing::Fine }
+    };
+    sut.replica.remove_silent(
+        hearing,
+        Timing { limit: SECOND }.check(sut.now, sut.now),
+        &mut effects,
+    );
+    effects
+}
+
+/// The proposed ISR. It is empty without a proposal.
+fn proposed(effects: &Effects) -> Vec<i32> {
+    let has_one = effects.iter().any(|it| matches!(it, Effect::AlterPartition(_)));
+    if has_one { isr_of(&wished(effects)) } else { Vec::new() }
+}
+
+#[test]
+fn silent_followers_leave_the_isr_down_to_the_floor() {
+    let isr = |racks, min_isr, fetching: &[i32], silent: &[i32]| {
+        let mut sut = leading(racks, min_isr);
+        for id in fetching {
+            sut.fetch(*id, 11);
+        }
+        proposed(&fall_silent(&mut sut, silent))
+    };
+    assert_eq!(isr("---", 2, &[2], &[3]), [1, 2]);
+    assert_eq!(isr("aaaa", 1, &[2], &[3, 4]), [1, 2]);
+    assert_eq!(isr("aabb", 2, &[2, 3], &[4]), [1, 2, 3]);
+    assert!(isr("---", 2, &[2, 3], &[3]).is_empty(), "nothing waits");
+    assert!(isr("--", 1, &[], &[2]).is_empty(), "one copy");
+    assert!(isr("---", 3, &[2], &[3]).is_empty(), "min.insync.replicas");
+    assert!(isr("---", 1, &[], &[3]).is_empty(), "the other follower is stuck too");
+    assert!(isr("aabb", 2, &[2], &[3, 4]).is_empty(), "one rack");
+}
+
+#[test]
+fn a_confirmation_does_not_wait_for_a_silent_follower() {
+    let mut sut = leading("---", 2);
+    sut.fetch(2, 11);
+    sut.fetch(3, 11);
+    assert!(!sut.replica.awaits_followers());
+    let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
+    sut.fetch(2, 11);
+    sut.fetch(2, 11);
+    let request = wished(&fall_silent(&mut sut, &[3]));
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(false));
+    sut.applied(&request);
+    assert_eq!(sut.replica.is_confirmed(asked), Ok(true));
+}
+
+#[test]
+fn a_follower_stays_out_until_its_backoff_ends_or_the_isr_needs_it() {
+    for is_needed in [false, true] {
+        let mut sut = leading("---", 2);
+        sut.fetch(2, 11);
+        let request = wished(&fall_silent(&mut sut, &[3]));
+        assert_eq!(sut.high_watermark(), 10, "only the controller changes the ISR");
+        sut.applied(&request);
+        assert!(proposed(&sut.fetch(3, 11)).is_empty());
+        sut.append(12);
+        sut.fetch(2, 12);
+        assert_eq!(sut.high_watermark(), 12, "it holds nothing back meanwhile");
+        if is_needed {
+            fall_silent(&mut sut, &[2]);
+        } else {
+            sut.tick(10 * SECOND);
+        }
+        assert_eq!(proposed(&sut.fetch(3, 12)), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn lag_alone_does_not_drop_a_rack() {
+    let isr = |two_racks, advances: i64| {
+        let mut sut = leading("aabb", 2);
+        sut.replica.reconfigure(Rules { two_racks, ..*sut.replica.rules() }, &mut Vec::new());
+        sut.append(1000);
+        sut.now = sut.now.after(2 * LAG);
+        sut.fetch(2, 1000);
+        sut.fetch(3, 10 + 2 * advances);
+        sut.fetch(4, 10 + advances);
+        proposed(&sut.tick(SECOND))
+    };
+    assert_eq!(isr(true, 1), [1, 2, 3]);
+    assert_eq!(isr(true, 0), [1, 2]);
+    assert_eq!(isr(false, 1), [1, 2]);
+}
+
+#[test]
+fn an_isolated_rack_refuses_acks_1() {
+    let takes = |racks, fetching| {
+        let mut sut = leading(racks, 2);
+        sut.tick(2 * SECOND);
+        sut.fetch(fetching, 11);
+        sut.replica.may_append_unconfirmed(Some(Acks::Leader), sut.now, SECOND).is_ok()
+    };
+    assert_eq!([takes("aabb", 2), takes("aabb", 3), takes("aaaa", 2)], [false, true, true]);
+}
+
+#[test]
+fn a_leader_that_is_cut_off_sends_its_clients_away() {
+    let mut sut = leading("---", 2);
+    let lost_for = |sut: &mut Sut, seconds: u32| {
+        let mut effects = sut.tick(SECOND * seconds);
+        sut.replica.controller_is_lost(SECOND, sut.now, &mut effects);
+        effects
+    };
+    let reads = |sut: &Sut| {
+        [9, 10].map(|offset| {
+            let read = ConsumerRead {
+                leader_epoch: None,
+                offset: Offset(offset),
+                last_fetched_epoch: None,
+                rack: None,
+                isolation: Isolation::ReadUncommitted,
+            };
+            sut.replica.consumer_reads(&read, &Cache(&sut.epochs, Offset(11)), None).is_ok()
+        })
+    };
+    sut.wait(Acks::All, 11, 7);
+    sut.listen(On::HighWatermark, 'c');
+    assert!(lost_for(&mut sut, 0).is_empty(), "its followers fetch");
+    let effects = lost_for(&mut sut, 2);
+    assert_eq!((acks(&effects), &*wakes(&effects)), (vec![(7, Err(NotCommitted::CutOff))], "c"));
+    assert_eq!(sut.replica.may_append(Some(Acks::All)), Err(Refused::CutOff));
+    assert_eq!(reads(&sut), [true, false]);
+    lost_for(&mut sut, 1);
+    assert_eq!(reads(&sut), [true, true], "a consumer that finds no other leader sees the end");
+    sut.replica.controller_is_back();
+    assert_eq!(sut.replica.may_append(Some(Acks::All)), Ok(EPOCH));
+}
+
+#[test]
+fn a_leader_steps_down_only_when_the_isr_has_all_acknowledged_records() {
+    let mut sut = leading("---", 2);
+    let cancel = |sut: &mut Sut| {
+        let mut effects = Vec::new();
+        sut.replica.cancel_step_down(&mut effects);
+        acks(&effects)
+    };
+    assert!(!sut.replica.prepare_to_step_down(EPOCH));
+    assert_eq!(sut.wait(Acks::Leader, 11, 7), None);
+    assert_eq!(cancel(&mut sut), [(7, Ok(()))]);
+
+    sut.fetch(2, 11);
+    sut.fetch(3, 11);
+    assert!(sut.replica.prepare_to_step_down(EPOCH));
+    sut.append(13);
+    sut.wait(Acks::Leader, 12, 8);
+    sut.wait(Acks::Leader, 13, 9);
+    assert!(cancel(&mut sut).is_empty(), "its request may still arrive");
+    sut.fetch(2, 12);
+    assert_eq!(acks(&sut.fetch(3, 12)), [(8, Ok(()))]);
+    assert_eq!(acks(&sut.apply(&told(1, 6, 21, &[1, 2, 3], &[1, 2, 3]))), [(9, Ok(()))]);
+    assert!(!sut.replica.prepare_to_step_down(EPOCH), "that epoch is over");
+}
+
+#[test]
+fn a_leader_that_has_stepped_down_ignores_older_metadata() {
+    let (mut sut, mut effects) = (leading("---", 2), Vec::new());
+    sut.wait(Acks::All, 11, 7);
+    sut.replica.stepped_down(EPOCH, &Cache(&sut.epochs, Offset(11)), &mut effects);
+    assert_eq!(acks(&effects), [(7, Err(NotCommitted::NotLeader))]);
+    sut.apply(&told(1, 5, 21, &[1, 2, 3], &[1, 2, 3]));
+    assert!(sut.replica.may_append(None).is_err());
+    sut.apply(&told(2, 6, 22, &[1, 2, 3], &[2, 3]));
+    assert_eq!(sut.position().leader, NodeId(2));
+}
