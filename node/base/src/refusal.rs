@@ -151,7 +151,9 @@ impl From<MoveError> for Refusal {
 impl From<partition::Refused> for Refusal {
     fn from(refused: partition::Refused) -> Self {
         match refused {
-            partition::Refused::NotLeader(_) => ErrorCode::NotLeaderOrFollower,
+            partition::Refused::NotLeader(_) | partition::Refused::CutOff => {
+                ErrorCode::NotLeaderOrFollower
+            }
             partition::Refused::FencedLeaderEpoch(_) => ErrorCode::FencedLeaderEpoch,
             partition::Refused::UnknownLeaderEpoch => ErrorCode::UnknownLeaderEpoch,
             partition::Refused::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
@@ -169,7 +171,9 @@ impl From<partition::NotCommitted> for Refusal {
     fn from(why: partition::NotCommitted) -> Self {
         match why {
             partition::NotCommitted::TimedOut => ErrorCode::RequestTimedOut,
-            partition::NotCommitted::NotLeader => ErrorCode::NotLeaderOrFollower,
+            partition::NotCommitted::NotLeader | partition::NotCommitted::CutOff => {
+                ErrorCode::NotLeaderOrFollower
+            }
             partition::NotCommitted::Deleted => ErrorCode::UnknownTopicOrPartition,
             partition::NotCommitted::Stalled | partition::NotCommitted::Offline => {
                 ErrorCode::KafkaStorageError

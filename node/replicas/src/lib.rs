@@ -15,6 +15,7 @@ pub mod open_queue;
 pub mod partition;
 pub mod replicas;
 pub mod replication;
+pub mod stalls;
 pub mod store_room;
 pub mod strays;
 pub mod traffic;

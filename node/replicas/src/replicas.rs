@@ -318,6 +318,7 @@ pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
     Rules {
         min_insync_replicas: usize::try_from(topic.min_insync_replicas).unwrap_or(1),
         lag_time_max: duration(config.settings.replica_lag_time_ms_max),
+        two_racks: config.settings.two_racks,
         fetch_backoff: duration(config.settings.replica_fetch_backoff_ms.into()),
         is_rewritten: topic.is_internal,
         is_compacted: topic.log.compaction.is_some(),

@@ -27,6 +27,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::journal::Journal;
 use crate::log::Inner;
+use crate::speed::Meter;
 use crate::tail::Run;
 use group::Member;
 use preparation::Preparations;
@@ -56,6 +57,7 @@ pub struct Committer {
     /// The group that each lane works on.
     running: [Cell<Option<Running>>; LANES.len()],
     stats: RefCell<CommitStats>,
+    meter: Meter,
 }
 
 #[derive(Clone, Copy)]
@@ -117,7 +119,7 @@ impl std::ops::AddAssign for CommitStats {
 
 impl Committer {
     /// Starts a committer with its journal. It runs until [`Committer::stop`].
-    pub fn start(journal: Rc<Journal>, config: &StoreConfig) -> Rc<Self> {
+    pub fn start(journal: Rc<Journal>, meter: Meter, config: &StoreConfig) -> Rc<Self> {
         let at_once = config.open_files_max.div_ceil(2 * LANES.len()).min(PREPARED_AT_ONCE);
         let committer = Rc::new(Self {
             journal,
@@ -131,6 +133,7 @@ impl Committer {
             stopped: Cell::new(false),
             running: Default::default(),
             stats: RefCell::default(),
+            meter,
         });
         for lane in 0..LANES.len() {
             spawn(committer.clone().run(lane));
@@ -209,7 +212,9 @@ impl Committer {
             if !logs.is_empty() || !members.is_empty() {
                 self.running[lane].set(Some(Running { since: now(), logs: 0 }));
                 Self::build(route, &mut logs, &mut members);
+                let began = self.meter.begin();
                 self.commit(lane, &mut members).await;
+                self.meter.end(began, self.stats.borrow().bytes);
             } else if self.stopped.get() {
                 return;
             } else if route == Route::Journal {

@@ -21,6 +21,7 @@ use crate::journal::JournalSizes;
 use crate::load::remove;
 use crate::redo::redo;
 use crate::reserve::{Reserve, with_space_at_start};
+use crate::speed::Speed;
 use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
 use partitions::PartitionTable;
@@ -47,6 +48,7 @@ struct Shared {
     drive: Drive,
     journal_sizes: JournalSizes,
     reserve: Reserve,
+    speed: Speed,
     kept: KeptLogs,
     checkpoints: Mutex<Checkpoints>,
     partitions: Mutex<PartitionTable>,
@@ -134,6 +136,10 @@ impl LogDir {
     /// The space that it holds back.
     pub(crate) fn reserve(&self) -> &Reserve {
         &self.0.reserve
+    }
+
+    pub(crate) fn speed(&self) -> &Speed {
+        &self.0.speed
     }
 
     /// The logs of deleted topics that it keeps.

@@ -20,6 +20,7 @@ use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
 use crate::read_cache::ReadCache;
+use crate::speed::Meter;
 use crate::tails::Tails;
 
 /// The storage of one shard. Clones are the same store.
@@ -89,7 +90,7 @@ impl Store {
     pub fn new(config: StoreConfig) -> Self {
         let journal =
             |dir: &LogDir| Journal::new(dir.clone(), config.direct_io, config.journal_bytes);
-        let start = |dir| Committer::start(journal(dir), &config);
+        let start = |dir: &LogDir| Committer::start(journal(dir), Meter::new(dir.clone()), &config);
         let committers = config.dirs.iter().map(start).collect();
         Self(Rc::new(Shard {
             committers,
@@ -188,7 +189,7 @@ impl Shard {
     /// A committer for one log of a directory.
     pub fn new_committer(&self, at: usize) -> Rc<Committer> {
         let (dir, direct_io) = (self.config.dirs[at].clone(), self.config.direct_io);
-        Committer::start(Journal::new(dir, direct_io, 0), &self.config)
+        Committer::start(Journal::new(dir.clone(), direct_io, 0), Meter::new(dir), &self.config)
     }
 
     /// A write or flush in a log directory failed, unless it was for want of space: all its logs go offline, those of

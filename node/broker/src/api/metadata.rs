@@ -4,6 +4,7 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::cluster::forward::Requester;
 use crate::cluster::kept_logs;
+use crate::cluster::stalls::cut_off;
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
 use flowstone_security::permissions::Permissions;
@@ -116,6 +117,7 @@ impl Respond for MetadataRequest {
             .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
             .with_controller_id(broker_id(shard.node.id))
             .with_topics(topics);
+        cut_off::redirect(shard, client, &mut response.topics).await;
         if request.include_cluster_authorized_operations {
             response.cluster_authorized_operations = permissions.cluster_operations();
         }

@@ -270,6 +270,14 @@ impl ToController for AlterPartitionRequest {
 
 impl ToController for AssignReplicasToDirsRequest {
     async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
+        if !self.slow_directories.is_empty() || !self.leave.is_empty() {
+            let mut response = AssignReplicasToDirsResponse::default();
+            match decide(shard.cluster.quorum.replica(), |it| it.relieve_slow_disks(&self)).await {
+                Ok(granted) => response.granted = granted,
+                Err(refusal) => response.error_code = refusal.code as i16,
+            }
+            return response;
+        }
         let assignments: Vec<(Uuid, Vec<PartitionId>)> = self
             .directories
             .iter()

@@ -5,6 +5,7 @@
 //! and a new leader does not wait for the logs of other partitions.
 
 use super::controller_link;
+use super::stalls::silent_followers;
 use crate::daemon::{log_dirs, log_filter};
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::settings;
@@ -148,6 +149,7 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
     }
     if is_first {
         start_replication(shard);
+        spawn(silent_followers::watch(Rc::clone(shard)));
         spawn(open_hurried(Rc::clone(shard)));
     }
     let is_changed = |id: &PartitionId| delta.partitions.contains(&(id.topic, id.index));

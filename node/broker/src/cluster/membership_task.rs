@@ -3,6 +3,8 @@
 //! A broker that is the only one, beside the only controller, needs no heartbeats: its own process decides.
 
 use super::controller_rpcs::ToController;
+use super::stalls::{cut_off, slow_disks};
+use super::witness;
 use super::{controller_link, flushed_run, kept_logs, neighbours, quorum_task};
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -64,6 +66,9 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
     let node = &shard.node;
     if node.config.roles.controller {
         spawn(register_as_controller(Rc::clone(shard), quorum.clone()));
+        if node.config.settings.controller_witness {
+            spawn(witness::keep_resigning(quorum.clone()));
+        }
     }
     if !node.config.roles.broker {
         while quorum.leader().id.is_none() {
@@ -350,6 +355,7 @@ fn start_beating(shard: &Rc<Shard>) {
         spawn(beat(Rc::clone(shard)));
         spawn(watch_answers(Rc::clone(shard)));
         spawn(neighbours::watch(Rc::clone(shard)));
+        spawn(slow_disks::watch(Rc::clone(shard)));
     }
 }
 
@@ -376,6 +382,7 @@ async fn watch_answers(shard: Rc<Shard>) {
     let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
     let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
     let (mut told, mut cut_off_at, mut timed_out_at, mut stuck_at) = (None, None, None, None);
+    let mut leaders = cut_off::Leaders::default();
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         let left = session.saturating_sub(now().since(membership.answered.get()));
         let changed = membership.connections_changed.notified();
@@ -416,6 +423,7 @@ async fn watch_answers(shard: Rc<Shard>) {
             };
             shard.on_all(tell).await;
         }
+        leaders.check(&shard, timed_out_at.map(|_| patience)).await;
         let pause = if told.is_some() { RETRY } else { left.min(LOOK_AT_DISK) };
         deadline(now().after(pause), changed).await;
     }

@@ -6,6 +6,7 @@
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
+//! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
@@ -28,4 +29,6 @@ pub mod node_requests;
 pub mod own_produce;
 pub mod quorum_task;
 pub mod replica_dirs;
+pub mod stalls;
 pub mod token_sweep;
+pub mod witness;

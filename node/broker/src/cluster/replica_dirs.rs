@@ -6,6 +6,7 @@
 //! follows. Without another replica that can lead, nothing changes.
 
 use super::controller_link;
+use super::stalls::slow_replicas;
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{
     AssignReplicasToDirsRequest, Directory, DirectoryPartition, DirectoryTopic,
@@ -29,6 +30,8 @@ const FULL_FOR: Duration = Duration::from_secs(1);
 enum Condition {
     /// It takes records.
     Takes(Uuid),
+    /// It has left the ISR because its disk is slow, and the ISR can do without it.
+    Slow,
     /// Its disk is full since a moment ago.
     Pauses(Uuid),
     /// Its disk is full. It can be read.
@@ -105,6 +108,7 @@ fn condition(shard: &Shard, id: PartitionId, since: Instant, now: Instant) -> Op
     match partition.log.state() {
         LogState::Full if now.since(since) >= FULL_FOR => Some(Condition::Full(directory)),
         LogState::Full => Some(Condition::Pauses(directory)),
+        LogState::Online if slow_replicas::stays_out(shard, id, directory) => Some(Condition::Slow),
         LogState::Online => Some(Condition::Takes(directory)),
         LogState::Failed(_) => {
             let mut dirs = shard.node.dirs.iter();
@@ -145,7 +149,7 @@ fn directory_to_tell(
         Condition::Takes(directory) | Condition::Pauses(directory) | Condition::Full(directory) => {
             directory
         }
-        Condition::Failed | Condition::Offline(_) => return None,
+        Condition::Slow | Condition::Failed | Condition::Offline(_) => return None,
     };
     (told(me) != Some(right)).then_some(right)
 }

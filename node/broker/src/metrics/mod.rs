@@ -145,6 +145,21 @@ metrics! {
         "Replicas assigned to this broker that cannot be written: their disk failed or is full, or their log is newer than the metadata." =
         |all, out| out.put(&[], all.offline_replicas());
 
+    Gauge "flowstone_one_rack_partitions" []
+        "Partitions that this broker leads whose replicas are in several racks, and whose ISR is in one." =
+        |all, out| out.put(&[], all.cluster().in_one_rack);
+    Gauge "flowstone_cut_off_partitions" []
+        "Partitions whose clients this broker sends away, because it hears neither the controller nor an in-sync follower." =
+        |all, out| out.put(&[], all.sum(|shard| shard.cut_off));
+    Counter "flowstone_silent_follower_removals_total" []
+        "Requests of this broker to remove a follower from an ISR, because it was silent for flowstone.silence.ms." =
+        |all, out| out.put(&[], all.sum(|shard| shard.silent_removals));
+    Counter "flowstone_slow_disk_removals_total" []
+        "Replicas of this broker that have left their ISR, because their disk was slow for flowstone.silence.ms." =
+        |all, out| out.put(&[], all.sum(|shard| shard.slow_removals));
+    Gauge "flowstone_log_directory_slow" [logDirectory]
+        "1 while a log directory counts as slow. Its replicas stay out of the ISRs that can do without them." =
+        |all, out| all.node.dirs.iter().for_each(|dir| out.put(&[&dir.path().display().to_string()], u8::from(dir.is_slow())));
     Counter "kafka_server_replicamanager_isrshrinks_total" []
         "ISR shrinks of partitions that this broker leads." =
         |all, out| out.put(&[], all.sum(|shard| shard.isr_shrinks));

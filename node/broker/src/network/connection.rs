@@ -379,6 +379,9 @@ async fn requests(
         if shard.life.stage() >= Stage::Stopping {
             return Err(End::Stopping); // Queued replies are still sent.
         }
+        if state.client.is_sent_away.get() {
+            return Err(End::Closed);
+        }
         if let Some(to) = state.client.better_home(shard.index) {
             replies.drained().await?;
             return Ok(to);

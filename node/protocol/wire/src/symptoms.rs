@@ -24,6 +24,12 @@ pub enum Kind {
     UringRefused = 4,
     /// No trouble: the broker uses io_uring, or the epoll that it is configured to use.
     IoAsWanted = 5,
+    /// Another broker was silent, and has left ISRs early.
+    SilentBroker = 6,
+    /// This broker was cut off from the controller and from followers, and has sent clients away.
+    CutOff = 7,
+    /// The test writes of a log directory are slow, so its replicas leave their ISRs.
+    SlowReplicas = 8,
 }
 
 schema! {

@@ -92,7 +92,7 @@ impl Partition {
     }
 
     /// Asks the replica after each change of `on`, until there is an answer.
-    async fn wait_for<T>(
+    pub(super) async fn wait_for<T>(
         &self,
         on: On,
         until: Instant,

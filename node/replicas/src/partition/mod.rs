@@ -9,6 +9,7 @@ pub mod hand_over;
 mod leading;
 mod mirrored;
 pub mod shell;
+mod stalls;
 mod throttled;
 pub mod transactions;
 mod truncated;
@@ -23,7 +24,7 @@ use flowstone_controller::is_online;
 use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::{
     Acks, Broker, ConsumerAnswer, ConsumerRead, EpochEnd, Isolation, Metadata, NotCommitted, On,
-    Refused, Replica, Role, Rules, WaitKey, WhyOffline,
+    Rack, Refused, Replica, Role, Rules, WaitKey, WhyOffline,
 };
 use flowstone_runtime::{local, now, wall_clock};
 use flowstone_store::{AppendError, Appended, Log, LogState};
@@ -31,6 +32,7 @@ use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use shell::{EpochsOf, Shell};
 use std::cell::{Cell, Ref};
+use std::hash::BuildHasher;
 use std::rc::Rc;
 use std::sync::Arc;
 use tracing::{debug, error};
@@ -41,7 +43,7 @@ pub type Acknowledged = local::Receiver<Result<(), NotCommitted>>;
 /// Why records are not committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncommitted {
-    /// The disk is full. The records are committed once there is space, but the producer should not wait for that.
+    /// The disk is full, or the leader is cut off. The records may be committed later, but the producer should not wait for that.
     Stalled,
     /// The log failed or was deleted, or another broker leads now. It is unknown whether the records survive.
     Lost,
@@ -218,7 +220,8 @@ impl Partition {
             }
             Err(error) => {
                 // As in Kafka, a leader change is not a failure: the producer retries at the new leader.
-                let has_moved = matches!(error, NotAppended::Refused(Refused::NotLeader(_)));
+                let has_moved =
+                    matches!(error, NotAppended::Refused(Refused::NotLeader(_) | Refused::CutOff));
                 add(&traffic.produce_failed, u64::from(!has_moved));
                 Err(error)
             }
@@ -251,7 +254,7 @@ impl Partition {
         async move {
             let outcome = match acknowledged.await? {
                 Ok(()) => Ok(()),
-                Err(NotCommitted::Stalled) => Err(Uncommitted::Stalled),
+                Err(NotCommitted::Stalled | NotCommitted::CutOff) => Err(Uncommitted::Stalled),
                 Err(
                     NotCommitted::TimedOut
                     | NotCommitted::NotLeader
@@ -313,7 +316,7 @@ impl Partition {
         image: &Image,
     ) -> Option<NodeId> {
         self.shell.hear_sessions();
-        let rack_of = |node: NodeId| image.brokers.get(&node)?.rack.as_deref();
+        let rack_of = |node: NodeId| image.rack(node);
         self.shell.replica().preferred_read_replica(rack, offset, rack_of, now())
     }
 
@@ -415,6 +418,10 @@ fn brokers(image: &Image, id: PartitionId) -> impl Fn(NodeId) -> Option<Broker> 
             epoch: broker.broker_epoch,
             fenced: broker.fenced || is_lost(node),
             shutting_down: broker.in_controlled_shutdown,
+            rack: broker
+                .rack
+                .as_ref()
+                .map(|name| Rack(foldhash::quality::FixedState::default().hash_one(name))),
         })
     }
 }

@@ -49,6 +49,8 @@ pub struct Shell {
     held: RefCell<Option<Vec<Input>>>,
     /// When the shard's clock calls [`Shell::tick`].
     alarm: Cell<Instant>,
+    /// Whether the partition is on the list of those that wait for followers.
+    pub(super) is_listed: Cell<bool>,
     /// The fetcher that was last asked to fetch this replica.
     source: Cell<Option<Source>>,
     /// The fetches that want to know of the next change.
@@ -87,6 +89,7 @@ impl Shell {
             log: OnceCell::new(),
             held: RefCell::default(),
             alarm: Cell::new(Instant::NEVER),
+            is_listed: Cell::new(false),
             source: Cell::new(None),
             watches: RefCell::default(),
             work,
@@ -376,6 +379,10 @@ impl Shell {
         if !self.holds_inputs() {
             let next = self.replica().next_deadline();
             self.ring_by(next);
+            if !self.is_listed.get() && self.replica().awaits_followers() {
+                self.is_listed.set(true);
+                self.work.stalls.list(self.id);
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 //! Separate because a partition knows neither its shard nor the network. It notes here what its replica decided. The
 //! tasks of this folder do it.
 
+use crate::stalls::Stalls;
 use crate::wakes::WaitingFetches;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::throttles::Throttles;
@@ -61,6 +62,8 @@ pub struct Work {
     /// While the controller has answered no heartbeat for a session: how long followers may be silent before a leader
     /// takes itself for replaced.
     pub unconfirmed: Cell<Option<Duration>>,
+    /// The state for silent followers, slow disks, and a broker that is cut off.
+    pub stalls: Stalls,
     /// Whether followers save the records that they truncate (`flowstone.repair.pending`).
     pub saves_truncated: Cell<bool>,
     /// The fetches that wait for partitions.

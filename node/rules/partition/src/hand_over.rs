@@ -8,7 +8,7 @@ impl<A, W> Replica<A, W> {
     pub fn may_change_shard(&self) -> bool {
         match &self.role {
             Role::Offline(_) => false,
-            Role::Leader(leader) => leader.isr.is_settled() && leader.unheard().next().is_none(),
+            Role::Leader(leader) => leader.isr.is_settled() && leader.unheard().next().is_none() && leader.cut_off.is_none(),
             Role::Follower(follower) => {
                 !matches!(follower.fetching, Fetching::AskingRange | Fetching::Truncating)
             }
@@ -28,6 +28,7 @@ impl<A, W> Replica<A, W> {
             leader: self.leader,
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
+            stepped_down_in: self.stepped_down_in,
             waits: self.waits.map_acks(map),
             next_change: self.next_change,
             now: self.now,

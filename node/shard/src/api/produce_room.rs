@@ -3,8 +3,14 @@
 //! A waiting request holds nothing of that shard, so the shard's writes can finish and make room.
 
 use crate::shard::Shard;
+use flowstone_runtime::sleep;
 use flowstone_types::PartitionId;
+use futures_lite::future::or;
 use std::rc::Rc;
+use std::time::Duration;
+
+/// How often a waiting request checks whether this broker still leads. A leader on a slow disk steps down.
+const LEADER_LOOK: Duration = Duration::from_millis(100);
 
 /// Whether all disks of shard `owner` have room for more batches. It costs no hop.
 pub fn is_at(shard: &Shard, owner: usize) -> bool {
@@ -46,10 +52,16 @@ async fn wait_here(shard: &Shard, ids: Vec<PartitionId>) -> (bool, Vec<Partition
     let (mut waited, mut hanging) = (false, Vec::new());
     for id in ids {
         let Ok(partition) = shard.replicas.get(id) else { continue };
-        if partition.log.has_room() {
+        if partition.log.has_room() || !partition.is_led() {
             continue;
         }
-        if partition.log.room().await {
+        let has_moved = async {
+            while partition.is_led() {
+                sleep(LEADER_LOOK).await;
+            }
+            true
+        };
+        if or(partition.log.room(), has_moved).await {
             waited = true;
         } else {
             hanging.push(id);

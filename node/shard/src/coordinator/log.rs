@@ -72,7 +72,7 @@ pub fn append(
             Err(_) if end.is_some() => return Err(NotAppended::LogFailed),
             Err(
                 partition::NotAppended::Log(AppendError::DiskFull)
-                | partition::NotAppended::Refused(Refused::NotEnoughReplicas),
+                | partition::NotAppended::Refused(Refused::NotEnoughReplicas | Refused::CutOff),
             ) => return Err(NotAppended::Unavailable),
             Err(partition::NotAppended::Log(AppendError::Refused(
                 flowstone_log::Refused::Producer(error),

@@ -39,9 +39,10 @@ impl Coordinators<ShareStates> {
             })?;
             let answer = match deadline(until, committed).await {
                 Some(Some(Ok(()))) => answer,
-                Some(Some(Err(NotCommitted::TimedOut | NotCommitted::Stalled))) | None => {
-                    Err(Error::Unavailable)
-                }
+                Some(Some(Err(
+                    NotCommitted::TimedOut | NotCommitted::Stalled | NotCommitted::CutOff,
+                )))
+                | None => Err(Error::Unavailable),
                 Some(Some(Err(_)) | None) => Err(Error::NotCoordinator),
             };
             answer.map_err(|error| Refusal::new(code_of(error), error.to_string()))

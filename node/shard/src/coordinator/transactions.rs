@@ -98,9 +98,10 @@ impl Coordinators<Transactions> {
             let Some(committed) = committed else { return answer };
             match deadline(shell.commit_deadline(), committed).await {
                 Some(Some(Ok(()))) => answer,
-                Some(Some(Err(NotCommitted::TimedOut | NotCommitted::Stalled))) | None => {
-                    Err(Error::CoordinatorNotAvailable)
-                }
+                Some(Some(Err(
+                    NotCommitted::TimedOut | NotCommitted::Stalled | NotCommitted::CutOff,
+                )))
+                | None => Err(Error::CoordinatorNotAvailable),
                 Some(
                     Some(Err(
                         NotCommitted::NotLeader | NotCommitted::Offline | NotCommitted::Deleted,

@@ -11,7 +11,7 @@ use flowstone_security::login::state::Login;
 use flowstone_tls::printable;
 use flowstone_types::{Timestamp, Uuid};
 use flowstone_wire::usage::User;
-use flowstone_wire::{RequestHeader, string};
+use flowstone_wire::{Api, RequestHeader, string};
 use std::cell::{Cell, OnceCell};
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -38,6 +38,10 @@ pub struct Client {
     pub met_no_controller: Cell<bool>,
     /// Whether the connection has sent a JoinGroup.
     pub has_joined_group: Cell<bool>,
+    /// Whether the connection has sent a Produce, a Fetch or a ShareFetch.
+    pub uses_leaders: bool,
+    /// The connection is closed after this response, so that the client asks another broker for metadata.
+    pub is_sent_away: Cell<bool>,
     /// Its quotas.
     pub limits: Limits,
     uses: Uses,
@@ -112,6 +116,8 @@ impl Client {
             identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
             has_joined_group: Cell::new(false),
+            uses_leaders: false,
+            is_sent_away: Cell::new(false),
             limits: Limits::default(),
             uses: Uses::default(),
             habit: Cell::default(),
@@ -129,6 +135,7 @@ impl Client {
             self.uses = Uses::default();
         }
         self.version = header.version;
+        self.uses_leaders |= matches!(header.api, Api::Produce | Api::Fetch | Api::ShareFetch);
         self.asked.set((header.api as i16, header.correlation_id));
     }
 

@@ -44,7 +44,9 @@ pub(super) async fn prepare(log: Rc<Inner>, route: Route) {
     let key = (now(), log.id);
     running.borrow_mut().insert(key);
     log.report(); // In memory mode, what was appended while nothing ran.
+    let began = committer.meter.begin();
     let built = log.build().await;
+    committer.meter.end(began, committer.stats.borrow().bytes);
     running.borrow_mut().remove(&key);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
     let queue = committer.queue_of(route);

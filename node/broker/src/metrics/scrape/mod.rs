@@ -129,6 +129,12 @@ pub struct OfShard {
     pub isr_expands: u64,
     /// Changes of ISRs that the controller has refused.
     pub isr_refused: u64,
+    /// Proposals to remove a silent follower from an ISR.
+    pub silent_removals: u64,
+    /// Replicas that have left their ISR because their disk was slow.
+    pub slow_removals: u64,
+    /// Leaders that are cut off, and send their clients away.
+    pub cut_off: u64,
     /// Its replicas.
     pub partitions: Vec<OfPartition>,
     apart: Totals,
@@ -205,6 +211,8 @@ pub struct Cluster {
     pub under_min_isr: usize,
     /// Partitions led by this node with exactly `min.insync.replicas` in sync.
     pub at_min_isr: usize,
+    /// Partitions led by this node with replicas in several racks, and an ISR in one.
+    pub in_one_rack: usize,
     /// Partitions with a replica on this node.
     replicas: usize,
 }
@@ -269,6 +277,9 @@ impl OfShard {
             isr_shrinks: changes.shrinks.get(),
             isr_expands: changes.expands.get(),
             isr_refused: changes.refused.get(),
+            silent_removals: shard.replicas.work.stalls.silent_removals.get(),
+            slow_removals: shard.replicas.work.stalls.slow_removals.get(),
+            cut_off: shard.replicas.work.stalls.cut_off.get().unwrap_or(0),
             partitions: partitions.collect(),
             apart: shard.metrics.apart(),
             refused: shard.metrics.refused(),

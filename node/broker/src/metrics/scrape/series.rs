@@ -7,6 +7,7 @@ use crate::metrics::text::Series;
 use crate::metrics::transactions::OfTransactions;
 use flowstone_base::life::Stage;
 use flowstone_base::settings;
+use flowstone_metadata::floor::leaves_one_rack;
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_quorum::Figures;
 use flowstone_quotas::Figures as QuotaFigures;
@@ -382,6 +383,11 @@ fn count(image: &Image, me: NodeId, min_isr: &dyn Fn(&str) -> usize) -> Cluster 
                 all.under_replicated += usize::from(in_sync < partition.replicas.len());
                 all.under_min_isr += usize::from(in_sync < min_isr);
                 all.at_min_isr += usize::from(in_sync == min_isr);
+                let rack = |node: &NodeId| image.rack(*node);
+                all.in_one_rack += usize::from(leaves_one_rack(
+                    partition.replicas.iter().map(rack),
+                    partition.isr.iter().map(rack),
+                ));
             }
         }
     }

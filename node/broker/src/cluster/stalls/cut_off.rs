@@ -1,0 +1,93 @@
+//! Sends clients to other brokers while this broker's metadata may name it as a leader that it no longer is.
+
+use super::timing::in_force;
+use flowstone_runtime::now;
+use flowstone_shard::network::client::Client;
+use flowstone_shard::shard::Shard;
+use flowstone_store::LogDir;
+use flowstone_types::{Instant, NodeId, PartitionId};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::BrokerId;
+use flowstone_wire::messages::metadata_response::MetadataResponseTopic;
+use flowstone_wire::symptoms::Kind;
+use std::future::ready;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The least time between two checks of all partitions.
+const CHECKS_APART: Duration = Duration::from_millis(400);
+
+/// Tells the leaders on all shards whether the controller is lost.
+#[derive(Default)]
+pub struct Leaders {
+    /// When they were last told that it is lost. `None` once they know that it is back.
+    told_at: Option<Instant>,
+}
+
+impl Leaders {
+    /// While no controller has answered for a session, `patience` is how long a follower may take for its next fetch.
+    pub async fn check(&mut self, shard: &Rc<Shard>, patience: Option<Duration>) {
+        let patience = patience.filter(|_| in_force(&shard.view).is_some());
+        match (self.told_at, patience) {
+            (None, None) => return,
+            (Some(at), Some(_)) if now().since(at) < CHECKS_APART => return,
+            _ => self.told_at = patience.map(|_| now()),
+        }
+        let check = move |shard: Rc<Shard>| {
+            let mut count = 0;
+            shard
+                .replicas
+                .for_each(|partition| count += u64::from(partition.check_cut_off(patience)));
+            shard.replicas.work.stalls.cut_off.set(patience.map(|_| count));
+            ready(count)
+        };
+        let count: u64 = shard.on_all(check).await.into_iter().sum();
+        if count > 0 {
+            let text = || {
+                format!(
+                    "is cut off from the controller and from followers; the clients of {count} partitions get NOT_LEADER_OR_FOLLOWER"
+                )
+            };
+            shard.metrics.symptoms.borrow_mut().note(
+                now(),
+                Kind::CutOff,
+                format!("broker {}", shard.node.id),
+                text,
+            );
+        }
+    }
+}
+
+/// Corrects a Metadata response for the leaders of this broker that are cut off or have stepped down.
+///
+/// Clients ask a broker to which they have a connection, and Java's client connects to its leader before it asks. So a client that
+/// only uses this broker would never hear of the successor. It is told of no leader, and its connection is closed. A new
+/// connection gets the usual response, because no other broker may be left.
+pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [MetadataResponseTopic]) {
+    let is_cut_off = shard.replicas.work.stalls.cut_off.get().is_some();
+    if !client.uses_leaders || !(is_cut_off || shard.node.dirs.iter().any(LogDir::is_slow)) {
+        return;
+    }
+    let (mut ids, mut led) = (Vec::new(), Vec::new());
+    for topic in topics {
+        for partition in topic.partitions.iter_mut().filter(|it| it.leader_id.0 == shard.node.id.0)
+        {
+            ids.push((PartitionId { topic: topic.topic_id, index: partition.partition_index }, ()));
+            led.push(partition);
+        }
+    }
+    let refuses = |owner: &Rc<Shard>, id, ()| {
+        ready(
+            owner
+                .replicas
+                .find(id)
+                .is_some_and(|it| it.leader().is_none() || it.replica().is_cut_off()),
+        )
+    };
+    let refusals = Box::pin(shard.on_owners(ids, refuses)).await;
+    for (partition, _) in led.into_iter().zip(refusals).filter(|(_, refuses)| *refuses) {
+        partition.leader_id = BrokerId(NodeId::NONE.0);
+        partition.error_code = ErrorCode::LeaderNotAvailable as i16;
+        client.is_sent_away.set(true);
+    }
+}

@@ -1,0 +1,90 @@
+//! Watches the speed of this broker's log directories. `slow_replicas.rs` acts on it.
+
+use super::slow_replicas::{self, Speeds};
+use super::timing::next_check;
+use flowstone_base::life::Stage;
+use flowstone_partition::stalls::{Check, DiskSample, DiskSpeed, DiskWatch, TestWrite};
+use flowstone_runtime::{now, spawn};
+use flowstone_shard::shard::Shard;
+use flowstone_store::LogDir;
+use flowstone_types::Instant;
+use flowstone_wire::symptoms::Kind;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::info;
+
+#[derive(Default)]
+struct Disk {
+    watch: DiskWatch,
+    /// When the current test write began.
+    test_began: Option<Instant>,
+    /// How long it took, once it has ended.
+    test_took: Rc<Cell<Option<Duration>>>,
+}
+
+/// Checks the directories until the node stops.
+pub async fn watch(shard: Rc<Shard>) {
+    let speeds = Rc::new(Speeds::default());
+    spawn(slow_replicas::report(Rc::clone(&shard), Rc::clone(&speeds)));
+    let mut disks: Vec<_> = shard.node.dirs.iter().map(|dir| (dir, Disk::default())).collect();
+    loop {
+        let check = next_check(&shard.view).await;
+        if shard.life.stage() >= Stage::Stopping {
+            return;
+        }
+        for (dir, disk) in &mut disks {
+            match check {
+                Some(check) => disk.check(&shard, dir, check),
+                None => disk.watch = DiskWatch::default(),
+            }
+            let is_slow = disk.watch.speed() >= DiskSpeed::Recovering;
+            if dir.is_slow() && !is_slow {
+                info!(dir = %dir.path().display(), "the disk no longer counts as slow: its replicas may join their ISRs again");
+            }
+            dir.set_slow(is_slow);
+            speeds.set(dir.directory_id(), disk.watch.speed());
+        }
+    }
+}
+
+impl Disk {
+    fn check(&mut self, shard: &Shard, dir: &LogDir, check: Check) {
+        let ended = self.test_took.take().inspect(|_| self.test_began = None).map(TestWrite::Took);
+        let test = ended.or(self.test_began.map(|at| TestWrite::Running(check.now.since(at))));
+        let commits = dir.take_commits();
+        let has_late_commit = commits.is_stuck || commits.longest >= check.timing.slow_write();
+        let speed =
+            self.watch.check(check, DiskSample { has_late_commit, bytes: commits.bytes, test });
+        if let (DiskSpeed::Slow, Some(test)) = (speed, test) {
+            let subject = format!("broker {} {}", shard.node.id, dir.path().display());
+            shard.metrics.symptoms.borrow_mut().note(
+                check.now,
+                Kind::SlowReplicas,
+                subject,
+                || describe(test),
+            );
+        }
+        if speed != DiskSpeed::Quick && self.test_began.is_none() {
+            self.test_began = Some(check.now);
+            let (dir, took, direct_io) =
+                (dir.clone(), Rc::clone(&self.test_took), shard.node.direct_io);
+            spawn(async move {
+                let began = now();
+                dir.test_write(direct_io).await;
+                took.set(Some(now().since(began)));
+            });
+        }
+    }
+}
+
+fn describe(test: TestWrite) -> String {
+    let (how, time) = match test {
+        TestWrite::Running(time) => ("has been running for", time),
+        TestWrite::Took(time) => ("took", time),
+    };
+    format!(
+        "the disk is slow: a test write {how} {} ms. Its replicas leave the ISRs that have enough healthy replicas",
+        time.as_millis()
+    )
+}

@@ -1,0 +1,196 @@
+//! Takes the replicas of slow disks out of their ISRs. `replica_dirs.rs` brings them back.
+//!
+//! The first request reports the disks, and asks which replicas could leave. A controller that does not know the question grants
+//! nothing. Then the leaders among them prepare to step down, and the second request makes the change.
+
+use super::timing::in_force;
+use crate::cluster::controller_link;
+use flowstone_base::life::Stage;
+use flowstone_controller::LOST_DIRECTORY;
+use flowstone_controller::messages::{AssignReplicasToDirsRequest, SlowReplica};
+use flowstone_metadata::floor;
+use flowstone_partition::stalls::{DiskSpeed, Timing};
+use flowstone_replicas::traffic::add;
+use flowstone_runtime::local::Notify;
+use flowstone_runtime::{deadline, now, sleep};
+use flowstone_shard::shard::Shard;
+use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId, Uuid};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::warn;
+
+/// How often the report of a slow disk is repeated.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// The speeds of the log directories.
+#[derive(Default)]
+pub(super) struct Speeds {
+    by_directory: RefCell<BTreeMap<Uuid, DiskSpeed>>,
+    worsened: Notify,
+}
+
+impl Speeds {
+    pub fn set(&self, directory: Uuid, speed: DiskSpeed) {
+        if self.by_directory.borrow_mut().insert(directory, speed) < Some(speed) {
+            self.worsened.notify_all();
+        }
+    }
+
+    fn at_least(&self, least: DiskSpeed) -> Vec<Uuid> {
+        self.by_directory
+            .borrow()
+            .iter()
+            .filter(|(_, speed)| **speed >= least)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+}
+
+/// Whether a replica has left its ISR because `directory` is slow, and the ISR keeps its floor without it.
+pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
+    let (me, image) = (shard.node.id, shard.view.image());
+    let (Some(told), Ok(settings)) = (image.topics.partition(id), shard.view.settings(id.topic))
+    else {
+        return false;
+    };
+    let (rack, min_isr) = (
+        |node: &NodeId| image.rack(*node),
+        usize::try_from(settings.min_insync_replicas).unwrap_or(1),
+    );
+    shard.node.dirs.iter().any(|dir| dir.directory_id() == directory && dir.is_slow())
+        && told.replicas.iter().zip(&*told.directories).any(|place| place == (&me, &LOST_DIRECTORY))
+        && floor::is_kept(
+            told.isr.iter().chain([&me]).map(rack),
+            told.isr.iter().map(rack),
+            min_isr,
+        )
+}
+
+/// Tells the controller of slow disks until the node stops.
+pub(super) async fn report(shard: Rc<Shard>, speeds: Rc<Speeds>) {
+    // Leaders whose request got no answer. They ask again even if the disk is quick by now: only a new epoch ends their step down.
+    let mut unanswered = Vec::new();
+    while shard.life.stage() < Stage::Stopping {
+        let worsened = speeds.worsened.notified();
+        unanswered = leave(&shard, unanswered).await;
+        let has_doubts = !speeds.at_least(DiskSpeed::Doubtful).is_empty();
+        if has_doubts && shard.view.image().metadata_version().has_directories() {
+            let granted = ask_who_may_leave(&shard, &speeds).await;
+            if unanswered.is_empty() {
+                unanswered = leave(&shard, granted).await;
+            }
+        }
+        let is_over = !has_doubts && unanswered.is_empty();
+        deadline(if is_over { Instant::NEVER } else { now().after(REPORT_EVERY) }, worsened).await;
+    }
+}
+
+async fn ask_who_may_leave(shard: &Rc<Shard>, speeds: &Speeds) -> Vec<SlowReplica> {
+    let (slow, mut replicas) = (speeds.at_least(DiskSpeed::Slow), Vec::new());
+    if !slow.is_empty() {
+        let slow = slow.clone();
+        replicas =
+            shard.on_all(move |shard: Rc<Shard>| ready(in_sync_on(&shard, &slow))).await.concat();
+    }
+    let request = AssignReplicasToDirsRequest {
+        slow_directories: speeds.at_least(DiskSpeed::Doubtful),
+        may_leave: replicas.clone(),
+        ..AssignReplicasToDirsRequest::default()
+    };
+    let (asked, interval) = (now(), in_force(&shard.view).map_or(Duration::ZERO, Timing::interval));
+    let results = ask(shard, request).await;
+    // A controller on the same storage answers when the stall is over. The next test write shows that.
+    if now().since(asked) > interval && results.contains(&true) {
+        sleep(3 * interval).await;
+    }
+    if speeds.at_least(DiskSpeed::Slow) != slow {
+        return Vec::new();
+    }
+    granted(replicas, results)
+}
+
+fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
+    replicas
+        .into_iter()
+        .zip(results)
+        .filter_map(|(replica, is_granted)| is_granted.then_some(replica))
+        .collect()
+}
+
+/// The in-sync replicas of a shard in these directories.
+fn in_sync_on(shard: &Shard, directories: &[Uuid]) -> Vec<SlowReplica> {
+    let image = shard.view.image();
+    let is_in_sync =
+        |id| image.topics.partition(id).is_some_and(|it| it.isr.contains(&shard.node.id));
+    let all = shard.replicas.all().into_iter();
+    all.filter(|it| directories.contains(&it.log.directory_id()) && is_in_sync(it.id))
+        .map(|partition| SlowReplica {
+            topic_id: partition.id.topic,
+            partition_index: partition.id.index,
+            leader_epoch: if partition.is_led() {
+                partition.leader_epoch().0
+            } else {
+                LeaderEpoch::NONE.0
+            },
+            ..SlowReplica::default()
+        })
+        .collect()
+}
+
+/// Has replicas leave their ISRs. Returns the leaders for which the outcome is unknown.
+async fn leave(shard: &Rc<Shard>, replicas: Vec<SlowReplica>) -> Vec<SlowReplica> {
+    let leads = |replica: &SlowReplica| replica.leader_epoch != LeaderEpoch::NONE.0;
+    let until = now().after(in_force(&shard.view).map_or(Duration::ZERO, Timing::interval));
+    let prepare = move |owner: &Rc<Shard>, id, replica: SlowReplica| {
+        let (partition, epoch) = (owner.replicas.find(id), LeaderEpoch(replica.leader_epoch));
+        async move {
+            (!leads(&replica) || partition?.prepare_to_step_down(epoch, until).await)
+                .then_some(replica)
+        }
+    };
+    let prepared =
+        shard.on_owners(replicas.into_iter().map(|it| (it.id(), it)).collect(), prepare).await;
+    let prepared: Vec<SlowReplica> = prepared.into_iter().flatten().collect();
+    if prepared.is_empty() {
+        return prepared;
+    }
+    let request = AssignReplicasToDirsRequest {
+        leave: prepared.clone(),
+        ..AssignReplicasToDirsRequest::default()
+    };
+    let results = ask(shard, request).await;
+    if results.is_empty() {
+        return prepared.into_iter().filter(leads).collect();
+    }
+    let left = granted(prepared, results);
+    let leaders: Vec<_> = left
+        .iter()
+        .filter(|it| leads(it))
+        .map(|it| (it.id(), LeaderEpoch(it.leader_epoch)))
+        .collect();
+    if !left.is_empty() {
+        add(&shard.replicas.work.stalls.slow_removals, left.len() as u64);
+        warn!(
+            replicas = left.len(),
+            leaders = leaders.len(),
+            "replicas have left their ISRs, because their disk is slow (flowstone.silence.ms)"
+        );
+    }
+    let step_down = |owner: &Rc<Shard>, id, epoch| {
+        if let Some(partition) = owner.replicas.find(id) {
+            partition.stepped_down(epoch);
+        }
+        ready(())
+    };
+    shard.on_owners(leaders, step_down).await;
+    Vec::new()
+}
+
+/// There are no results if the request has failed.
+async fn ask(shard: &Rc<Shard>, mut request: AssignReplicasToDirsRequest) -> Vec<bool> {
+    (request.broker_id, request.broker_epoch) = (shard.node.id.0, shard.node.broker_epoch());
+    controller_link::ask(shard, request).await.map(|response| response.granted).unwrap_or_default()
+}

@@ -1,0 +1,67 @@
+//! What a leader does about silent followers, its slow disk, and a lost controller.
+
+use super::Partition;
+use super::shell::{Core, EpochsOf};
+use flowstone_partition::On;
+use flowstone_partition::stalls::{Check, Hearing};
+use flowstone_runtime::now;
+use flowstone_types::{Instant, LeaderEpoch, NodeId};
+use std::time::Duration;
+
+impl Partition {
+    /// The partition was taken from the list of those that wait for followers. It returns to the list if it still waits.
+    pub fn list_again(&self) {
+        self.shell.is_listed.set(false);
+        self.shell.set_alarm();
+    }
+
+    /// Stops waiting for silent followers. Returns those that it proposes to remove from the ISR.
+    pub fn remove_silent(&self, hearing: impl Fn(NodeId) -> Hearing, check: Check) -> Vec<NodeId> {
+        self.shell.run(|replica, effects| replica.remove_silent(hearing, check, effects))
+    }
+
+    /// Tells a leader whether the controller is lost, and then how long a follower may take for its next fetch. Returns whether the
+    /// leader sends its clients away.
+    pub fn check_cut_off(&self, patience: Option<Duration>) -> bool {
+        if !self.has_followers() {
+            return false;
+        }
+        self.shell.hear_sessions();
+        self.shell.run(|replica, effects| {
+            match patience {
+                Some(patience) => replica.controller_is_lost(patience, now(), effects),
+                None => replica.controller_is_back(),
+            }
+            replica.is_cut_off()
+        })
+    }
+
+    /// Prepares the end of the leadership in `epoch`. Returns whether the ISR has got all acknowledged records by `until`, so that
+    /// the controller may be asked for a successor.
+    pub async fn prepare_to_step_down(&self, epoch: LeaderEpoch, until: Instant) -> bool {
+        let prepare = || self.shell.waits(|replica| replica.prepare_to_step_down(epoch));
+        if prepare() {
+            return true;
+        }
+        let durable = self.replica().log().durable;
+        let is_committed = |replica: &Core| {
+            replica.check_readable(Some(epoch), true)?;
+            Ok((replica.high_watermark() >= durable).then_some(()))
+        };
+        let _ = self.wait_for(On::HighWatermark, until, is_committed).await; // The replica decides in any case.
+        let is_prepared = prepare();
+        if !is_prepared {
+            self.shell.tell(Core::cancel_step_down);
+        }
+        is_prepared
+    }
+
+    /// The controller has ended the leadership in `epoch`.
+    pub fn stepped_down(&self, epoch: LeaderEpoch) {
+        if self.is_led() && self.leader_epoch() == epoch {
+            self.shell
+                .run(|replica, effects| replica.stepped_down(epoch, &EpochsOf(&self.log), effects));
+            self.shell.leadership_changed();
+        }
+    }
+}
