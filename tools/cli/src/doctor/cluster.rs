@@ -27,6 +27,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(io_choice(cluster));
     findings.extend(old_clients(cluster));
+    findings.extend(super::racks::check(cluster));
     findings.extend(super::nodes::check(cluster, State::Warning));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));
     findings.extend(pending_repair(cluster));
@@ -50,7 +51,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
 }
 
 /// The check and the advice for each kind of symptom.
-const SYMPTOMS: [(Kind, &str, &str); 3] = [
+const SYMPTOMS: [(Kind, &str, &str); 6] = [
     (
         Kind::Restarts,
         "restarts",
@@ -60,6 +61,21 @@ const SYMPTOMS: [(Kind, &str, &str); 3] = [
         Kind::SlowDisk,
         "slow disks",
         "Producers wait for each flush. Look for errors with `journalctl -k` and `nvme smart-log`. `flowstone cluster drain` moves the leaders off the broker.",
+    ),
+    (
+        Kind::SlowReplicas,
+        "slow replicas",
+        "Records have one copy less until the disk has been quick for a while. Look for errors with `journalctl -k` and `nvme smart-log`, and for other programs that use the disk.",
+    ),
+    (
+        Kind::SilentBroker,
+        "silent brokers",
+        "Leaders have removed the broker from ISRs, so that producers need not wait. It returns by itself. Look for swapping or a paused virtual machine, and check the network between the brokers.",
+    ),
+    (
+        Kind::CutOff,
+        "cut-off brokers",
+        "The broker could commit nothing, and has sent its clients to other brokers. Check the network between the nodes, and that more than half of the controllers run.",
     ),
     (
         Kind::RefusedBatches,

@@ -13,6 +13,7 @@ mod health;
 mod node;
 mod nodes;
 mod placement;
+mod racks;
 mod readiness;
 mod room;
 mod secrets;

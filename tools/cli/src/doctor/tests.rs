@@ -297,7 +297,15 @@ fn the_most_urgent_comes_first() {
     cluster(&mut facts).topics[0].partitions[0].isr = vec![1];
     cluster(&mut facts).unanswered.push("x".to_owned());
     let found: Vec<_> = problems(diagnose(&facts)).iter().map(|it| (it.check, it.state)).collect();
-    assert_eq!(found, [("writable", Wrong), ("replicas", Warning), ("request", Unknown)]);
+    assert_eq!(
+        found,
+        [
+            ("writable", Wrong),
+            ("replicas", Warning),
+            ("in sync in one rack", Warning),
+            ("request", Unknown)
+        ]
+    );
 }
 
 /// The next step depends on where the node stands.
@@ -703,4 +711,20 @@ fn drains_cordons_and_mixed_versions_are_shown_and_fail_no_gate() {
         register(facts, old, downgrade);
         assert_eq!(cluster(facts).supports_drain(), supports, "only voters count: {old}");
     }
+}
+
+#[test]
+fn a_cluster_in_two_racks_must_survive_the_loss_of_one() {
+    let mut facts = healthy();
+    let failed = |facts: &mut Facts| {
+        racks::check(cluster(facts)).iter().map(|it| it.check).collect::<Vec<_>>()
+    };
+    cluster(&mut facts).brokers[1].rack = broker(1).rack;
+    assert!(failed(&mut facts).is_empty());
+    cluster(&mut facts).topics[0].partitions[0].isr = vec![1, 2];
+    assert_eq!(failed(&mut facts), ["in sync in one rack"]);
+    cluster(&mut facts).brokers[0]
+        .settings
+        .insert("flowstone.two.racks".to_owned(), setting("true"));
+    assert_eq!(failed(&mut facts), ["in sync in one rack", "two racks", "loss of a rack"]);
 }
