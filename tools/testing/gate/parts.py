@@ -32,6 +32,7 @@ GATE_SEEDS = {
     "broker": 0,
     "cluster": 0,
     "races": 3,
+    "stalls": 4,
     "sessions": 0,
     "loss": 2,
     "recover": 1,

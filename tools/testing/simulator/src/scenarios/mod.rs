@@ -13,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 16] = [
+pub const SCENARIOS: [Scenario; 17] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -29,6 +29,11 @@ pub const SCENARIOS: [Scenario; 16] = [
         name: "races",
         about: "a small cluster with aimed faults: late changes of the ISR, quick leader changes, unclean elections, second processes",
         play: cluster::races::play,
+    },
+    Scenario {
+        name: "stalls",
+        about: "a silent follower, a slow disk or a lost room, with default timeouts: producers soon go on, and the ISR keeps its floor",
+        play: cluster::stalls::play,
     },
     Scenario {
         name: "cluster",

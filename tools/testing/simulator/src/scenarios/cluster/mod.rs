@@ -10,6 +10,7 @@ pub mod races;
 pub mod repair;
 pub mod repair_changes;
 mod settle;
+pub mod stalls;
 mod table;
 mod witness;
 
@@ -17,7 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::Codec;
-use flowstone_runtime::sim::{Control, MachineId, World};
+use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::sleep;
 
 pub(super) use member::PORT;
@@ -44,6 +45,9 @@ const SKEW_MS_MAX: u64 = 600_000;
 const QUICK_ELECTIONS: &str =
     "controller.quorum.fetch.timeout.ms=700\ncontroller.quorum.election.timeout.ms=300\n";
 
+/// Silent followers and slow disks leave the ISR before the short sessions end.
+const SHORT_SILENCE: &str = "flowstone.silence.ms=500\n";
+
 /// Lines of `server.properties`, of which each run has some.
 const OPTIONS: [&str; 4] = [
     QUICK_ELECTIONS,
@@ -66,6 +70,7 @@ const PATIENT_STARTS: &str = "initial.broker.registration.timeout.ms=600000\n";
 struct Estrangement {
     pauses: bool,
     partitions: bool,
+    slow_disks: bool,
     skew: bool,
 }
 
@@ -93,7 +98,8 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
     let writer = (draw(2) == 0).then(Rc::<table::Writer>::default);
     let cleaner = writer.iter().flat_map(|_| [EAGER_CLEANER, SHORT_TOMBSTONES]);
     let options = OPTIONS.into_iter().filter(|_| draw(2) == 0).chain(many).chain(cleaner);
-    let properties: String = options.chain([SHORT_SESSIONS, PATIENT_STARTS]).collect();
+    let properties: String =
+        options.chain([SHORT_SESSIONS, SHORT_SILENCE, PATIENT_STARTS]).collect();
     let members: Rc<[Member]> = layout.members(world, &properties, || 1 + draw(2) as usize).into();
     let has_retention = draw(4) == 0;
     let plan = plan(&control, has_retention);
@@ -103,6 +109,7 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         pauses: draw(3) == 0,
         partitions: draw(3) == 0,
         skew: draw(3) == 0 && !has_retention,
+        slow_disks: draw(4) == 0,
     };
     control.note(format_args!("{layout:?}, {properties:?}, {kinds:?}, {apart:?}, {plan:?}"));
     let brokers = members.iter().filter(|member| member.is_broker());
@@ -198,7 +205,7 @@ fn plan(control: &Control, has_retention: bool) -> Plan {
 }
 
 impl Estrangement {
-    /// Sets the clock of a node wrong, and pauses it or cuts it off from some other nodes for a while. Clients reach it.
+    /// Sets the clock of a node wrong, and for a while pauses it, cuts it off from some other nodes, or slows its disk. Clients reach it.
     async fn befalls(self, control: &Control, machine: MachineId, nodes: &[MachineId]) {
         let coin = || control.random().is_multiple_of(2);
         if self.skew {
@@ -222,6 +229,10 @@ impl Estrangement {
             for (from, to) in ways {
                 control.heal(from, to);
             }
+        } else if self.slow_disks && coin() {
+            stalls::slow_down(control, machine, length);
+            sleep(length).await;
+            control.set_disk_faults(machine, DiskFaults::default());
         }
     }
 }

@@ -1,0 +1,113 @@
+//! A producer that is as patient as Java's, and as loyal: it asks its leader for metadata, until that names another one or none.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_batch::HEADER_LEN;
+use flowstone_runtime::{now, random_u64, sleep};
+use flowstone_types::Instant;
+use flowstone_wire::messages::MetadataRequest;
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::topic_name;
+
+use crate::client::{Client, one_record, produce_request};
+use crate::seeds::Stats;
+use crate::workload::TOPIC;
+
+/// `request.timeout.ms`.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two records.
+const PAUSE: Duration = Duration::from_millis(200);
+/// The pause before another broker is asked.
+const BACKOFF: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub struct Writer {
+    acks: i16,
+    brokers: Vec<SocketAddr>,
+    sent: Cell<u64>,
+    /// The offset of each acknowledged batch, which has one record.
+    acknowledged: RefCell<Vec<(i64, Bytes)>>,
+    last_at: Cell<Option<Instant>>,
+    gap: Cell<Duration>,
+    stops: Cell<bool>,
+}
+
+impl Writer {
+    pub fn new(acks: i16, brokers: Vec<SocketAddr>) -> Self {
+        Self { acks, brokers, ..Self::default() }
+    }
+
+    /// Writes until it is stopped. Its first request for metadata creates the topic.
+    pub async fn run(self: Rc<Self>) {
+        let mut leader = None;
+        while !self.stops.get() {
+            let any = self.brokers[random_u64() as usize % self.brokers.len()];
+            leader = self.write_to(leader.unwrap_or(any)).await;
+            sleep(BACKOFF).await;
+        }
+    }
+
+    /// Waits for the next acknowledgement. Returns the longest time between two of them since the last call.
+    pub async fn next_gap(&self) -> Duration {
+        let before = self.last_at.get();
+        while self.last_at.get() == before {
+            sleep(BACKOFF).await;
+        }
+        self.gap.take()
+    }
+
+    /// Stops in the pause after an acknowledgement.
+    pub async fn stop(&self) {
+        self.next_gap().await;
+        self.stops.set(true);
+    }
+
+    /// Looks for each acknowledged record in the batches of the whole log.
+    pub fn check(&self, log: &[Bytes]) -> Stats {
+        let acknowledged = self.acknowledged.borrow();
+        for (offset, batch) in acknowledged.iter() {
+            let is_there =
+                log.get(*offset as usize).is_some_and(|it| it[HEADER_LEN..] == batch[HEADER_LEN..]);
+            assert!(
+                is_there,
+                "an acknowledged record is lost: offset {offset} with acks={}",
+                self.acks
+            );
+        }
+        Stats { sent: self.sent.get(), acknowledged: acknowledged.len() as u64, ..Stats::default() }
+    }
+
+    /// Writes until the broker refuses. Returns the leader that the broker names then.
+    async fn write_to(&self, broker: SocketAddr) -> Option<SocketAddr> {
+        let mut client = Client::connect(broker, TIMEOUT).await.ok()?;
+        while !self.stops.get() && self.produce(&mut client).await? {
+            sleep(PAUSE).await;
+        }
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
+        let response =
+            client.ask(8, &MetadataRequest::default().with_topics(Some(vec![topic]))).await.ok()?;
+        let id = response.topics.first()?.partitions.first()?.leader_id;
+        let leader = response.brokers.iter().find(|broker| broker.node_id == id)?;
+        Some(SocketAddr::new(leader.host.parse().ok()?, leader.port as u16))
+    }
+
+    /// Whether a record is acknowledged. `None` without a response.
+    async fn produce(&self, client: &mut Client) -> Option<bool> {
+        let batch = one_record(&random_u64().to_be_bytes());
+        let request = produce_request(TOPIC, 0, batch.clone()).with_acks(self.acks);
+        self.sent.update(|count| count + 1);
+        let response =
+            client.ask(9, &request.with_timeout_ms(TIMEOUT.as_millis() as i32)).await.ok()?;
+        let answer = &response.responses[0].partition_responses[0];
+        if answer.error_code == 0 {
+            self.acknowledged.borrow_mut().push((answer.base_offset, batch));
+            let last = self.last_at.replace(Some(now())).unwrap_or_else(now);
+            self.gap.update(|gap| gap.max(now().since(last)));
+        }
+        Some(answer.error_code == 0)
+    }
+}
