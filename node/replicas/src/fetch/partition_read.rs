@@ -3,7 +3,7 @@
 use super::empty_batches::for_consumer;
 use super::memory::{Allowance, DISK_READ_BYTES_MIN};
 use super::reader::{MayRead, Reader};
-use super::session::Wanted;
+use super::session::{Said, Wanted};
 use crate::partition::Partition;
 use crate::traffic::add;
 use bytes::Bytes;
@@ -45,6 +45,12 @@ impl PartitionRead {
     /// Whether the partition has records, but the response has room for none of them.
     pub fn is_left_out(&self) -> bool {
         self.has_more && self.bytes == 0
+    }
+
+    /// What a response would say of a partition at rest. `None` if it is not at rest.
+    pub fn resting(&self) -> Option<Said> {
+        let said = Said { high_watermark: self.high_watermark.0, log_start: self.log_start.0 };
+        self.is_at_rest.then_some(said)
     }
 
     /// Whether the reader must be told something at once, even without records.
@@ -166,7 +172,7 @@ fn check<K>(
         MayRead::Next(next) => {
             read.has_news = next.has_news;
             read.is_at_rest =
-                next.from >= next.below && !next.has_news && reader.may_rest(partition);
+                next.from >= next.below && !next.has_news && reader.may_rest(partition, wanted);
             let may_read = next.from < next.below && !reader.is_held_back(partition);
             end = may_read.then_some(next.below);
         }

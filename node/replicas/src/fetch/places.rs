@@ -178,6 +178,16 @@ impl<K> Places<K> {
         }
     }
 
+    /// The fetch of a session waits. Its later rounds skip the partitions that are at rest with nothing new to say. `resting` has an
+    /// item for each partition that is due.
+    pub fn rest_unchanged(&mut self, mut resting: impl Iterator<Item = Option<Said>>) {
+        self.due.retain(|slot| {
+            let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
+            place.is_due = resting.next().flatten().is_none_or(|said| place.said != Some(said));
+            place.is_due
+        });
+    }
+
     /// Notes whether a response has records.
     pub const fn count_response(&mut self, has_records: bool) {
         self.empty_responses = if has_records { 0 } else { self.empty_responses.saturating_add(1) };
@@ -385,6 +395,15 @@ pub(super) mod tests {
         assert_eq!(due(&places), "ceb");
         places.answered(&[GoesOn; 3], true);
         assert_eq!(due(&places), "ceb", "there was room for all");
+    }
+
+    #[test]
+    fn a_fetch_that_waits_keeps_only_partitions_with_news() {
+        let (mut places, said) = (session("abcd"), Said { high_watermark: 3, log_start: 0 });
+        assert!((0..3).all(|at| places.at_mut(at).says(said)));
+        let moved = Said { high_watermark: 4, ..said };
+        places.rest_unchanged([Some(said), Some(moved), None, Some(said)].into_iter());
+        assert_eq!(due(&places), "bcd");
     }
 
     #[test]

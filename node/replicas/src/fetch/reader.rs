@@ -106,11 +106,14 @@ impl Reader {
         wanted.offset < self.end_of(partition).0
     }
 
-    /// Whether its session may leave out a partition that has no more records, until its watch reports a change.
-    pub fn may_rest(&self, partition: &Partition) -> bool {
+    /// Whether its session may leave out a partition that has no more records, until its watch reports a change. A follower
+    /// that flushes names the partition again afterwards.
+    pub fn may_rest<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> bool {
         match self {
             Self::Consumer { .. } => true,
-            Self::Follower { node, .. } => partition.replica().follower_may_rest(*node),
+            Self::Follower { node, .. } => {
+                wanted.durable < wanted.offset || partition.replica().follower_may_rest(*node)
+            }
         }
     }
 

@@ -157,7 +157,10 @@ pub async fn read(
             found.for_each(|found| client.touches(found.owner));
             return Some(Reads { results: round.results, memory: round.memory.held, has_waited });
         }
+        let results = std::mem::take(&mut round.results);
         drop(round);
+        let resting = |read: ReadResult| read.ok().filter(|_| limits.is_session)?.resting();
+        places.rest_unchanged(results.into_iter().map(resting));
         (limits.reader, has_waited) = (limits.reader.seen(), true);
         shard
             .replicas
