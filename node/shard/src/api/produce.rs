@@ -295,14 +295,18 @@ async fn unverified(
     results.filter_map(|(entry, result)| Some((entry.place, refusal(result.err()?)))).collect()
 }
 
-/// Appends a small batch that this node has made itself, and waits for all in-sync replicas. It needs no permission.
+/// Appends a batch that this node has made itself, and waits for all in-sync replicas. It needs no permission.
 pub async fn append_own(
     shard: &Rc<Shard>,
     id: PartitionId,
     records: Bytes,
     time: Duration,
 ) -> Result<(), Refusal> {
-    let batch = batch::check(records, &shard.view.settings(id.topic)?.rules(true), wall_clock())?;
+    let rules = shard.view.settings(id.topic)?.rules(true);
+    let batch = check_with_codec(shard, records, rules, wall_clock(), &mut Turn::default()).await?;
+    if !produce_room::wait(shard, shard.owners.of(id), std::iter::once(id)).await.is_empty() {
+        return Err(Refusal::new(ErrorCode::RequestTimedOut, DISK_HANGS));
+    }
     let until = now().after(time);
     let work = move |owner: &Rc<Shard>| {
         let appending = append(owner, id, batch, Wish { acks: Some(Acks::All), until });
