@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import zip_longest
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from totals import of_faults, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "testing" / "clients"
 SIMULATOR = REPO / "tools" / "testing" / "simulator"
+RUNTIME = REPO / "node" / "io" / "runtime"
 DEMOS = REPO / "tools" / "testing" / "demos"
 DEBUG, RELEASE, SEEDS = BUILD / "debug", BUILD / "release", BUILD / "seeds"
 PYTEST = [str(BUILD / "clients" / "venv" / "bin" / "pytest"), "-c", str(CLIENTS / "pytest.ini"), "--rootdir", str(CLIENTS), "-p", "no:cacheprovider"]
@@ -23,6 +25,7 @@ IS_QUICK = bool(os.environ.get("QUICK"))
 # Most tests wait for a socket or a disk for a part of their time.
 TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 
+GATE_MARKS = "not (jvm or timing or whole)"
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
 # The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of failover, and of mirror in each mode.
@@ -114,6 +117,21 @@ def remove_test_data() -> None:
     (BUILD / "tmp").mkdir()
 
 
+def gate_clients() -> list[Job]:
+    files = files_with_tests(GATE_MARKS, CLIENTS / "python", CLIENTS / "kcat")
+    return [pytest(f"Clients: {file.name}", file, GATE_MARKS, FLOWSTONED=str(DEBUG / "flowstoned"), FLOWSTONE_RUN=file.stem) for file in files]
+
+
+def without_io_uring(job: Job) -> Job:
+    return replace(job, name=f"Without io_uring: {job.name}", command=[sys.executable, Path(__file__).with_name("without_io_uring.py"), *job.command])
+
+
+def runtime_on_epoll(tests: list[rust.Test]) -> list[Job]:
+    """Leaves out the tests that need io_uring, and the modules that use no shard of the real back end."""
+    of_runtime = [test for test in tests if test.crate == RUNTIME and not test.is_timing and not test.name.startswith(("sim", "memory", "local", "launch"))]
+    return [without_io_uring(test.job(FIXED_INPUTS)) for test in of_runtime if not test.name.rpartition("::")[2].startswith("uring_")]
+
+
 def gate(run: Run) -> None:
     """One unoptimised build, fixed inputs, no JVM, and no upper limit on real time."""
     run.step(Job("Format", ["cargo", "fmt", "--all", "--check"]))
@@ -123,16 +141,13 @@ def gate(run: Run) -> None:
     run.step(rust.BUILD_JOB)
     remove_test_data()
     tests = [test for test in rust.tests() if not test.is_timing]
-    run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR], TESTS_AT_ONCE)
+    run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR] + runtime_on_epoll(tests), TESTS_AT_ONCE)
     remove_test_data()
     simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items() if count]
     simulators += [core_simulator(DEBUG, 0, GATE_CORE_SEEDS), *(test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR)]
-    marks, daemon = "not (jvm or timing or whole)", str(DEBUG / "flowstoned")
-    files = files_with_tests(marks, CLIENTS / "python", CLIENTS / "kcat")
-    clients = [pytest(f"Clients: {file.name}", file, marks, FLOWSTONED=daemon, FLOWSTONE_RUN=file.stem) for file in files]
-    tools = [pytest(f"Tests of {name}", REPO / name, marks, PYTHONPATH=str(REPO / name)) for name in ("benches/compare", "tools/testing/gate")]
+    tools = [pytest(f"Tests of {name}", REPO / name, GATE_MARKS, PYTHONPATH=str(REPO / name)) for name in ("benches/compare", "tools/testing/gate")]
     # A simulator never waits, so it uses the CPU time that the clients leave.
-    jobs = [job for pair in zip_longest([demo(DEBUG), *clients, *tools], simulators) for job in pair if job]
+    jobs = [job for pair in zip_longest([demo(DEBUG), *gate_clients(), *tools], simulators) for job in pair if job]
     run.steps("Both simulators with fixed seeds, real clients without a JVM, and the demo", jobs, TESTS_AT_ONCE)
 
 
@@ -200,14 +215,27 @@ def packages(run: Run) -> None:
     run.step(slow_pytest("Packages and monitoring", packaging, PYTHONPATH=f"{packaging}:{packaging / 'monitoring'}"))
 
 
-def faults(run: Run) -> None:
+def fault_scenarios(run: Run, *names: str) -> Job:
+    """Builds what the scenarios need, and returns their job."""
     run.step(setup("xfs", "faketime", "network"))
     run.step(PROGRAMS)
     run.step(build("release", "faults"))
     os.sync()  # Scenarios measure flushes, which must not wait for what the build wrote.
     # Below the ports that the kernel chooses from, so no other process is given one of them.
     ports = {"FLOWSTONE_PORTS": os.environ.get("FLOWSTONE_PORTS", "21000-21999")}
-    run.step(Job("Fault scenarios", [RELEASE / "flowstone-faults", "run", "--quick" if IS_QUICK else "all"], of_faults, ports))
+    return Job("Fault scenarios", [RELEASE / "flowstone-faults", "run", *names], of_faults, ports)
+
+
+def faults(run: Run) -> None:
+    run.step(fault_scenarios(run, "--quick" if IS_QUICK else "all"))
+
+
+def epoll(run: Run) -> None:
+    run.step(setup("kcat", "python"))
+    run.step(rust.BUILD_JOB)
+    jobs = [*runtime_on_epoll(rust.tests()), *map(without_io_uring, [demo(DEBUG), *gate_clients()])]
+    run.steps("Without io_uring: the runtime, the clients of the gate, and the demo", jobs, TESTS_AT_ONCE)
+    run.step(without_io_uring(fault_scenarios(run, "S10-ext4", "S20", *([] if IS_QUICK else ["S10-xfs", "S10-cache"]))))
 
 
 def timing(run: Run) -> None:
@@ -242,5 +270,6 @@ ALL: dict[str, Callable[[Run], None]] = {
     "fips": fips,
     "packages": packages,
     "faults": faults,
+    "epoll": epoll,
     "timing": timing,
 }
