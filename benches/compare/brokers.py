@@ -55,6 +55,7 @@ SIDES = {
         Side("kafka-tuned", "Kafka 4.3.1, tuned", KAFKA_TUNED, CACHED),
         Side("kafka-flush", "Kafka 4.3.1, flush.messages=1", KAFKA, FLUSHED, {"flush.messages": "1"}),
         Side("flowstone-memory", "Flowstone, memory", FLOWSTONE, MEMORY, {"flowstone.durability": "memory"}),
+        Side("flowstone-epoll", "Flowstone, epoll", Kind("flowstone", settings={"flowstone.io": "epoll"}), FLUSHED),
         Side("flowstone-2", "Flowstone, two shards", FLOWSTONE_2, FLUSHED),
     ]
 }

@@ -16,6 +16,7 @@ import matplotlib.pyplot as plt  # noqa: E402 (after the choice of a back end th
 COLOURS = {
     "flowstone": "#0b6e99",
     "flowstone-memory": "#7fb7d0",
+    "flowstone-epoll": "#4592b4",
     "flowstone-2": "#0b6e99",
     "kafka": "#d9822b",
     "kafka-tuned": "#e8b27d",

@@ -178,6 +178,8 @@ def markdown(results, rows):
         told = "; ".join([f"{goal['text']}: {goal['verdict']}" for goal in goals(results, row)] + failures)
         for metric in (row.metric, *row.extra):
             cells = [ranged(results, row, side, metric) for side in ("flowstone", "kafka", "kafka-flush")]
+            if results.kept(row, "flowstone-epoll"):
+                cells[0] += f"; with epoll: {ranged(results, row, 'flowstone-epoll', metric)}"
             if "flowstone-2" in row.sides:
                 cells[1] = f"two shards: {ranged(results, row, 'flowstone-2', metric)}"
             first = metric is row.metric

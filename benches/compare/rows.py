@@ -88,7 +88,7 @@ ROWS = [
     Row(
         "produce-16k",
         "produce, 16 KiB batches of 1000-byte records, 16 partitions, 16 connections x 2 in flight",
-        ("flowstone", "kafka", "kafka-tuned", "kafka-flush", "flowstone-memory"),
+        ("flowstone", "kafka", "kafka-tuned", "kafka-flush", "flowstone-memory", "flowstone-epoll"),
         CPU_GB,
         Produce(16, 2, batch_bytes=16 << 10),
         (Goal("kafka", 3, 5), Goal("kafka-flush", 8, 20)),
@@ -96,7 +96,7 @@ ROWS = [
     Row(
         "produce-64k",
         "produce, 64 KiB batches, 16 partitions, 16 connections x 2 in flight",
-        ("flowstone", "kafka"),
+        ("flowstone", "kafka", "flowstone-epoll"),
         CPU_GB,
         Produce(16, 2, batch_bytes=64 << 10),
         (Goal("kafka", 2.5, 4),),
@@ -126,7 +126,7 @@ ROWS = [
     Row(
         "one-record",
         "produce, one 100-byte record a request, 16 partitions, 16 connections x 5 in flight",
-        ("flowstone", "kafka", "kafka-tuned", "kafka-flush", "flowstone-memory"),
+        ("flowstone", "kafka", "kafka-tuned", "kafka-flush", "flowstone-memory", "flowstone-epoll"),
         US_REQUEST,
         Produce(*RECORD, value_bytes=100),
         (Goal("kafka", 5, 7), Goal("kafka-flush", 8, 20)),
@@ -150,7 +150,7 @@ ROWS = [
     Row(
         "fetch-warm",
         "fetch of 2 GB that was written just before, 1 MiB a partition, 4 connections",
-        ("flowstone", "kafka"),
+        ("flowstone", "kafka", "flowstone-epoll"),
         CPU_GB,
         Fetch(2),
         (Goal("kafka", 1, 1.4),),
