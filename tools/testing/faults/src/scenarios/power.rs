@@ -66,11 +66,12 @@ fn generation(
 ) -> anyhow::Result<()> {
     let mut launch = stage.launch_on(disk.path().join("data"));
     let journal = *stage.random.pick(&[512 << 20, 16 << 20, 4 << 20, 0]);
-    let shards = stage.random.between(1, 3);
+    let shards = *stage.random.pick(&[1, 2, 3, 16]);
+    let placement = *stage.random.pick(&["load", "random"]);
     let checkpoints = *stage.random.pick(&[500, 60_000]);
     let delay = *stage.random.pick(&[0, 1_000]);
     stage.say(&format!(
-        "{}: journal {} MiB, {shards} shards, checkpoints every {checkpoints} ms, files deleted \
+        "{}: journal {} MiB, {shards} shards, placement {placement}, checkpoints every {checkpoints} ms, files deleted \
          after {delay} ms",
         disk.kind(),
         journal >> 20
@@ -78,6 +79,7 @@ fn generation(
     launch
         .set("flowstone.journal.bytes", &journal.to_string())
         .set("flowstone.shards", &shards.to_string())
+        .set("flowstone.shard.placement", placement)
         .set("log.flush.offset.checkpoint.interval.ms", &checkpoints.to_string())
         .set("log.segment.delete.delay.ms", &delay.to_string())
         .set("log.retention.check.interval.ms", "300")

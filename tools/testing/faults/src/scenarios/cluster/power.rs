@@ -99,8 +99,22 @@ pub fn of_all(stage: &mut Stage) -> anyhow::Result<()> {
 /// S10 with the paths that a light load does not take: medium writes that change their route, zero-copy fetch, and followers
 /// with fetch sessions.
 pub fn at_full_load(stage: &mut Stage) -> anyhow::Result<()> {
+    cut_at_full_load(stage, Layout::combined()).map(drop)
+}
+
+/// The same with 16 shards, between which the partitions move all the time.
+pub fn during_moves(stage: &mut Stage) -> anyhow::Result<()> {
+    let layout =
+        Layout::combined().set("flowstone.shards", "16").set("flowstone.shard.placement", "random");
+    ensure!(cut_at_full_load(stage, layout)? > 0, "no partition has changed its shard");
+    Ok(())
+}
+
+/// Returns how many partitions had changed their shard on the nodes that lost their power.
+fn cut_at_full_load(stage: &mut Stage, layout: Layout) -> anyhow::Result<u64> {
     const BUSY: &str = "busy";
-    let layout = brisk(Layout::combined())
+    let mut moves = 0;
+    let layout = brisk(layout)
         .set("flowstone.memory.bytes", &(256 << 20).to_string())
         .set("log.retention.check.interval.ms", "300")
         .set("log.segment.delete.delay.ms", "0");
@@ -116,6 +130,7 @@ pub fn at_full_load(stage: &mut Stage) -> anyhow::Result<()> {
         let lost = if round % 2 == 0 { vec![*stage.random.pick(&all)] } else { all.clone() };
         for &id in &lost {
             let count = |name| metric(cluster.metrics(id), name).map(|value| value as u64);
+            moves += count("flowstone_shard_partition_moves_total")?;
             stage.count("changes of the route", count("flowstone_commit_route_switches_total")?);
             stage.count(
                 "bytes spliced",
@@ -135,7 +150,8 @@ pub fn at_full_load(stage: &mut Stage) -> anyhow::Result<()> {
         ensure!(code == ErrorCode::UnknownTopicOrPartition, "the last answer was {code}");
         Ok(())
     })?;
-    ending::judge(stage, cluster, [light])
+    stage.count("moves between shards", moves);
+    ending::judge(stage, cluster, [light]).map(|()| moves)
 }
 
 /// S11: the story of KIP-966, in `memory` mode, so that the last replica does lose records.

@@ -110,6 +110,15 @@ pub static SCENARIOS: &[Scenario] = &[
         play: power::at_full_load,
     },
     Scenario {
+        id: "S10-shards",
+        title: "nodes lose their power while partitions change their shard",
+        fault: "that of S10-busy, with 16 shards and flowstone.shard.placement=random",
+        pass: safe_and!("partitions have changed their shard"),
+        quick: false,
+        needs: Needs::FileSystems(&[Kind::Ext4]),
+        play: power::during_moves,
+    },
+    Scenario {
         id: "S11-cluster",
         title: "the last replica loses its power",
         fault: "in memory mode, both followers are cut off, one after the other; the leader loses its power and comes back, and so does the first follower",
