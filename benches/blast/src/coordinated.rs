@@ -91,7 +91,7 @@ impl Work for Transactions {
             }),
             Step::Produce => {
                 let batch = batch_of(&self.record, 1, Some((id, epoch)), self.now_ms);
-                produce_as(Some(name), 1, -1, (target.id, target.partition), &batch)
+                produce_as(Some(name), 1, -1, target.id, &[(target.partition, batch)])
             }
             Step::Commit => request(26, 5, 1, |out| {
                 out.string(name).i64(id).i16(epoch).i8(1).tags();

@@ -12,6 +12,7 @@ mod storm;
 mod wire;
 mod work;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -162,6 +163,9 @@ struct Topics {
     /// How many topics.
     #[arg(long = "topics", default_value_t = 1)]
     count: usize,
+    /// Uses only the partitions that the broker with this id leads.
+    #[arg(long)]
+    leader: Option<i32>,
 }
 
 #[derive(Args)]
@@ -187,6 +191,9 @@ struct BatchArgs {
     batch_bytes: usize,
     #[arg(long, default_value_t = 1000)]
     value_bytes: usize,
+    /// Batches in each request, for as many partitions.
+    #[arg(long, default_value = "1")]
+    batches: NonZeroUsize,
     /// As in Kafka: all, or the leader alone, of those that are answered.
     #[arg(long, value_enum, default_value = "all")]
     acks: Acks,
@@ -364,7 +371,11 @@ impl Topics {
                 bail!("topic {topic}: error code {}", found.error);
             }
             let target = |partition| Target { topic: topic.clone(), id: found.id, partition };
-            targets.extend((0..found.partitions).map(target));
+            let led = found.leaders.iter().filter(|(_, by)| self.leader.is_none_or(|it| it == *by));
+            targets.extend(led.map(|(partition, _)| *partition).map(target));
+        }
+        if targets.is_empty() {
+            bail!("the broker of --leader leads no partition");
         }
         Ok(targets)
     }
@@ -387,7 +398,7 @@ impl BatchArgs {
             0 => BatchShape { value_bytes: self.value_bytes, records: 1 },
             bytes => BatchShape::filling(bytes, self.value_bytes),
         };
-        Ok(Frames::new(targets, shape, self.acks as i16, now_ms()?))
+        Ok(Frames::new(targets, self.batches.get(), shape, self.acks as i16, now_ms()?))
     }
 }
 

@@ -95,16 +95,16 @@ pub fn batch_of(
 
 /// A produce of one batch to one partition.
 pub fn produce(correlation: i32, acks: i16, topic: TopicId, partition: i32, batch: &[u8]) -> Bytes {
-    produce_as(None, correlation, acks, (topic, partition), batch)
+    produce_as(None, correlation, acks, topic, &[(partition, batch)])
 }
 
-/// The same, with or without a transactional id.
+/// The same with a batch for each of several partitions, with or without a transactional id.
 pub fn produce_as(
     transactional_id: Option<&str>,
     correlation: i32,
     acks: i16,
-    (topic, partition): (TopicId, i32),
-    batch: &[u8],
+    topic: TopicId,
+    batches: &[(i32, impl AsRef<[u8]>)],
 ) -> Bytes {
     const TIMEOUT_MS: i32 = 30_000;
     request(0, 13, correlation, |out| {
@@ -113,8 +113,12 @@ pub fn produce_as(
             None => out.uvarint(0),
         };
         out.i16(acks).i32(TIMEOUT_MS).uvarint(2).raw(&topic);
-        out.uvarint(2).i32(partition).uvarint(batch.len() as u64 + 1).raw(batch);
-        out.tags().tags().tags();
+        out.uvarint(batches.len() as u64 + 1);
+        for (partition, batch) in batches {
+            let batch = batch.as_ref();
+            out.i32(*partition).uvarint(batch.len() as u64 + 1).raw(batch).tags();
+        }
+        out.tags().tags();
     })
 }
 
@@ -127,16 +131,25 @@ pub fn body(reply: &[u8]) -> Result<Reader<'_>> {
     Ok(reader)
 }
 
-/// The correlation id of a reply (without its length prefix), and its error code if it is to a produce of one batch.
+/// The correlation id of a reply (without its length prefix), and its first error code if it is to a produce of one topic.
 pub fn produced(reply: &[u8]) -> Result<(i32, i16)> {
     let mut reader = Reader(reply);
     let correlation = reader.i32()?;
     reader.tags()?;
     one(reader.length()?)?;
     reader.raw(16)?;
-    one(reader.length()?)?;
-    reader.i32()?;
-    Ok((correlation, reader.i16()?))
+    for _ in 0..reader.length()?.filter(|count| *count > 0).context("a reply about no partition")? {
+        reader.i32()?;
+        let error = reader.i16()?;
+        if error != 0 {
+            return Ok((correlation, error));
+        }
+        reader.raw(24)?; // Offsets and time.
+        reader.length()?; // No record has an error.
+        reader.bytes()?;
+        reader.tags()?;
+    }
+    Ok((correlation, 0))
 }
 
 fn one(length: Option<usize>) -> Result<()> {
@@ -325,6 +338,8 @@ pub fn metadata(topic: &str) -> Bytes {
 pub struct Topic {
     pub id: TopicId,
     pub partitions: i32,
+    /// Each partition with its leader, in order.
+    pub leaders: Vec<(i32, i32)>,
     /// The first error among the topic's and its partitions', if not 0.
     pub error: i16,
 }
@@ -347,17 +362,20 @@ pub fn topic(reply: &[u8]) -> Result<Topic> {
     let id = *reader.raw(16)?.first_chunk().context("an id")?;
     reader.raw(1)?;
     let partitions = reader.length()?.unwrap_or(0);
+    let mut leaders = Vec::new();
     for _ in 0..partitions {
         let own = reader.i16()?;
         error = if error == 0 { own } else { error };
-        reader.raw(12)?;
+        leaders.push((reader.i32()?, reader.i32()?));
+        reader.i32()?;
         for _ in 0..3 {
             let count = reader.length()?.unwrap_or(0);
             reader.raw(4 * count)?;
         }
         reader.tags()?;
     }
-    Ok(Topic { id, partitions: partitions as i32, error })
+    leaders.sort_unstable();
+    Ok(Topic { id, partitions: partitions as i32, leaders, error })
 }
 
 /// Asks for the end offset of each of a topic's partitions.

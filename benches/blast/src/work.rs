@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::counts::Counted;
 use crate::drive::Work;
 use crate::requests::{
-    BatchShape, FetchShape, Position, TopicId, batch, batches, fetch, fetched, produce, produced,
+    BatchShape, FetchShape, Position, TopicId, batch, batches, fetch, fetched, produce_as, produced,
 };
 
 /// A partition that is written to or read from.
@@ -26,23 +26,32 @@ impl Target {
     }
 }
 
-/// One frame for each partition, built before the run.
+/// Requests that were built before the run. Each partition is in one of them.
 pub struct Frames {
     prebuilt: Vec<Bytes>,
-    records: u64,
-    batch_bytes: u64,
+    /// The records of each, and the bytes of its batches.
+    sizes: Vec<(u64, u64)>,
 }
 
 impl Frames {
-    pub fn new(targets: &[Target], shape: BatchShape, acks: i16, now_ms: i64) -> Self {
-        let mut batch_bytes = 0;
-        let frame = |(at, target): (usize, &Target)| {
-            let batch = batch(shape, &target.stamp(), now_ms);
-            batch_bytes = batch.len() as u64;
-            produce(at as i32, acks, target.id, target.partition, &batch)
+    /// Each request has a batch for up to `width` partitions of one topic.
+    pub fn new(
+        targets: &[Target],
+        width: usize,
+        shape: BatchShape,
+        acks: i16,
+        now_ms: i64,
+    ) -> Self {
+        let frame = |(at, targets): (usize, &[Target])| {
+            let of = |it: &Target| (it.partition, batch(shape, &it.stamp(), now_ms));
+            let all: Vec<_> = targets.iter().map(of).collect();
+            let bytes: u64 = all.iter().map(|(_, batch)| batch.len() as u64).sum();
+            let records = all.len() as u64 * shape.records as u64;
+            (produce_as(None, at as i32, acks, targets[0].id, &all), (records, bytes))
         };
-        let prebuilt = targets.iter().enumerate().map(frame).collect();
-        Self { prebuilt, records: shape.records as u64, batch_bytes }
+        let requests = targets.chunk_by(|a, b| a.id == b.id).flat_map(|topic| topic.chunks(width));
+        let (prebuilt, sizes) = requests.enumerate().map(frame).unzip();
+        Self { prebuilt, sizes }
     }
 
     fn acknowledged(&self, expected: usize, reply: &[u8]) -> Result<Counted> {
@@ -50,7 +59,8 @@ impl Frames {
         if correlation != expected as i32 {
             bail!("reply {correlation} where {expected} was due: out of order");
         }
-        Ok(Counted { records: self.records, bytes: self.batch_bytes, error })
+        let (records, bytes) = self.sizes[expected];
+        Ok(Counted { records, bytes, error })
     }
 }
 
