@@ -14,8 +14,9 @@ from pathlib import Path
 
 import places  # First: it makes tools/testing/clients/harness importable.
 import flame
+import omb
 import report
-from brokers import SIDES, remove
+from brokers import SIDES, running
 from clients import Feeder
 from machine import described
 from rows import ROWS
@@ -59,13 +60,13 @@ class Bench:
         return f"[{seconds // 60:02}:{seconds % 60:02}]"
 
 
-def one(bench, row, side, results, sample):
-    """One round of a row on one side, by `sample()`; repeated where it was spoiled."""
+def one(bench, row, side, results):
+    """One round of a row on one side; repeated where it was spoiled."""
     for attempt in range(bench.spoiled_max + 1):
         bench.title = f"{row.name}, {side.title}, round {results.rounds_of(row, side) + 1} of {min(bench.rounds, row.rounds_max)}"
         bench.progress("begins")
         try:
-            found = sample()
+            found = sample_of(bench, row, side)
         except Exception as failure:  # Whatever it was: the other rows are still to come, and the table says what failed.
             results.failed(row, side, failure)
             bench.say(f"{bench.title}: FAILED: {results.failures[-1]['failure']}")
@@ -83,51 +84,12 @@ def in_turn(number, things):
     return things if number % 2 == 0 else list(reversed(things))
 
 
-def steady_rows(bench, rows, sides, results):
-    """Rounds of all rows that share a broker's start: every kind of broker in turn, one at a time."""
-    kinds = []
-    for kind in (SIDES[name].kind for row in rows for name in row.sides if name in sides):
-        if kind not in kinds:
-            kinds.append(kind)
-    for number in range(bench.rounds):
-        for kind in in_turn(number, kinds):
-            started = Started(kind)
-            try:
-                for row in rows:
-                    for side in (SIDES[name] for name in row.sides if name in sides and SIDES[name].kind == kind):
-                        one(bench, row, side, results, lambda row=row, side=side: started.run(bench, row, side, f"{row.name}-{results.next_topic()}"))
-            finally:
-                started.remove()
-
-
-class Started:
-    """A broker that several rows share; one under which a row failed is replaced for the next."""
-
-    def __init__(self, kind):
-        self.kind, self.broker = kind, None
-
-    def run(self, bench, row, side, topic):
-        try:
-            if not self.broker:
-                self.broker = row.new(self.kind)
-                self.broker.start()
-            return row.run(bench, row, side, self.broker, topic)
-        except Exception:
-            self.remove()
-            raise
-
-    def remove(self):
-        if self.broker:
-            remove(self.broker)
-            self.broker = None
-
-
-def starting_rows(bench, rows, sides, results):
-    """Rounds of the rows that start brokers of their own."""
-    for row in rows:
-        for number in range(min(bench.rounds, row.rounds_max)):
-            for side in in_turn(number, [SIDES[name] for name in row.sides if name in sides]):
-                one(bench, row, side, results, lambda row=row, side=side: row.run(bench, row, side))
+def sample_of(bench, row, side):
+    """Runs a row on a fresh broker. A row without a load starts its brokers itself."""
+    if not row.load:
+        return row.run(bench, row, side)
+    with running(row.new(side.kind)) as broker:
+        return row.run(bench, row, side, broker, row.name)
 
 
 def options_of(arguments):
@@ -143,7 +105,8 @@ def options_of(arguments):
     parser.add_argument("--flame", metavar="ROW", choices=names, help="no figures: a flame graph of Flowstone under this row's load")
     options = parser.parse_args(arguments)
     options.rounds = options.rounds or (1 if options.quick else 3)
-    options.rows = options.rows.split(",") if options.rows else QUICK_ROWS if options.quick else names
+    possible = [name for name in names if omb.CHECKOUT or not name.startswith("omb-")]
+    options.rows = options.rows.split(",") if options.rows else QUICK_ROWS if options.quick else possible
     options.brokers = options.brokers.split(",") if options.brokers else QUICK_SIDES if options.quick else list(SIDES)
     for given, known in ((options.rows, names), (options.brokers, SIDES)):
         for name in given:
@@ -191,9 +154,10 @@ def main():
     rows = [row for row in ROWS if row.name in options.rows]
     bench.say(results.machine["line"])
     try:
-        for new in dict.fromkeys(row.new for row in rows):
-            steady_rows(bench, [row for row in rows if row.load and row.new is new], options.brokers, results)
-        starting_rows(bench, [row for row in rows if not row.load], options.brokers, results)
+        for row in rows:
+            for number in range(min(bench.rounds, row.rounds_max)):
+                for side in in_turn(number, [SIDES[name] for name in row.sides if name in options.brokers]):
+                    one(bench, row, side, results)
     except KeyboardInterrupt:
         bench.say("interrupted: what there is so far follows")
     finally:

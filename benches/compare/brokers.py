@@ -1,10 +1,12 @@
 """The brokers that are compared, each pinned, with the settings that its makers recommend and one tuned run."""
 
+import contextlib
 import shutil
 import subprocess
 from dataclasses import dataclass, field
 
 from harness import broker as harness
+from harness.places import KAFKA_4_4_LIBS
 from places import BROKER_CPU, CPUS, DATA, on_cpus
 
 # What bin/kafka-server-start.sh and bin/kafka-run-class.sh give the JVM.
@@ -31,6 +33,7 @@ class Kind:
 
 FLOWSTONE = Kind("flowstone")
 FLOWSTONE_2 = Kind("flowstone", cpus=2)
+FLOWSTONE_16 = Kind("flowstone", cpus=16, settings={"flowstone.shards": "16"})
 KAFKA = Kind("kafka")
 # One core has no use for three network and eight I/O threads; the larger heap spares it collections.
 KAFKA_TUNED = Kind("kafka", heap="4G", settings={"num.network.threads": "1", "num.io.threads": "1", "num.replica.fetchers": "1"})
@@ -51,12 +54,13 @@ SIDES = {
     side.name: side
     for side in [
         Side("flowstone", "Flowstone", FLOWSTONE, FLUSHED),
-        Side("kafka", "Kafka 4.3.1", KAFKA, CACHED),
-        Side("kafka-tuned", "Kafka 4.3.1, tuned", KAFKA_TUNED, CACHED),
-        Side("kafka-flush", "Kafka 4.3.1, flush.messages=1", KAFKA, FLUSHED, {"flush.messages": "1"}),
+        Side("kafka", "Kafka 4.4", KAFKA, CACHED),
+        Side("kafka-tuned", "Kafka 4.4, tuned", KAFKA_TUNED, CACHED),
+        Side("kafka-flush", "Kafka 4.4, flush.messages=1", KAFKA, FLUSHED, {"flush.messages": "1"}),
         Side("flowstone-memory", "Flowstone, memory", FLOWSTONE, MEMORY, {"flowstone.durability": "memory"}),
         Side("flowstone-epoll", "Flowstone, epoll", Kind("flowstone", settings={"flowstone.io": "epoll"}), FLUSHED),
         Side("flowstone-2", "Flowstone, two shards", FLOWSTONE_2, FLUSHED),
+        Side("flowstone-16", "Flowstone, 16 shards", FLOWSTONE_16, FLUSHED),
     ]
 }
 
@@ -80,6 +84,8 @@ SHIPPED = {"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": 
 
 class Kafka(harness.Kafka):
     """Apache Kafka as its start script runs it."""
+
+    libs = KAFKA_4_4_LIBS
 
     def __init__(self, kind, folder):
         self.kind = kind
@@ -109,3 +115,13 @@ def remove(broker):
         broker.kill()
     shutil.rmtree(DATA, ignore_errors=True)
     subprocess.run(["sync"], check=True)
+
+
+@contextlib.contextmanager
+def running(broker):
+    """Starts it, and removes it afterwards."""
+    try:
+        broker.start()
+        yield broker
+    finally:
+        remove(broker)

@@ -17,6 +17,7 @@ COLOURS = {
     "flowstone": "#0b6e99",
     "flowstone-memory": "#7fb7d0",
     "flowstone-epoll": "#4592b4",
+    "flowstone-16": "#084c6b",
     "flowstone-2": "#0b6e99",
     "kafka": "#d9822b",
     "kafka-tuned": "#e8b27d",

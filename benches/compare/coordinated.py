@@ -34,11 +34,6 @@ def new(kind: Kind) -> Broker:
     return broker
 
 
-def new_for_groups(kind: Kind) -> Broker:
-    """The same for one row alone. The cache keeps the pages of earlier rows, which would count as the memory of groups."""
-    return new(kind)
-
-
 class Transact(steady.Load):
     """Producers that each commit one transaction after the other."""
 

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import printed
@@ -12,6 +12,7 @@ from brokers import Side
 from clients import kafka_consume, kafka_produce, rdkafka_produce, whole_run
 from confluent_kafka.admin import NewTopic  # type: ignore[import-not-found]
 from harness.cluster import Cluster
+from harness.places import KAFKA_4_4_LIBS
 from places import BROKER_CPU, DATA
 
 TOPIC = "replicated"
@@ -22,10 +23,10 @@ KAFKA_CONSUMER = steady.Tool("kafka-consume", kafka_consume, 2_000_000, reads=Tr
 
 
 @contextlib.contextmanager
-def on_broker_cpu() -> Iterator[None]:
-    """Processes that are started meanwhile run on the brokers' CPU."""
+def pinned_to(cpus: Sequence[int]) -> Iterator[None]:
+    """Processes that are started meanwhile run on these CPUs."""
     usual = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, {BROKER_CPU})
+    os.sched_setaffinity(0, cpus)
     try:
         yield
     finally:
@@ -33,21 +34,31 @@ def on_broker_cpu() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def cluster_of(side: Side) -> Iterator[Cluster]:
-    """A running cluster with a topic of three replicas, of which two must be in sync."""
+def started(side: Side, cpus: Sequence[int] = (BROKER_CPU,), of_flowstone: dict[str, str] | None = None) -> Iterator[Cluster]:
+    """A fresh cluster on these CPUs. Its brokers have the settings of the side, and Flowstone's also `of_flowstone`."""
     shutil.rmtree(DATA, ignore_errors=True)
     is_kafka = side.kind.name == "kafka"
-    with on_broker_cpu():
-        cluster = Cluster(DATA, settings={} if is_kafka else {"flowstone.shards": "1"}, kafka=is_kafka)
+    with pinned_to(cpus):
+        cluster = Cluster(DATA, settings={} if is_kafka else {"flowstone.shards": "1"}, kafka=is_kafka, libs=KAFKA_4_4_LIBS)
+    for node in cluster.brokers:
+        node.settings |= side.kind.settings | ({} if is_kafka else of_flowstone or {})
+        node.configure(kafka=is_kafka)
     try:
-        with on_broker_cpu():
+        with pinned_to(cpus):
             cluster.start()
-        cluster.create_topic(TOPIC, LOAD.partitions)
-        cluster.wait_until_whole()
         yield cluster
     finally:
         cluster.close()
         shutil.rmtree(DATA, ignore_errors=True)
+
+
+@contextlib.contextmanager
+def cluster_of(side: Side) -> Iterator[Cluster]:
+    """A running cluster with a topic of three replicas, of which two must be in sync."""
+    with started(side) as cluster:
+        cluster.create_topic(TOPIC, LOAD.partitions)
+        cluster.wait_until_whole()
+        yield cluster
 
 
 def produce(bench: object, row: object, side: Side) -> dict[str, Any]:

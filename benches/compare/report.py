@@ -13,11 +13,7 @@ class Results:
 
     def __init__(self, machine, options):
         self.machine, self.options = machine, vars(options)
-        self.samples, self.failures, self.topics = {}, [], 0
-
-    def next_topic(self):
-        self.topics += 1
-        return self.topics
+        self.samples, self.failures = {}, []
 
     def add(self, row, side, sample):
         self.samples.setdefault((row.name, side.name), []).append(sample)
@@ -113,17 +109,18 @@ def verdict(is_aim, is_reached):
 def goals(results, row):
     """How each goal of a row fared, as far as it was measured."""
     for goal in row.goals:
-        ours, theirs = (results.median(row, side, row.metric.key) for side in (goal.side, goal.against))
+        metric = row.metric_of(goal.metric or row.metric.key)
+        ours, theirs = (results.median(row, side, metric.key) for side in (goal.side, goal.against))
         if ours and theirs:
-            factor = ours / theirs if row.metric.more_is_better else theirs / ours
+            factor = ours / theirs if metric.more_is_better else theirs / ours
             yield {
-                "what": f"{row.metric.title} against {SIDES[goal.against].title}",
+                "what": f"{metric.title} against {SIDES[goal.against].title}",
                 "text": f"x {factor:.2f} (at least {goal.at_least:.2g}, aim {goal.aim:.2g})",
                 "factor": factor,
                 "verdict": verdict(factor >= goal.aim, factor >= goal.at_least),
             }
     for limit in row.limits:
-        metric, value = row.metric_of(limit.metric), results.median(row, "flowstone", limit.metric)
+        metric, value = row.metric_of(limit.metric), results.median(row, limit.side, limit.metric)
         if value is not None:
             word = "at least" if metric.more_is_better else "at most"
             fits = (lambda bound: value >= bound) if metric.more_is_better else (lambda bound: value <= bound)
@@ -168,7 +165,7 @@ def markdown(results, rows):
     lines = [
         f"Measured on {results.machine['line']}. Median of {told} rounds, in brackets the range.",
         "",
-        "| row | figure | Flowstone, flushed | Kafka 4.3.1, not flushed | Kafka, `flush.messages=1` | |",
+        "| row | figure | Flowstone, flushed | Kafka 4.4, not flushed | Kafka, `flush.messages=1` | |",
         "|---|---|---:|---:|---:|---|",
     ]
     for row in rows:
@@ -182,6 +179,9 @@ def markdown(results, rows):
                 cells[0] += f"; with epoll: {ranged(results, row, 'flowstone-epoll', metric)}"
             if "flowstone-2" in row.sides:
                 cells[1] = f"two shards: {ranged(results, row, 'flowstone-2', metric)}"
+            if "flowstone-16" in row.sides:
+                sixteen = f"16 shards: {ranged(results, row, 'flowstone-16', metric)}"
+                cells[0] = f"{cells[0]}; {sixteen}" if "flowstone" in row.sides else sixteen
             first = metric is row.metric
             lines.append(f"| {row.title if first else ''} | {metric.title} | {' | '.join(cells)} | {told if first else ''} |")
     return "\n".join(lines) + "\n"

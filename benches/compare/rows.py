@@ -7,9 +7,11 @@ import clients
 import compacted
 import coordinated
 import mirroring
+import omb
 import replicated
 import saturated
 import secured
+import server
 import starts
 import steady
 from steady import FanOut, Fetch, Produce, Tool
@@ -23,6 +25,7 @@ class Goal:
     at_least: float
     aim: float
     side: str = "flowstone"
+    metric: str | None = None  # The key of another metric than the row's first.
 
 
 @dataclass(frozen=True)
@@ -32,6 +35,7 @@ class Limit:
     metric: str
     at_least: float
     aim: float
+    side: str = "flowstone"
 
 
 @dataclass(frozen=True)
@@ -65,7 +69,7 @@ class Row:
     goals: tuple = ()
     limits: tuple = ()
     run: object = steady.run
-    new: object = brokers.new  # Makes the broker of a row with a load. Rows with the same one share its start.
+    new: object = brokers.new  # Makes the broker of a row with a load.
     seconds: float | None = None
     is_latency: bool = False
     rounds_max: int = 9  # Fewer where a round takes minutes.
@@ -316,6 +320,68 @@ ROWS = [
         rounds_max=2,
     ),
     Row(
+        "shards-light",
+        "3 brokers, 3 replicas, 96 partitions, acks=all: 90 requests/s with 16 batches of one 1000-byte record; the sum of all brokers",
+        ("flowstone", "flowstone-16", "kafka"),
+        US_REQUEST,
+        run=server.wide_requests,
+        goals=(
+            Goal("flowstone", 1 / 1.5, 1 / 1.2, "flowstone-16"),
+            Goal("flowstone", 1 / 2, 1 / 1.2, "flowstone-16", "writes"),
+            Goal("kafka", 3, 5, "flowstone-16"),
+        ),
+        extra=(
+            Metric("writes", "writes to the drive/request", 1),
+            Metric("p50_ms", "p50 ms", 1),
+            Metric("commits", "group commits/request", 1),
+            Metric("wake_ups", "wake-ups/request", 1),
+            Metric("fetches", "fetches/request", 1),
+        ),
+        limits=tuple(Limit(key, most, most, "flowstone-16") for key, most in server.BUDGETS.items()),
+        seconds=20,
+        rounds_max=2,
+    ),
+    Row(
+        "shards-even",
+        "a light load, then as many requests as go, with 16 batches of 16 KiB: 96 partitions on 16 shards",
+        ("flowstone-16",),
+        Metric("busiest", "x the mean CPU time on the busiest shard"),
+        run=server.evenness,
+        extra=(MB_S,),
+        limits=(Limit("busiest", 1.5, 1.2, "flowstone-16"),),
+    ),
+    Row(
+        "replay-4",
+        "four consumers begin together, and each reads 4 GB that are on disk only",
+        ("flowstone", "kafka"),
+        Metric("read_per_byte", "bytes read for a fetched byte"),
+        run=server.replay,
+        extra=(MB_S,),
+        limits=(Limit("read_per_byte", 0.3, 0.25),),
+    ),
+    *(
+        Row(
+            f"omb-{name}",
+            f"OpenMessaging Benchmark, 100 partitions, {workload.records_s:,} records/s of 1 KiB, {title}",
+            ("flowstone", "kafka"),
+            Metric("us_per_record", "broker us/record", 1),
+            run=workload.run,
+            goals=(Goal("kafka", 3, 5), Goal("kafka", p99_factor, 5, metric="p99_ms")),
+            extra=(
+                Metric("records_s", "records/s", 0, more_is_better=True),
+                Metric("cores", "cores used"),
+                Metric("p50_ms", "end-to-end p50 ms", 0),
+                Metric("p99_ms", "end-to-end p99 ms", 0),
+            ),
+            rounds_max=1,
+        )
+        for name, title, workload, p99_factor in (
+            ("plain", "no keys", omb.Workload(20_000), 3),
+            ("tls", "random keys, TLS", omb.Workload(10_000, has_keys=True, has_tls=True), 1.5),
+            ("rf3", "random keys, 3 replicas", omb.Workload(3_000, has_keys=True, replicas=3), 4),
+        )
+    ),
+    Row(
         "mirror-cpu",
         "a backlog of 16 KiB batches in 16 partitions is mirrored without rules; the side of Kafka is MirrorMaker 2",
         ("flowstone", "kafka"),
@@ -440,7 +506,7 @@ ROWS = [
         US_REQUEST,
         coordinated.Members(1000, 10),
         (Goal("kafka", 4, 6),),
-        new=coordinated.new_for_groups,
+        new=coordinated.new,
         agree=0.15,
         extra=(P99, MIB),
     ),

@@ -1,7 +1,4 @@
-"""Rows that are measured on a broker that runs anyway: a load until three windows agree, then a measured window.
-
-Several rows share one start of a broker, and its warm-up.
-"""
+"""Rows that are measured on one running broker: a load until three windows agree, then a measured window."""
 
 import measure
 from clients import DEFAULT_BATCHES, MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, whole_run

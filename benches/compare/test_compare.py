@@ -98,6 +98,14 @@ def test_more_is_better_where_it_is_said():
     assert [goal["verdict"] for goal in report.goals(found, row)] == ["reached"]
 
 
+def test_sixteen_shards_are_held_against_one_and_against_their_budgets():
+    row, found = next(row for row in rows.ROWS if row.name == "shards-light"), results()
+    for side, cpu, writes in (("flowstone", 100, 8), ("flowstone-16", 140, 17)):
+        found.add(row, types.SimpleNamespace(name=side), {"us_per_request": cpu, "writes": writes, "commits": writes - 7, "is_kept": True})
+    assert [goal["verdict"] for goal in report.goals(found, row)] == ["reached", "MISSED", "MISSED"]
+    assert "| 8.0; 16 shards: 17.0 |" in report.markdown(found, [row])
+
+
 def test_rounds_that_were_thrown_away_do_not_count_but_stay():
     found = results(flowstone=[1, 1, 1])
     found.add(ROW, types.SimpleNamespace(name="flowstone"), {"cpu_per_gb": 100, "is_kept": False})
@@ -117,8 +125,8 @@ def test_every_row_is_about_sides_that_there_are():
 def test_a_row_that_failed_stands_in_the_table():
     found = results(flowstone=[1])
     found.failed(ROW, types.SimpleNamespace(name="kafka"), OSError("no answer\nwithin 300 s"))
-    assert "FAILED in a round: Kafka 4.3.1: OSError: no answer within 300 s" in report.table(found, [ROW])
-    assert "Kafka 4.3.1 failed in a round" in report.markdown(found, [ROW])
+    assert "FAILED in a round: Kafka 4.4: OSError: no answer within 300 s" in report.table(found, [ROW])
+    assert "Kafka 4.4 failed in a round" in report.markdown(found, [ROW])
     nothing = results()
     nothing.failed(ROW, types.SimpleNamespace(name="flowstone"), OSError("no answer"))
     assert "FAILED in a round: Flowstone" in report.table(nothing, [ROW])

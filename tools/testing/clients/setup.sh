@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network packages package-tests machine promtool fips released
+#   base kcat kerberos jars omb python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network packages package-tests machine promtool fips released
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -58,7 +58,7 @@ declare_packages() {
         want krb5-kdc "a KDC that the tests start on loopback" test -x /usr/sbin/krb5kdc
         want krb5-admin-server "kadmin.local makes its principals" test -x /usr/sbin/kadmin.local
         want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e /usr/lib/x86_64-linux-gnu/sasl2/libgssapiv2.so ;;
-      jars)
+      jars | omb)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
       python) want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
@@ -99,8 +99,8 @@ declare_packages() {
 }
 
 copy_jars() {
-  mvn -q -B -f "$here/kafka/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies "${@:2}" \
-    -DincludeScope=runtime -DoutputDirectory="$clients/kafka/$1" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
+  mvn -q -B -f "${pom:-$here/kafka/pom.xml}" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies "${@:2}" \
+    -DincludeScope=runtime -DoutputDirectory="$clients/$1" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
 }
 
 bring_jars() {
@@ -109,10 +109,20 @@ bring_jars() {
   say "Apache Kafka's jars from Maven Central into $clients/kafka"
   rm -rf "$clients/kafka"
   mkdir -p "$clients/kafka/runner"
-  copy_jars libs
-  copy_jars libs-3.9 -Dkafka.version=3.9.1
-  copy_jars libs-4.4 -Dkafka.version=4.4.0
+  copy_jars kafka/libs
+  copy_jars kafka/libs-3.9 -Dkafka.version=3.9.1
+  copy_jars kafka/libs-4.4 -Dkafka.version=4.4.0
   javac -nowarn -proc:none -d "$clients/kafka/runner" -cp "$clients/kafka/libs/*" "$here"/kafka/*.java
+  mark_done "$stamp"
+}
+
+bring_omb() {
+  local pom=$repo/benches/compare/omb-pom.xml
+  local stamp=omb-$(sum_of "$pom")
+  done_before "$stamp" && return
+  say "the libraries of the OpenMessaging Benchmark from Maven Central into $clients/omb"
+  rm -rf "$clients/omb"
+  copy_jars omb
   mark_done "$stamp"
 }
 

@@ -177,9 +177,12 @@ def seeds(run: Run) -> None:
 
 
 def instructions(run: Run) -> None:
-    run.step(setup("valgrind"))
-    run.step(build("release", "micro", "broker", "cli"))
+    run.step(setup("valgrind", "python"))
+    run.step(build("release", "micro", "blast", "broker", "cli"))
     run.step(Job("Instructions of a produce and a fetch", [RELEASE / "flowstone-instructions"]))
+    budget = [BUILD / "clients" / "venv" / "bin" / "python", REPO / "benches" / "compare" / "budget.py"]
+    programs = {"FLOWSTONED": str(RELEASE / "flowstoned"), "BLAST": str(RELEASE / "flowstone-blast")}
+    run.step(Job("Commits, wake-ups and fetches of a request with 16 shards", budget, env=programs))
 
 
 def clients(run: Run) -> None:

@@ -150,16 +150,17 @@ class Kafka(Broker):
     """Apache Kafka 4.3.1 from Maven Central, as kafka-server-start.sh starts it, with a smaller heap."""
 
     name = "kafka"
+    libs = KAFKA_LIBS
 
     def __init__(self, *args, **kwargs):
         super().__init__(*args, **kwargs)
         self.properties = self.folder / "server.properties"
         self.properties.write_text(server_properties(self, free_port(), KAFKA_ALONE | self.settings))
         if not (self.data / "meta.properties").exists():
-            java("kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qk", "-c", str(self.properties), "--standalone")
+            java("kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qk", "-c", str(self.properties), "--standalone", libs=self.libs)
 
     def command(self):
-        return kafka_command(self.properties)
+        return kafka_command(self.properties, self.libs)
 
 
 class Flowstone(Broker):
@@ -181,18 +182,18 @@ class Flowstone(Broker):
         return [str(FLOWSTONED), "dev", "--data", str(self.data), "--port", str(self.port), *sets]
 
 
-def kafka_command(properties):
+def kafka_command(properties, libs=KAFKA_LIBS):
     log4j = f"-Dlog4j2.configurationFile=file:{HERE}/kafka/broker-log4j2.properties"
-    return ["java", "-Xmx768m", "-Xms256m", "-XX:+UseG1GC", "-Djava.awt.headless=true", log4j, "-cp", f"{KAFKA_LIBS}/*", "kafka.Kafka", str(properties)]
+    return ["java", "-Xmx768m", "-Xms256m", "-XX:+UseG1GC", "-Djava.awt.headless=true", log4j, "-cp", f"{libs}/*", "kafka.Kafka", str(properties)]
 
 
 def flowstone_command(properties):
     return [str(FLOWSTONED), "--config", str(properties)]
 
 
-def java(main, *args):
+def java(main, *args, libs=KAFKA_LIBS):
     """Runs one Kafka main class to its end in a JVM of its own and returns what it printed."""
-    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{KAFKA_LIBS}/*", main, *args]
+    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{libs}/*", main, *args]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     if done.returncode != 0:
         raise BrokerDied(f"{main} {args}: {done.stdout}{done.stderr}")

@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, ClusterMetadata, NewTopic  # type
 
 from harness import broker as brokers
 from harness.certificates import Authority
-from harness.places import FLOWSTONED, free_port
+from harness.places import FLOWSTONED, KAFKA_LIBS, free_port
 from harness.tools import Tools
 from harness.until import HANG_SECONDS, until
 
@@ -78,16 +78,27 @@ class Node(brokers.Broker):
     """One process of the cluster: a controller or a broker."""
 
     def __init__(
-        self, folder: Path, number: int, role: str, port: int, voters: str, settings: dict[str, str], *, kafka: bool, daemon: Path, security: Security | None
+        self,
+        folder: Path,
+        number: int,
+        role: str,
+        port: int,
+        voters: str,
+        settings: dict[str, str],
+        *,
+        kafka: bool,
+        daemon: Path,
+        security: Security | None,
+        libs: Path = KAFKA_LIBS,
     ) -> None:
         super().__init__(folder, SETTINGS | settings)
         self.number, self.role, self.port, self.voters = number, role, port, voters
         self.properties = folder / "server.properties"
-        self.daemon, self.security, self.starts = daemon, security, 0
+        self.daemon, self.security, self.starts, self.libs = daemon, security, 0, libs
         self.configure(kafka=kafka)
         words = ["format", "-t", CLUSTER_ID, "-c", str(self.properties), *(security.format_words if security else [])]
         if kafka:
-            brokers.java("kafka.tools.StorageTool", *words)
+            brokers.java("kafka.tools.StorageTool", *words, libs=libs)
         else:
             subprocess.run([daemon.with_name("flowstone"), *words], check=True, capture_output=True, timeout=60)
 
@@ -132,7 +143,7 @@ class Node(brokers.Broker):
         return f"{self.role} {self.number}"
 
     def command(self) -> list[str]:
-        command: list[str] = brokers.kafka_command(self.properties) if self.kafka else [str(self.daemon), "--config", str(self.properties)]
+        command: list[str] = brokers.kafka_command(self.properties, self.libs) if self.kafka else [str(self.daemon), "--config", str(self.properties)]
         return command
 
 
@@ -148,13 +159,14 @@ class Cluster:
         kafka: bool | None = None,
         daemon: Path = FLOWSTONED,
         security: Security | None = None,
+        libs: Path = KAFKA_LIBS,
     ) -> None:
         kafka = brokers.chosen() is brokers.Kafka if kafka is None else kafka
         roles = ["controller"] * 3 + ["broker"] * 3
         ports = [free_port() for _ in roles]
         voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1))
         self.nodes = {
-            number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka, daemon=daemon, security=security)
+            number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka, daemon=daemon, security=security, libs=libs)
             for number, (role, port) in enumerate(zip(roles, ports, strict=True), 1)
         }
         self.controllers = [node for node in self.nodes.values() if node.role == "controller"]

@@ -1,0 +1,153 @@
+"""The rows of the OpenMessaging Benchmark. `OMB=` names a checkout, whose framework and Kafka driver are compiled into the build folder."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+import brokers
+import measure
+import replicated
+import secured
+from clients import PATIENCE_SECONDS, ClientFailed
+from harness.places import CLIENTS, KAFKA_4_4_LIBS
+from jit import Compilers
+from places import BENCH, CLIENT_CPU, DATA, on_cpus
+
+CHECKOUT = Path(os.environ["OMB"]).resolve() if os.environ.get("OMB") else None
+MODULES = ("driver-api", "driver-kafka", "benchmark-framework")
+FOLDER = BENCH / "omb"
+LOG = FOLDER / "omb.log"
+RECORD_BYTES = 1024
+WARM_UP_MINUTES = {"flowstone": 2, "kafka": 3}
+LOOK_SECONDS = 0.1
+
+
+@dataclass(frozen=True)
+class Workload:
+    """One topic with 100 partitions, four producers and four consumers."""
+
+    records_s: int
+    has_keys: bool = False
+    has_tls: bool = False
+    replicas: int = 1
+
+    def run(self, bench: secured.Untyped, _row: object, side: brokers.Side) -> dict[str, Any]:
+        """Measures one minute on fresh brokers. A quick run has no warm-up."""
+        java = ["java", "-Xmx2G", "-XX:+UseG1GC", "-cp", class_path(), "io.openmessaging.benchmark.Benchmark"]
+        warm_up = 0 if bench.is_quick else WARM_UP_MINUTES[side.kind.name]
+        result = FOLDER / "result.json"
+        result.unlink(missing_ok=True)
+        with self.brokers_of(side) as (pids, bootstrap), LOG.open("w") as log:
+            # JSON is valid YAML.
+            (FOLDER / "driver.yaml").write_text(json.dumps(self.driver(bootstrap)))
+            (FOLDER / "workload.yaml").write_text(json.dumps(self.workload(warm_up)))
+            command = [*on_cpus(CLIENT_CPU), *java, "--drivers", "driver.yaml", "--output", str(result), "workload.yaml"]
+            bench.feeder.fill()
+            bench.feeder.order("give")
+            process = subprocess.Popen(command, cwd=FOLDER, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            try:
+                bench.progress("warming up")
+                wait_for(process, LOG, "Starting benchmark traffic")
+                bench.progress("measuring")
+                ours, compilers = [process.pid, *bench.feeder.pids], Compilers(pids, 1, 0)
+                before = measure.look(pids, ours, DATA)
+                wait_for(process, LOG, "Aggregated Pub Latency")
+                spent = measure.between(before, measure.look(pids, ours, DATA))
+                compilers.look()
+                wait_for(process, result, "\n}")
+            finally:
+                process.kill()  # Its JVM does not always exit.
+                process.wait()
+        return figures(json.loads(result.read_text()), spent) | compilers.figures()
+
+    @contextlib.contextmanager
+    def brokers_of(self, side: brokers.Side) -> Iterator[tuple[list[int], str]]:
+        """The processes of all nodes, and the address for clients."""
+        if self.replicas > 1:
+            with replicated.started(side) as cluster:
+                yield cluster.pids, cluster.bootstrap
+        else:
+            with brokers.running((secured.new if self.has_tls else brokers.new)(side.kind)) as broker:
+                yield broker.pids, (broker.tls if self.has_tls else broker).bootstrap
+
+    def driver(self, bootstrap: str) -> dict[str, object]:
+        tls = f"security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location={secured.TLS['ca']}\n"
+        return {
+            "name": "Kafka",
+            "driverClass": "io.openmessaging.benchmark.driver.kafka.KafkaBenchmarkDriver",
+            "replicationFactor": self.replicas,
+            "topicConfig": f"min.insync.replicas={min(self.replicas, 2)}\n",
+            "commonConfig": f"bootstrap.servers={bootstrap}\n" + (tls if self.has_tls else ""),
+            "producerConfig": "acks=all\nlinger.ms=1\nbatch.size=131072\n",
+            "consumerConfig": "auto.offset.reset=earliest\nenable.auto.commit=false\nmax.partition.fetch.bytes=10485760\n",
+        }
+
+    def workload(self, warm_up_minutes: int) -> dict[str, object]:
+        return {
+            "name": "compare",
+            "topics": 1,
+            "partitionsPerTopic": 100,
+            "keyDistributor": "RANDOM_NANO" if self.has_keys else "NO_KEY",
+            "messageSize": RECORD_BYTES,
+            "payloadFile": f"{CHECKOUT}/payload/payload-1Kb.data",
+            "subscriptionsPerTopic": 1,
+            "consumerPerSubscription": 4,
+            "producersPerTopic": 4,
+            "producerRate": self.records_s,
+            "warmupDurationMinutes": warm_up_minutes,
+            "testDurationMinutes": 1,
+        }
+
+
+@cache
+def class_path() -> str:
+    """Compiles the checkout, with the Java client of Kafka 4.4."""
+    if CHECKOUT is None or not all((CHECKOUT / module).is_dir() for module in MODULES):
+        raise ClientFailed("OMB= must name a checkout of github.com/openmessaging/benchmark")
+    classes, libraries = FOLDER / "classes", f"{KAFKA_4_4_LIBS}/*:{CLIENTS}/omb/*"
+    shutil.rmtree(FOLDER, ignore_errors=True)
+    classes.mkdir(parents=True)
+    sources = [str(file) for module in MODULES for file in (CHECKOUT / module / "src/main/java").rglob("*.java")]
+    lombok = ":".join(map(str, (CLIENTS / "omb").glob("lombok-*.jar")))
+    command = ["javac", "-nowarn", "-encoding", "UTF-8", "-d", str(classes), "-cp", libraries, "-processorpath", lombok, *sources]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise ClientFailed(f"{CHECKOUT} does not compile: {done.stderr}")
+    return f"{classes}:{CHECKOUT}/benchmark-framework/src/main/resources:{libraries}"
+
+
+def wait_for(process: "subprocess.Popen[bytes]", file: Path, text: str) -> None:
+    """Waits until the benchmark has written `text` into `file`."""
+    until = time.monotonic() + PATIENCE_SECONDS
+    while True:
+        has_ended = process.poll() is not None or "Failed to run the workload" in LOG.read_text(errors="replace")
+        if file.exists() and text in file.read_text(errors="replace"):
+            return
+        if has_ended or time.monotonic() > until:
+            raise ClientFailed(f"the benchmark has not written {text!r} into {file.name}: see {LOG}")
+        time.sleep(LOOK_SECONDS)
+
+
+def figures(result: dict[str, Any], spent: dict[str, Any]) -> dict[str, Any]:
+    """The sample from the benchmark's result file, and from what the brokers spent meanwhile."""
+    records_s, cores = mean(result["publishRate"]), spent["broker_cpu"] / spent["seconds"]
+    if any(result["publishErrorRate"]) or not any(result["consumeRate"]):
+        raise ClientFailed(f"the benchmark has counted errors, or has consumed nothing: see {LOG}")
+    return {key: spent[key] for key in ("load", "foreign_cpu", "is_spoiled")} | {
+        "us_per_record": cores * 1e6 / records_s,
+        "records_s": records_s,
+        "mb_s": records_s * RECORD_BYTES / 1e6,
+        "cores": cores,
+        "p50_ms": result["aggregatedEndToEndLatency50pct"],
+        "p99_ms": result["aggregatedEndToEndLatency99pct"],
+        "raw": spent | {"backlog": result["backlog"]},
+    }
