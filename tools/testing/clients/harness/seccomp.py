@@ -21,7 +21,7 @@ def load(path: Path) -> None:
     profile, library = json.loads(path.read_text()), ctypes.CDLL("libseccomp.so.2")
     library.seccomp_init.restype = ctypes.c_void_p
     context = ctypes.c_void_p(library.seccomp_init(ERRNO | profile["defaultErrnoRet"]))
-    for rule in profile["syscalls"]:
+    for rule in (it for it in profile["syscalls"] if it["action"] == "SCMP_ACT_ALLOW"):
         arguments = [Argument(it["index"], COMPARISONS[it["op"]], it["value"], it.get("valueTwo", 0)) for it in rule.get("args", [])]
         for name in rule["names"]:
             number = library.seccomp_syscall_resolve_name(name.encode())
