@@ -12,7 +12,7 @@ COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clie
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
-.PHONY: dist help build packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
+.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -25,6 +25,10 @@ build: cargo ## Builds flowstoned and flowstone, optimised, into the build direc
 	@$(SETUP) base
 	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 10 minutes on two cores."
 	$(VERSIONED) cargo build --release --locked -p flowstone-broker -p flowstone-cli
+
+image: build ## Builds the container image, without a base image or a container engine, into the build directory.
+	@$(SETUP) image
+	@python3 packaging/build_image.py --binaries $(BUILD)/release --out $(BUILD)/flowstone-image.tar
 
 packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory.
 	@$(SETUP) base packages

@@ -24,7 +24,7 @@ def checked() -> list[str]:
 def main() -> None:
     """Runs the tools; the exit status says whether all were content."""
     files = checked()
-    sources = [file for file in files if not Path(file).name.startswith("test_")]
+    sources = [file for file in files if not Path(file).name.startswith(("test_", "conftest."))]
     ruff, mypy = (str(Path(sys.executable).with_name(name)) for name in ("ruff", "mypy"))
     commands = [[ruff, "check", *files], [ruff, "format", "--check", *files], [mypy, *sources]]
     caches = {"RUFF_CACHE_DIR": str(CACHES / "ruff"), "MYPY_CACHE_DIR": str(CACHES / "mypy")}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars omb python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network packages package-tests machine promtool fips released
+#   base kcat kerberos jars omb python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -78,6 +78,13 @@ declare_packages() {
       packages)
         want dpkg-dev "builds the deb" dpkg-shlibdeps --version
         want rpm "builds the rpm" rpmbuild --version ;;
+      image)
+        want busybox "the tools in the image" command -v busybox
+        want netcat-openbsd "nc -z, for health checks" command -v nc.openbsd
+        want ca-certificates "the public CAs in the image" test -d /usr/share/ca-certificates/mozilla ;;
+      containers)
+        want iproute2 "the network of the tests' Docker daemon" ip -V
+        want iptables "the DNS server within its containers" test -x /usr/sbin/iptables ;;
       package-tests)
         want systemd-container "boots a system to install in" systemd-nspawn --version
         want lintian "checks the deb" lintian --version
@@ -233,6 +240,27 @@ bring_promtool() {
   rm "$build"/tools/prometheus_*.deb
 }
 
+# Docker is unpacked, not installed: the tests start a daemon of their own. Needs `jars`.
+bring_containers() {
+  command -v micromamba >/dev/null && command -v go >/dev/null || { say "no micromamba or no go on this machine: the container tests are left out"; return; }
+  local stamp=containers-$(sum_of "$here/containers/testcontainers/pom.xml") tools=$build/tools profiles=github.com/moby/profiles/seccomp@v0.3.0
+  done_before "$stamp" && return
+  say "Docker with its current seccomp profile, Compose, Testcontainers, Helm and a Kubernetes API server into $tools"
+  mkdir -p "$tools/docker"
+  (
+    cd "$tools/docker"
+    apt-get -qq download docker.io containerd runc tini
+    for package in *.deb; do dpkg-deb -x "$package" . && rm "$package"; done
+    go mod download $profiles
+    install -m 644 "$(go env GOMODCACHE)/$profiles/default.json" seccomp.json
+  )
+  [ -x "$tools/kubernetes/bin/helm" ] ||
+    micromamba create -q -y -p "$tools/kubernetes" -c conda-forge docker-compose=5.5 kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 etcd
+  rm -rf "$tools/testcontainers"
+  mvn -q -B -f "$here/containers/testcontainers/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$tools/testcontainers"
+  mark_done "$stamp"
+}
+
 # With openssl.cnf for OPENSSL_CONF, made as the package makes its own.
 bring_fips() {
   local stamp=fips-$(sum_of "$repo"/packaging/fips/{module.sh,Cargo.lock}) folder=$build/tools/fips
@@ -267,5 +295,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | valgrind | perf | xfs | faketime | network | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | valgrind | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done

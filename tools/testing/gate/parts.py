@@ -218,6 +218,12 @@ def packages(run: Run) -> None:
     run.step(slow_pytest("Packages and monitoring", packaging, PYTHONPATH=f"{packaging}:{packaging / 'monitoring'}"))
 
 
+def containers(run: Run) -> None:
+    run.step(setup("kcat", "jars", "python", "image", "containers"))
+    run.step(PROGRAMS)
+    run.step(slow_pytest("The image, Compose files and the Helm chart", CLIENTS / "containers"))
+
+
 def fault_scenarios(run: Run, *names: str) -> Job:
     """Builds what the scenarios need, and returns their job."""
     run.step(setup("xfs", "faketime", "network"))
@@ -272,6 +278,7 @@ ALL: dict[str, Callable[[Run], None]] = {
     "librdkafka": librdkafka,
     "fips": fips,
     "packages": packages,
+    "containers": containers,
     "faults": faults,
     "epoll": epoll,
     "timing": timing,

@@ -1,0 +1,108 @@
+"""The image, under Docker's current default seccomp profile."""
+
+import statistics
+import time
+
+import pytest
+from harness.broker import Kafka
+from harness.certificates import PASSWORD, Authority
+from harness.docker import TOOLS
+from harness.places import FLOWSTONE, HERE, KAFKA_LIBS, REPO
+from harness.until import until
+
+KCAT = ["kcat", "-b", "127.0.0.1:9092", "-X", "broker.address.family=v4"]
+
+
+@pytest.mark.parametrize(("options", "has_ring"), [([], False), ([f"--security-opt=seccomp={REPO}/packaging/seccomp.json"], True)])
+def test_it_runs_without_root_and_loses_nothing_to_a_kill(docker, options, has_ring):
+    node = docker("run -d -p 9092:9092", *options, "flowstone")
+    docker.wait_until_ready(node)
+    assert docker(f"exec {node} id -u") == "1000"
+    assert ("io_uring" in docker(f"exec {node} ls -l /proc/1/fd")) == has_ring
+    lines = "\n".join(map(str, range(5000)))
+    docker.output(*KCAT, "-P", "-t", "orders", stdin=lines)
+    docker("kill", node)
+    docker("start", node)
+    docker.wait_until_ready(node, starts=2)
+    assert docker.output(*KCAT, "-C", "-t", "orders", "-e") == lines
+    docker("stop -t 120", node)
+    assert docker("wait", node) == "0"
+
+
+def test_a_volume_of_another_user_or_cluster_is_named(docker):
+    node = docker("run -d --user 1001 -v data:/bitnami flowstone")
+    docker.wait_until_ready(node)
+    docker("kill", node)
+    assert "`--user 1001`" in docker.run("docker", "run", "-v", "data:/bitnami", "flowstone").stderr
+    other = docker.run("docker", "run", "--user=1001", "-e", "CLUSTER_ID=other", "-v", "data:/bitnami", "flowstone")
+    assert "/bitnami/kafka/data belongs to cluster" in other.stderr
+
+
+def test_the_scripts_of_health_checks_and_init_containers(docker):
+    node = docker("run -d flowstone")
+
+    def script(line, stdin=""):
+        return docker(f"exec -i {node} {line} --bootstrap-server PLAINTEXT://localhost:9092", stdin=stdin)
+
+    for _ in range(2):
+        script("/opt/kafka/bin/kafka-topics.sh --create --if-not-exists --topic=a --partitions 1 --replication-factor 1 --config retention.ms=-1")
+    script("kafka-topics --alter --topic a --partitions 2")
+    assert script("/opt/bitnami/kafka/bin/kafka-topics.sh --list") == "a"
+    assert "PartitionCount: 2\tReplicationFactor: 1\tConfigs: retention.ms=-1\n\tTopic: a\tPartition: 0\tLeader: 1" in script("kafka-topics --describe")
+    script("kafka-console-producer.sh --topic a --property parse.key=true --property key.separator=:", "k:v\n")
+    assert script("kafka-console-consumer --topic a --group g --from-beginning --max-messages 1 --property print.key=true") == "k\tv"
+    script("kafka-configs --alter --entity-type topics --entity-name a --add-config cleanup.policy=[compact,delete],retention.ms=7")
+    until(lambda: "compact,delete" in script("kafka-configs --describe --topic a"))
+    script("kafka-configs --alter --entity-type users --entity-name u --add-config SCRAM-SHA-256=[iterations=8192,password=p],SCRAM-SHA-512=[password=p]")
+    until(lambda: docker(f"exec {node} flowstone users list").count("SCRAM-SHA") == 2)
+    assert script("kafka-consumer-groups --list") == "g"
+    assert script("kafka-cluster.sh cluster-id").startswith("Cluster ID: ")
+    for line in ("kafka-broker-api-versions", "kafka-metadata-quorum describe --status", "kafka-topics --delete --topic a", "cub kafka-ready 1 60"):
+        script(line)
+    docker(f"exec {node} sh -c", "nc -z localhost 9092 && : </dev/tcp/localhost/9092 && ! cub kafka-ready -b localhost:9092 2 1")
+    assert "--zookeeper is not supported" in docker.run("docker", "exec", node, "kafka-topics", "--list", "--zookeeper", "z").stderr
+
+
+def test_three_nodes_run_with_the_secured_file_of_the_manual(docker, tmp_path):
+    text = (REPO / "docs/configuration.md").read_text().split("<!-- secured -->\n```properties\n")[1].split("```")[0]
+    ca = Authority(tmp_path / "etc")
+    ca.sign("n1", "/CN=nodes", "DNS:*.example.com").keystore.chmod(0o644)
+    (ca.folder / "secrets.properties").write_text(f"keystore={PASSWORD}\nnodes=secret\n")
+    voters = ",".join(f"{at}@n{at}.example.com:9093:{at}EXY6aqzQY-32P5TStzaFg" for at in (1, 2, 3))
+    docker("network create nodes")
+    for at in (1, 2, 3):
+        (ca.folder / str(at)).write_text(text.replace("node.id=1", f"node.id={at}").replace("//n1", f"//n{at}"))
+        script = f"kafka-storage format -t id -c {at} -I {voters} -S 'SCRAM-SHA-512=[name=nodes,password=secret]' && exec kafka-server-start {at}"
+        options = f"--name n{at}.example.com --network nodes --user 0 -w /etc/flowstone"
+        docker(f"run -d {options} -v", f"{ca.folder}:/etc/flowstone", "flowstone", "sh", "-c", script)
+    for at in (1, 2, 3):
+        docker.wait_until_ready(f"n{at}.example.com")
+
+
+@pytest.mark.jvm
+def test_the_kafka_module_of_testcontainers_for_java(docker):
+    # Both would pull an image.
+    offline = ["env", "TESTCONTAINERS_RYUK_DISABLED=true", "TESTCONTAINERS_CHECKS_DISABLE=true", "TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1"]
+    classes = f"{TOOLS}/testcontainers/*:{KAFKA_LIBS}/*"
+    java = ["java", "-XX:TieredStopAtLevel=1", f"-Duser.home={docker.folder}", "-cp", classes]
+    assert docker.output(*offline, *java, HERE / "containers/testcontainers/RoundTrip.java").count("consumed hello") == 2
+
+
+@pytest.mark.timing
+def test_it_serves_within_a_second_and_ten_times_sooner_than_kafka(docker, new_broker):
+    def start():
+        began = time.monotonic()
+        docker("run -d -p 9092:9092 flowstone")
+        # After a failed connection, kcat would add its own backoff.
+        until(lambda: docker.run(FLOWSTONE, "cluster", "id").returncode == 0, pause=0.01)
+        docker.output(*KCAT, "-L")
+        took = time.monotonic() - began
+        docker.clear()
+        return took
+
+    ours = statistics.median(start() for _ in range(5))
+    began = time.monotonic()
+    new_broker(Kafka).start()
+    kafka = time.monotonic() - began
+    print(f"from docker run to kcat: {ours:.2f} s; Apache Kafka, formatted and started without a container: {kafka:.2f} s")
+    assert ours < min(1, kafka / 10)
