@@ -28,6 +28,9 @@ const BACK_WITHIN: Duration = Duration::from_secs(15);
 const BAD_FOR: Duration = Duration::from_secs(6);
 /// The longest time without an acknowledgement in it.
 const BAD_GAP_MAX: Duration = Duration::from_secs(15);
+/// Producers that share the load of a partition in it. TCP's backoff can stop the connection of one for longer than
+/// [`BAD_GAP_MAX`], whatever the server does. A delay within the cluster stops all of them.
+const BAD_PRODUCERS: u32 = 3;
 /// Connections that all nodes together may begin in a second.
 const CONNECTIONS_MAX: f64 = 20.0;
 
@@ -175,7 +178,9 @@ impl Traffic {
 /// S23: each round is one of loss everywhere, a narrow link of a leader, a delay there, and all three together.
 pub fn bad(stage: &mut Stage) -> anyhow::Result<()> {
     let mut cluster = start(stage, networked(Layout::separate())?)?;
-    let plan = Plan { answer_within: ANSWER_WITHIN, ..plan(LEDGER, LEDGER_PARTITIONS) };
+    let light = plan(LEDGER, LEDGER_PARTITIONS);
+    let (producers, pause) = (light.producers * BAD_PRODUCERS, light.pause * BAD_PRODUCERS);
+    let plan = Plan { answer_within: ANSWER_WITHIN, producers, pause, ..light };
     let load = load(&mut cluster, plan)?;
     let before = Traffic::until_now(&cluster)?;
     sleep(Duration::from_secs(2));
