@@ -361,7 +361,9 @@ impl<A, W> Replica<A, W> {
             high_watermark: self.high_watermark,
             log_start: log.start,
             has_news: fetch.high_watermark.is_some_and(|known| known < reachable)
-                || follower.rounds.owes(leader.round),
+                || follower.rounds.owes(leader.round)
+                // A late fetch of another connection has replaced this one.
+                || follower.end().is_some_and(|end| end < fetch.durable),
         }))
     }
 

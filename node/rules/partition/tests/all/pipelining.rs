@@ -1,12 +1,12 @@
 //! The leader of a follower that fetches while it flushes.
 
-use crate::support::{LAG, Sut};
+use crate::support::{Cache, LAG, Sut};
 use flowstone_partition::{FollowerAnswer, FollowerFetch};
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use std::time::Duration;
 
-fn fetch(sut: &mut Sut, offset: i64, durable: i64, unanswered: u8) -> FollowerAnswer {
-    let fetch = FollowerFetch {
+fn request(offset: i64, durable: i64, unanswered: u8) -> FollowerFetch {
+    FollowerFetch {
         node: NodeId(2),
         broker_epoch: 102,
         leader_epoch: Some(LeaderEpoch(5)),
@@ -16,8 +16,11 @@ fn fetch(sut: &mut Sut, offset: i64, durable: i64, unanswered: u8) -> FollowerAn
         last_fetched_epoch: None,
         log_start: Offset(0),
         high_watermark: None,
-    };
-    sut.fetch_as(&fetch).unwrap().0
+    }
+}
+
+fn fetch(sut: &mut Sut, offset: i64, durable: i64, unanswered: u8) -> FollowerAnswer {
+    sut.fetch_as(&request(offset, durable, unanswered)).unwrap().0
 }
 
 #[test]
@@ -52,5 +55,17 @@ fn only_a_fetch_that_was_sent_after_an_answer_confirms_the_leader() {
     for (unanswered, confirms) in [(0, false), (1, false), (200, false), (3, false), (3, true)] {
         fetch(&mut sut, 10, 10, unanswered);
         assert_eq!(sut.replica.is_confirmed(asked), Ok(confirms));
+    }
+}
+
+#[test]
+fn a_waiting_fetch_is_answered_if_a_late_one_has_told_less() {
+    let mut sut = Sut::leading(&[1, 2, 3]);
+    sut.append(20);
+    for (durable, has_news) in [(20, false), (12, true)] {
+        fetch(&mut sut, 20, durable, 0);
+        let answer =
+            sut.replica.follower_reads(&request(20, 20, 0), &Cache(&sut.epochs, Offset(20)));
+        assert!(matches!(answer, Ok(FollowerAnswer::Next(next)) if next.has_news == has_news));
     }
 }
