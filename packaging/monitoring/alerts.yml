@@ -121,6 +121,19 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} refuse producers with acks=all"
           action: "Fewer replicas are in sync than min.insync.replicas. Start the brokers that are down."
+      - alert: FlowstoneOneRack
+        expr: flowstone_one_rack_partitions{job="flowstone"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.instance }} are in sync in one rack only"
+          action: "Their newest records are lost if that rack fails. Bring back the brokers of the other racks, or the link to them. `flowstone doctor` names the partitions."
+      - alert: FlowstoneEarlyIsrShrinks
+        expr: increase(flowstone_silent_follower_removals_total{job="flowstone"}[5m]) + increase(flowstone_slow_disk_removals_total{job="flowstone"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has taken silent followers, or its replicas on a slow disk, out of ISRs"
+          action: "Producers go on, with one copy less until the replicas return. `flowstone doctor` names the broker or the disk."
       - alert: FlowstoneLeaderImbalance
         # While a broker is fenced, other replicas must lead.
         expr: >-
@@ -233,7 +246,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A disk flush on {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}"
-          action: "Producers of its partitions get no response. `journalctl -k` may name the disk. Stop the node, so that other replicas lead."
+          action: "Producers get no response for the partitions that could not leave the disk. `journalctl -k` may name the disk. Stop the node, so that other replicas lead."
       - alert: FlowstoneOpenFiles
         expr: process_open_fds{job="flowstone"} / (process_max_fds{job="flowstone"} > 0) > 0.7
         for: 5m

@@ -63,6 +63,8 @@ REASONS = {
     },
     "FlowstoneUnderReplicated": {("kafka_server_replicamanager_underreplicatedpartitions", ""): gauge(0, 7)},
     "FlowstoneUnderMinIsr": {("kafka_server_replicamanager_underminisrpartitioncount", ""): gauge(0, 7)},
+    "FlowstoneOneRack": {("flowstone_one_rack_partitions", ""): gauge(0, 7)},
+    "FlowstoneEarlyIsrShrinks": {("flowstone_silent_follower_removals_total", ""): counter(0, 0), ("flowstone_slow_disk_removals_total", ""): counter(0, 1)},
     "FlowstoneLeaderImbalance": {
         ("kafka_controller_kafkacontroller_preferredreplicaimbalancecount", ""): gauge(1, 7),
         ("kafka_controller_kafkacontroller_globalpartitioncount", ""): gauge(24, 24),

@@ -3,6 +3,7 @@
 import os
 import re
 import resource
+import signal
 import socket
 import subprocess
 import threading
@@ -348,7 +349,8 @@ WHEN_A_NODE_GOES = {
     "FlowstoneUnderReplicated",
     "FlowstoneUnderMinIsr",
 }
-OF_OTHER_TESTS = {"FlowstoneNoActiveController", "FlowstoneUncleanLeaderElection", "FlowstoneLeaderImbalance", "FlowstoneNotScraped"}
+OF_RACKS = {"FlowstoneEarlyIsrShrinks", "FlowstoneOneRack"}
+OF_OTHER_TESTS = OF_RACKS | {"FlowstoneNoActiveController", "FlowstoneUncleanLeaderElection", "FlowstoneLeaderImbalance", "FlowstoneNotScraped"}
 
 
 @pytest.mark.parametrize("alert", REASONS)
@@ -448,14 +450,14 @@ def test_each_rule_for_confluents_boards_records_something(scene):
 
 
 @pytest.fixture
-def cluster(tmp_path):
-    """Three nodes, each a broker and a controller."""
+def cluster(tmp_path, request):
+    """Three nodes, each a broker and a controller. A parameter has more keys for each."""
     voters = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     nodes = [Node(tmp_path, [tmp_path / str(number)], number, voters) for number in (1, 2, 3)]
     prometheus = Prometheus(tmp_path, nodes, [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
     try:
-        for node in nodes:
-            node.configure({"auto.leader.rebalance.enable": "false"})
+        for node, keys in zip(nodes, getattr(request, "param", [{}] * 3), strict=True):
+            node.configure({"auto.leader.rebalance.enable": "false"} | keys)
             node.start()
         for node in nodes:
             node.wait()
@@ -501,6 +503,23 @@ def test_an_alert_fires_until_the_preferred_leaders_are_elected(cluster):
     until(lambda: "FlowstoneLeaderImbalance" in prometheus.alerts("firing"))
     nodes[0].run("partitions", "elect")
     until(lambda: "FlowstoneLeaderImbalance" not in prometheus.alerts("firing"))
+
+
+@pytest.mark.parametrize("cluster", [[{"broker.rack": rack, "broker.session.timeout.ms": "20000"} for rack in "abc"]], indirect=True)
+def test_alerts_fire_for_a_silent_broker_in_another_rack(cluster):
+    nodes, prometheus = cluster
+    for topic, replicas in (("triple", "1:2:3"), ("pair", "1:3")):
+        nodes[0].run("topics", "create", topic, "--replica-assignment", replicas)
+    until(lambda: len(prometheus.shown("flowstone_silent_follower_removals_total")) == len(nodes))
+    producer = Producer({"bootstrap.servers": nodes[0].broker, "log_level": 0})
+    producer.produce("triple", "before")
+    producer.flush()
+    nodes[2].process.send_signal(signal.SIGSTOP)
+    producer.produce("triple", "waits")
+    for alert in sorted(OF_RACKS):
+        until(lambda alert=alert: alert in prometheus.alerts("firing"))
+    nodes[2].process.send_signal(signal.SIGCONT)
+    until(lambda: not OF_RACKS & prometheus.alerts("firing"))
 
 
 def test_an_alert_fires_if_no_node_is_scraped(tmp_path):
