@@ -249,9 +249,10 @@ def epoll(run: Run) -> None:
 
 def timing(run: Run) -> None:
     """One test at a time, on a machine that does nothing else."""
-    run.step(setup("kcat", "jars", "python"))
+    run.step(setup("kcat", "jars", "python", "network"))
     run.step(rust.BUILD_JOB)
     run.step(PROGRAMS)
+    run.step(build("release", "faults"))
     os.sync()
     jobs = [test.job(FIXED_INPUTS) for test in rust.tests() if test.is_timing]
     run.steps("Tests with upper limits on real time", [*jobs, slow_pytest("Clients: timing", CLIENTS, "timing")])

@@ -17,7 +17,7 @@ mod scenarios;
 mod stage;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -27,7 +27,7 @@ use clap::{Parser, Subcommand};
 use crate::report::{Outcome, Report, Run};
 use crate::scenario::{SCENARIOS, Scenario};
 use crate::scenarios::cluster;
-use crate::stage::{Options, Size, Stage};
+use crate::stage::{FileSystem, Kind, Options, Size, Stage};
 
 /// Does to a real daemon what machines, disks and networks do, and says whether it kept its promises.
 #[derive(Parser)]
@@ -41,6 +41,12 @@ struct Command {
 enum What {
     /// Prints every scenario: what is done, and what must hold.
     List,
+    /// Mounts an ext4 for other tests, and prints where. Each line of the input says how many milliseconds a write takes.
+    Disk {
+        /// Where its files are kept, until the input ends.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
     /// Runs scenarios, one after another.
     Run {
         /// Their ids, `cluster` for those of several nodes, or `all`.
@@ -91,6 +97,7 @@ fn main() -> ExitCode {
             }
             Ok(true)
         }
+        What::Disk { folder } => serve_disk(&folder).map(|()| true),
         What::Run { ids, quick, seed, rounds, partitions, flowstoned, work, json } => {
             run(&ids, Size { quick, rounds, partitions }, seed, flowstoned, work, json)
         }
@@ -103,6 +110,18 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+fn serve_disk(folder: &Path) -> anyhow::Result<()> {
+    let disk =
+        FileSystem::make_failing(folder, Kind::Ext4, 1 << 30, &["-N", "4096", "-J", "size=4"])?;
+    println!("{}", disk.path().display());
+    let served = std::io::stdin().lines().try_for_each(|line| -> anyhow::Result<()> {
+        disk.beneath().slow_down(Duration::from_millis(line?.trim().parse()?));
+        Ok(())
+    });
+    disk.beneath().slow_down(Duration::ZERO);
+    served
 }
 
 fn run(

@@ -29,6 +29,8 @@ const INODE: INodeNo = INodeNo(2);
 /// How long a drive that resets itself fails every flush. One that said yes again at once would lie to those
 /// whose bytes it lost, and no host could tell: the error goes to one of them, and takes its way.
 const RESET_TAKES: Duration = Duration::from_millis(50);
+/// How often a write that waits looks whether its fault has ended.
+const FAULTS_LOOK: Duration = Duration::from_millis(100);
 /// How long the kernel may believe what it was told of the file, which never changes.
 const KNOWN_FOR: Duration = Duration::from_mins(10);
 
@@ -304,12 +306,13 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let wait = {
+        let began = Instant::now();
+        loop {
             let Faults { write_takes, hangs_until, .. } = *self.0.faults();
-            let left = hangs_until.map(|until| until.saturating_duration_since(Instant::now()));
-            write_takes.max(left.unwrap_or_default())
-        };
-        std::thread::sleep(wait);
+            let until = (began + write_takes).max(hangs_until.unwrap_or(began));
+            let Some(left) = until.checked_duration_since(Instant::now()) else { break };
+            std::thread::sleep(left.min(FAULTS_LOOK));
+        }
         match self.0.write(&mut self.0.faults(), offset, data) {
             Ok(()) => reply.written(data.len() as u32),
             Err(_) => reply.error(Errno::EIO),

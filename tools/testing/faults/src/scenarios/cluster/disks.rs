@@ -89,7 +89,8 @@ fn is_refused(cluster: &Cluster, id: i32, naming: &str) -> anyhow::Result<()> {
 
 /// S20: the slow broker follows one topic. Another topic has the same leaders and shards, and no replica there.
 pub fn slow(stage: &mut Stage) -> anyhow::Result<()> {
-    let mut layout = brisk(Layout::separate());
+    // Kafka's timeouts, which also apply at the floor of an ISR.
+    let mut layout = brisk(Layout::separate()).set("flowstone.silence.ms", "0");
     let folder = stage.folder().join(format!("node-{SLOW}"));
     layout.disks.insert(SLOW, FileSystem::make_failing(&folder, Kind::Ext4, DISK_BYTES, &[])?);
     let mut cluster = start(stage, layout)?;
