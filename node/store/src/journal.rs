@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
 //!   which is durable before the next one follows.
-//! - One write is in flight.
+//! - Each file has one write in flight at most.
 //! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
 //! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata.
 //!
@@ -160,12 +160,15 @@ impl Journal {
             return false;
         }
         books.demand.add(bytes, turn_began());
-        let fits = books.choose_file(bytes);
+        let (before, fits) = (books.current, books.choose_file(bytes));
+        if books.current != before && !books.files[before].logs.is_empty() {
+            spawn(self.clone().end_use(before, books.files[before].generation));
+        }
         books.had_room = fits;
         if fits && !books.is_half_full() {
             return true;
         }
-        let could_fit = books.files.iter().any(|file| PAGE_BYTES as u64 + bytes <= file.bytes);
+        let could_fit = books.files.iter().any(|file| file.takes(PAGE_BYTES as u64, bytes));
         let (count, in_use) = (books.files.len(), fits.then_some(books.current));
         drop(books);
         let grows_in_time = self.grow() && fits;
@@ -327,7 +330,7 @@ impl Journal {
         Ok(())
     }
 
-    /// A file could not be made or used again.
+    /// A file could not be made, ended or used again.
     fn give_way(&self, error: io::Error) {
         let dir = self.dir().display();
         if passes(&error) {
@@ -335,6 +338,27 @@ impl Journal {
         } else {
             tracing::error!(%dir, %error, "cannot write to the journal");
             self.dir.fail(&StorageError::io(Action::Write, self.dir())(error));
+        }
+    }
+
+    /// Adds an empty frame to a file that the commits have left. Without it, damage to its last append would look like a torn write.
+    async fn end_use(self: Rc<Self>, at: usize, generation: u64) {
+        let _settling = self.settling.acquire().await; // The next use must not begin before this write has ended.
+        let mut parts = Vec::new();
+        let (file, position) = match self.books.borrow_mut().files.get_mut(at) {
+            Some(file) if file.generation == generation && !file.emptying => {
+                frame(
+                    &[],
+                    Stamp { generation, number: file.frames, settled: file.frames },
+                    &mut parts,
+                );
+                file.used = file.used.max(file.position + PAGE_BYTES as u64);
+                (file.file.clone(), file.position)
+            }
+            Some(_) | None => return,
+        };
+        if let Err(error) = file.write_at(parts, position).await {
+            self.give_way(error);
         }
     }
 
@@ -448,6 +472,13 @@ impl Journal {
     }
 }
 
+impl JournalFile {
+    /// Whether frames of `bytes` fit at `position`, and leave a page for [`Journal::end_use`].
+    const fn takes(&self, position: u64, bytes: u64) -> bool {
+        position + bytes + PAGE_BYTES as u64 <= self.bytes
+    }
+}
+
 impl Books {
     /// The size of all files.
     fn bytes(&self) -> u64 {
@@ -459,7 +490,7 @@ impl Books {
         let chosen = (self.current..self.files.len()).chain(0..self.current).find(|at| {
             let file = &self.files[*at];
             let is_open = !file.emptying && (*at == self.current || file.logs.is_empty());
-            is_open && file.position + bytes <= file.bytes
+            is_open && file.takes(file.position, bytes)
         });
         self.current = chosen.unwrap_or(self.current);
         chosen.is_some()

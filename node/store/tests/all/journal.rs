@@ -450,6 +450,25 @@ fn a_bit_in_the_last_frame_of_a_journal_reads_as_torn() {
     }
 }
 
+/// A full file keeps its records until half of the journal is used.
+#[test]
+fn a_bit_in_the_last_records_of_a_full_file_is_damage() {
+    let (world, told) = (World::new(3), Rc::new(Told::default()));
+    let machine = world.machine("node");
+    live_on(&world, machine, &told, 55);
+    world.crash(machine);
+    let last_records = |(path, bytes): (PathBuf, Vec<u8>)| {
+        let has_records =
+            |at: &usize| Frame::parse(&bytes[*at..]).is_some_and(|it| !it.entries.is_empty());
+        Some(((0..bytes.len()).step_by(FRAME_ALIGN_BYTES).rfind(has_records)?, path))
+    };
+    let used: Vec<_> = world.files(machine).into_iter().filter_map(last_records).collect();
+    assert_eq!(used.len(), 2);
+    let (at, full) = used.iter().max().unwrap();
+    flip(&world, machine, full, at + 60);
+    assert!(matches!(next_life(&world, machine), Err(StorageError::DamagedJournal { .. })));
+}
+
 /// In the journal, everything below what is acknowledged is durable: what a weaker mode left unflushed goes first.
 #[test]
 fn a_log_that_becomes_flushed_has_all_before_it_on_disk_when_it_acknowledges() {

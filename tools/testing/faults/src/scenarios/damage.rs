@@ -288,9 +288,10 @@ fn journal_bits(stage: &mut Stage) -> anyhow::Result<()> {
 /// A frame of the journal has its heads in a first page, and then the pages of a large batch; the first of those has
 /// the end of the batch before, too.
 const HEADS_BYTES: u64 = 4096;
-/// What it begins with; and where in its first entry the partition and the topic's name are.
+/// What it begins with; and where in its first entry the partition, the end offset and the topic's name are.
 const FRAME: &[u8] = b"FSJRNL\0\x02";
 const PARTITION_AT: usize = 48 + 16;
+const END_AT: usize = 48 + 48;
 const TOPIC_AT: usize = 48 + 58;
 
 /// S18: ends that are cut off, zeroed or extended, after a kill, where nothing but the segment has them.
@@ -334,12 +335,16 @@ impl Bench {
                     && page[PARTITION_AT..].starts_with(&0_i32.to_be_bytes())
                     && page[TOPIC_AT..].starts_with(TOPIC.as_bytes());
                 if is_ours {
-                    found.push((entry.path(), at as u64 * HEADS_BYTES));
+                    found.push((
+                        page[END_AT..END_AT + 8].to_vec(),
+                        (entry.path(), at as u64 * HEADS_BYTES),
+                    ));
                 }
             }
         }
         ensure!(found.len() > behind, "the journal has {} frames of it", found.len());
-        Ok(found.swap_remove(found.len() - 1 - behind))
+        found.sort();
+        Ok(found.swap_remove(found.len() - 1 - behind).1)
     }
 
     fn last_log(&self) -> anyhow::Result<PathBuf> {
