@@ -13,6 +13,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
+use flowstone_shard::cluster::lost_coordinators::is_librdkafka;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::offset_fetch_request::{
@@ -72,6 +73,16 @@ impl Respond for OffsetFetchRequest {
                     });
                 }
                 tell(&image, version, found(group, topics), left_out)
+            }
+            Err(error @ (Error::NotCoordinator | Error::CoordinatorNotAvailable))
+                if require_stable
+                    && client
+                        .software
+                        .borrow()
+                        .as_ref()
+                        .is_some_and(|it| is_librdkafka(&it.0, &it.1)) =>
+            {
+                to_be_repeated(&image, version, group).with_error_code(code(Some(error)))
             }
             Err(error) => failed(version, group, code(Some(error))),
         });
@@ -254,6 +265,23 @@ fn found(group: OffsetFetchRequestGroup, topics: Vec<FetchedTopic>) -> OffsetFet
             .with_partitions(topic.partitions.into_iter().map(partition).collect())
     });
     OffsetFetchResponseGroup::default().with_group_id(group.group_id).with_topics(topics.collect())
+}
+
+/// Reports each partition as unstable. After an error of the group alone, librdkafka looks for the coordinator, but does not
+/// repeat the request, and never reads these partitions.
+fn to_be_repeated(
+    image: &Image,
+    version: i16,
+    group: OffsetFetchRequestGroup,
+) -> OffsetFetchResponseGroup {
+    let topics = group.topics.into_iter().flatten();
+    let unstable = topics.map(|topic| (topic, ErrorCode::UnstableOffsetCommit)).collect();
+    tell(
+        image,
+        version,
+        OffsetFetchResponseGroup::default().with_group_id(group.group_id),
+        unstable,
+    )
 }
 
 fn failed(

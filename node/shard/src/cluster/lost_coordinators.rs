@@ -62,6 +62,11 @@ fn is_affected(name: &str, version: &str) -> bool {
         let numbers = version.trim_start_matches('v').split('.');
         return numbers.map(|it| it.parse().unwrap_or(u32::MAX)).ge(AFFECTED_SINCE);
     }
+    is_librdkafka(name, version)
+}
+
+/// Whether the software that ApiVersions names is librdkafka or one of its bindings.
+pub fn is_librdkafka(name: &str, version: &str) -> bool {
     name.starts_with("confluent-kafka") || name.contains("rdkafka") || version.contains("rdkafka")
 }
 

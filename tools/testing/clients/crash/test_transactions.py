@@ -95,6 +95,24 @@ def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(c
 
 
 @pytest.mark.whole
+@pytest.mark.skipif(chosen() is Kafka, reason="librdkafka never reads the partition on Kafka")
+def test_librdkafka_fetches_stable_offsets_again_after_its_coordinator_has_moved(cluster):
+    cluster.create_topic("orders", 1)
+    write(Producer(cluster.client), "orders", "value")
+    consumer, index = Consumer(cluster.client | {"group.id": "a", "auto.offset.reset": "earliest"}), ord("a") % 3
+    consumer.committed([TopicPartition("orders", 0)], HANG_SECONDS)
+    preferred = cluster.leader("__consumer_offsets", index)
+    preferred.stop()
+    consumer.committed([TopicPartition("orders", 0)], HANG_SECONDS)
+    interim = cluster.leader("__consumer_offsets", index)
+    preferred.start()
+    until(lambda: "another broker coordinates the groups" in interim.log.read_text(), what="the return of the coordinator")
+    consumer.assign([TopicPartition("orders", 0)])
+    assert consumer.poll(HANG_SECONDS).value() == b"value"
+    consumer.close()
+
+
+@pytest.mark.whole
 @pytest.mark.jvm
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(chosen() is Kafka, reason="has both brokers already")
