@@ -6,7 +6,7 @@
 use super::timing::next_check;
 use flowstone_base::life::Stage;
 use flowstone_links::Link;
-use flowstone_partition::stalls::{Check, Hearing, Silence};
+use flowstone_partition::stalls::{Check, Hearing, Lateness, Silence};
 use flowstone_replicas::partition::Partition;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::add;
@@ -36,11 +36,12 @@ struct Peer {
 /// Checks the followers until the node stops.
 pub async fn watch(shard: Rc<Shard>) {
     let (mut peers, stalls) = (Peers::new(), &shard.replicas.work.stalls);
+    let mut lateness = Lateness::default();
     while shard.life.stage() < Stage::Stopping {
         if peers.values().all(|peer| peer.silence.hearing() == Hearing::Fine) {
             stalls.any_listed().await;
         }
-        let check = next_check(&shard.view).await;
+        let check = next_check(&shard.view, &mut lateness).await;
         let listed: Vec<_> =
             stalls.take_listed().into_iter().filter_map(|id| shard.replicas.find(id)).collect();
         if let Some(check) = check {
@@ -78,7 +79,7 @@ fn check_peers(shard: &Shard, peers: &mut Peers, check: Check) -> bool {
     for (id, peer) in &mut *peers {
         peer.silence.heard(peer.answered.get());
         if peer.silence.check(check, std::mem::take(&mut peer.is_awaited)) != Hearing::Fine {
-            ask(shard, *id, peer, 2 * check.timing.limit);
+            ask(shard, *id, peer, 2 * check.patience);
         }
     }
     peers.values().any(|peer| matches!(peer.silence.hearing(), Hearing::Silent { .. }))
@@ -116,7 +117,7 @@ fn remove_silent(shard: &Shard, peers: &Peers, partitions: &[Rc<Partition>], che
     }
     for (id, partitions) in removed {
         add(&shard.replicas.work.stalls.silent_removals, partitions);
-        let (me, ms) = (shard.node.id, check.timing.limit.as_millis());
+        let (me, ms) = (shard.node.id, check.patience.as_millis());
         let text = || {
             format!(
                 "has neither fetched from broker {me} nor answered it for {ms} ms (flowstone.silence.ms)"

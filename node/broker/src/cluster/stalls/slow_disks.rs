@@ -3,7 +3,7 @@
 use super::slow_replicas::{self, Speeds};
 use super::timing::next_check;
 use flowstone_base::life::Stage;
-use flowstone_partition::stalls::{Check, DiskSample, DiskSpeed, DiskWatch, TestWrite};
+use flowstone_partition::stalls::{Check, DiskSample, DiskSpeed, DiskWatch, Lateness, TestWrite};
 use flowstone_runtime::{now, spawn};
 use flowstone_shard::shard::Shard;
 use flowstone_store::LogDir;
@@ -28,8 +28,9 @@ pub async fn watch(shard: Rc<Shard>) {
     let speeds = Rc::new(Speeds::default());
     spawn(slow_replicas::report(Rc::clone(&shard), Rc::clone(&speeds)));
     let mut disks: Vec<_> = shard.node.dirs.iter().map(|dir| (dir, Disk::default())).collect();
+    let mut lateness = Lateness::default();
     loop {
-        let check = next_check(&shard.view).await;
+        let check = next_check(&shard.view, &mut lateness).await;
         if shard.life.stage() >= Stage::Stopping {
             return;
         }

@@ -1,7 +1,7 @@
 //! The pace of the checks. It follows `flowstone.silence.ms`, which may change at any time.
 
 use flowstone_base::cluster_view::ClusterView;
-use flowstone_partition::stalls::{Check, Timing};
+use flowstone_partition::stalls::{Check, Lateness, Timing};
 use flowstone_runtime::{now, sleep};
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ pub fn in_force(view: &ClusterView) -> Option<Timing> {
 }
 
 /// Waits for the next check. Returns `None` after a pause while only Kafka's timeouts apply.
-pub async fn next_check(view: &ClusterView) -> Option<Check> {
+pub async fn next_check(view: &ClusterView, lateness: &mut Lateness) -> Option<Check> {
     let (timing, since) = (in_force(view), now());
     let due = since.after(timing.map_or(PAUSE_MAX, Timing::interval));
     while now() < due && in_force(view) == timing {
         sleep(due.since(now()).min(PAUSE_MAX)).await;
     }
-    Some(in_force(view)?.check(since, now()))
+    timing.map(|timing| lateness.check(timing, since, now()))
 }

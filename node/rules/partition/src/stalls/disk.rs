@@ -3,7 +3,7 @@
 //! A late group commit is only a reason to look, because it may be large or may have waited for a CPU. Small test writes decide.
 //! A disk that still commits many bytes is busy, not slow.
 
-use super::timing::{Check, Repeats};
+use super::timing::{Check, Repeats, Timing};
 use core::time::Duration;
 use flowstone_types::Instant;
 
@@ -50,10 +50,10 @@ pub enum TestWrite {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct DiskWatch {
     speed: DiskSpeed,
-    /// Since when it has been late without being busy; while it recovers, since when it has been quick.
-    since: Instant,
-    /// Whether the last check with a result has found a slow test write.
-    was_slow: bool,
+    /// Since when it has been late without an excuse.
+    late_since: Instant,
+    /// When it last counted as slow.
+    slow_at: Instant,
     repeats: Repeats,
 }
 
@@ -66,35 +66,35 @@ impl DiskWatch {
     /// Makes a check.
     pub fn check(&mut self, check: Check, sample: DiskSample) -> DiskSpeed {
         use DiskSpeed::{Doubtful, Quick, Recovering, Slow, Testing};
-        let Check { timing, now, is_late } = check;
-        let is_slow = match sample.test {
-            Some(TestWrite::Took(time)) => Some(time >= timing.slow_write()),
-            Some(TestWrite::Running(time)) => (time >= timing.slow_write()).then_some(true),
-            None => None,
+        let Check { timing, now, is_late, patience } = check;
+        let (time, has_ended) = match sample.test {
+            Some(TestWrite::Took(time)) => (time, true),
+            Some(TestWrite::Running(time)) => (time, false),
+            None => (Duration::ZERO, false),
         };
-        let is_busy = u128::from(sample.bytes) * 1_000_000
-            >= BUSY_BYTES_PER_SECOND * timing.interval().as_micros();
-        let (is_excused, lasted) = (is_late || is_busy, now.since(self.since));
-        (self.speed, self.since) = match (self.speed, is_slow) {
-            (Quick, _) | (Testing | Doubtful, Some(false)) => (
-                if sample.has_late_commit { Testing } else { Quick },
-                now.before(timing.interval()),
-            ),
-            (Testing | Doubtful, Some(true)) if is_excused => (Doubtful, now),
-            (Testing | Doubtful, Some(true)) if lasted < timing.limit => (Doubtful, self.since),
-            (Testing | Doubtful, Some(true)) => {
-                self.repeats.note(check);
-                (Slow, now)
+        if self.speed == Quick || (has_ended && time < timing.slow_write()) {
+            self.late_since = now.before(timing.interval());
+            let recovers = self.speed >= Recovering
+                && now.since(self.slow_at) <= timing.backoff(self.repeats.count);
+            self.speed = match (recovers, sample.has_late_commit) {
+                (true, _) => Recovering,
+                (false, true) => Testing,
+                (false, false) => Quick,
+            };
+        } else if time >= timing.slow_write() {
+            let is_busy = u128::from(sample.bytes) * 1_000_000
+                >= BUSY_BYTES_PER_SECOND * timing.interval().as_micros();
+            if is_late || is_busy || (has_ended && time < Timing { limit: patience }.slow_write()) {
+                self.late_since = now;
             }
-            (Slow, Some(false)) => (Recovering, now),
-            // A single slow write happens on any disk.
-            (Recovering, Some(true)) if self.was_slow && !is_excused => (Slow, now),
-            (Recovering, Some(false)) if lasted >= timing.backoff(self.repeats.count) => {
-                (Quick, now)
+            if self.speed == Slow || now.since(self.late_since) >= patience {
+                if self.speed < Recovering {
+                    self.repeats.note(check);
+                }
+                (self.speed, self.slow_at) = (Slow, now);
             }
-            (Slow | Recovering, _) | (Testing | Doubtful, None) => (self.speed, self.since),
-        };
-        self.was_slow = is_slow.unwrap_or(self.was_slow);
+            self.speed = self.speed.max(Doubtful);
+        }
         self.speed
     }
 }

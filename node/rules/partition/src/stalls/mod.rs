@@ -22,4 +22,4 @@ mod timing;
 pub(crate) use cut_off::CutOff;
 pub use disk::{DiskSample, DiskSpeed, DiskWatch, TestWrite};
 pub use silence::{Hearing, Silence};
-pub use timing::{Check, Timing};
+pub use timing::{Check, Lateness, Timing};

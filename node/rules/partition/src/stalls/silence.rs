@@ -46,10 +46,10 @@ impl Silence {
 
     /// Makes a check. A silent broker stays so until it is heard, so that the next partition need not wait for it again.
     pub fn check(&mut self, check: Check, is_awaited: bool) -> Hearing {
-        let Check { timing, now, is_late } = check;
+        let Check { timing, now, is_late, patience } = check;
         self.hearing = match (self.hearing, self.awaited_since) {
             (silent @ Hearing::Silent { .. }, _) => silent,
-            (_, Some(since)) if is_awaited && !is_late && now.since(since) >= timing.limit => {
+            (_, Some(since)) if is_awaited && !is_late && now.since(since) >= patience => {
                 self.repeats.note(check);
                 let backoff = self.repeats.count.checked_sub(1).map(|count| timing.backoff(count));
                 Hearing::Silent { kept_out_until: now.after(backoff.unwrap_or_default()) }

@@ -19,6 +19,26 @@ pub struct Check {
     pub now: Instant,
     /// This broker itself was paused or short of CPU, so the time since the last check proves nothing.
     pub is_late: bool,
+    /// How long a stall must last. It is the limit, or up to ten times that while this broker's own timers are late.
+    pub patience: Duration,
+}
+
+/// How late this broker's timers were in the last seconds. On a host that is short of CPU, every write and every response looks slow.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Lateness(Duration);
+
+impl Lateness {
+    /// The check at `now`, after a pause that began at `since`. Timers that are up to 20 ms late change nothing.
+    pub fn check(&mut self, timing: Timing, since: Instant, now: Instant) -> Check {
+        let late = now.since(since).saturating_sub(timing.interval());
+        self.0 = late.min(timing.interval()).max(self.0 * 15 / 16);
+        Check {
+            timing,
+            now,
+            is_late: late > timing.interval(),
+            patience: timing.limit.max(self.0 * 50),
+        }
+    }
 }
 
 impl Timing {
@@ -36,11 +56,6 @@ impl Timing {
     /// A write is slow if it takes this long: 100 ms.
     pub fn slow_write(self) -> Duration {
         self.limit / 10
-    }
-
-    /// The check at `now`, after a pause that began at `since`.
-    pub fn check(self, since: Instant, now: Instant) -> Check {
-        Check { timing: self, now, is_late: now.since(since) > 2 * self.interval() }
     }
 
     /// 10 s, doubled so many times, and at most a minute.

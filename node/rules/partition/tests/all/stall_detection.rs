@@ -12,6 +12,7 @@ const fn ms(count: u64) -> Duration {
 #[derive(Default)]
 struct Checks {
     now: Instant,
+    lateness: Lateness,
     silence: Silence,
     disk: DiskWatch,
 }
@@ -20,7 +21,7 @@ impl Checks {
     fn after(&mut self, pause_ms: u64) -> Check {
         let since = self.now;
         self.now = since.after(ms(pause_ms));
-        Timing::of(1000).unwrap().check(since, self.now)
+        self.lateness.check(Timing::of(1000).unwrap(), since, self.now)
     }
 
     /// The result of so many checks of a broker.
@@ -87,7 +88,7 @@ fn a_broker_that_was_paused_itself_counts_again() {
 fn repeated_silence_doubles_the_backoff_until_ten_minutes_pass() {
     let mut checks = Checks::default();
     let seconds = [0, 5, 5, 5, 5, 5, 600].map(|pause| {
-        checks.after(pause * 1000);
+        checks.now = checks.now.after(ms(pause * 1000));
         checks.silence.heard(checks.now);
         let Hearing::Silent { kept_out_until } = checks.broker(6, true) else {
             panic!("not silent")
@@ -118,9 +119,30 @@ fn a_busy_disk_is_not_slow() {
 }
 
 #[test]
-fn two_slow_writes_in_a_row_end_a_recovery() {
+fn only_a_second_of_slow_writes_ends_a_recovery() {
     let mut checks = Checks::default();
     checks.disk(10, HANGS);
-    let speeds = [HEALTHY, CRAWLS, HEALTHY, CRAWLS, CRAWLS].map(|it| checks.disk(1, it));
-    assert_eq!(speeds, [Recovering, Recovering, Recovering, Recovering, Slow]);
+    let steps = [(1, HEALTHY), (3, CRAWLS), (1, HEALTHY), (4, CRAWLS)];
+    assert_eq!(
+        steps.map(|(count, it)| checks.disk(count, it)),
+        [Recovering, Recovering, Recovering, Slow]
+    );
+}
+
+#[test]
+fn a_host_that_is_short_of_cpu_has_more_patience() {
+    let mut checks = Checks::default();
+    let mut starved = |count: u32, sample| {
+        for _ in 0..count {
+            let check = checks.after(260);
+            checks.silence.check(check, true);
+            checks.disk.check(check, sample);
+        }
+        (checks.silence.hearing() == Hearing::Overdue, checks.disk.speed())
+    };
+    assert_eq!(starved(12, CRAWLS), (true, Doubtful));
+    assert_eq!(starved(1000, CRAWLS), (false, Doubtful));
+    assert_eq!(starved(12, HANGS), (false, Slow));
+    checks.broker(20, false);
+    assert_eq!(checks.after(220).patience, ms(1000));
 }

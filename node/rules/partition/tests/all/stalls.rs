@@ -1,7 +1,7 @@
 //! What a leader does about silent followers, other racks, its slow disk, and a lost controller.
 
 use crate::support::*;
-use flowstone_partition::stalls::{Hearing, Timing};
+use flowstone_partition::stalls::{Hearing, Lateness, Timing};
 use flowstone_partition::*;
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use std::time::Duration;
@@ -34,7 +34,7 @@ fn fall_silent(sut: &mut Sut, silent: &[i32]) -> Effects {
     };
     sut.replica.remove_silent(
         hearing,
-        Timing { limit: SECOND }.check(sut.now, sut.now),
+        Lateness::default().check(Timing { limit: SECOND }, sut.now, sut.now),
         &mut effects,
     );
     effects
