@@ -13,7 +13,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from confluent_kafka import KafkaException  # type: ignore[import-not-found]
 from harness.broker import BrokerDied
 from harness.cluster import Cluster, Node
 from harness.command import Command
+from harness.disks import frozen, mounted
 from harness.load import Load
 from harness.places import BUILD
 from harness.roll import restart, roll
@@ -33,6 +34,8 @@ TOPIC = "orders"
 PARTITIONS = 6
 SETTLE_SECONDS = 1.0  # Of load before each loss.
 PAUSE_SECONDS = 15.0
+HANG_SECONDS = 6.0
+DISK_BYTES = 4 << 30  # In a sparse file.
 OUTAGE_SECONDS = 4.0  # Without a majority of the controllers.
 # A controller waits controller.quorum.fetch.timeout.ms (2 s) for the active one; then another one is to serve within a second.
 TAKE_OVER_SECONDS = 3.0
@@ -53,6 +56,8 @@ class Gap:
 CONTROLLER_LOST = Gap(goal=0.1, kafka=0.1, most=1.0)
 LEADER_KILLED = Gap(goal=1.5, kafka=8.0, most=10.0)
 LEADER_PAUSED = Gap(goal=9.2, kafka=9.2, most=11.0)
+# Apache Kafka waits until the disk answers.
+DISK_HANGS = Gap(goal=3.0, kafka=HANG_SECONDS, most=HANG_SECONDS + 4)
 # A follower that asks a new leader too early waits replica.fetch.backoff.ms, 1 s.
 LEADER_STOPPED = Gap(goal=0.2, kafka=0.3, most=1.5)
 
@@ -183,6 +188,25 @@ class Show:
             self.hold((status, sorted(order)) == (0, list(nodes)), f"the roll ended with exit status {status} after the nodes {order}")
             self.load.wait_for_acks()
 
+    def disk_hangs(self, mounts: ExitStack) -> None:
+        title, node = f"Freeze a leader's disk for {HANG_SECONDS:.0f} s", self.cluster.brokers[0]
+        if os.geteuid() != 0 or not Path("/dev/loop-control").exists():
+            step(f"{title}: left out, because it needs root and a loop device")
+            return
+        step(f"Move the data of {node} to a disk of its own")
+        node.stop()
+        mounts.enter_context(mounted(node.data, DISK_BYTES))
+        self.restart(node)
+        self.cluster.tool("kafka-leader-election", "--election-type", "preferred", "--all-topic-partitions")
+        expected = "other replicas lead after a second; the broker's replicas return once its disk has been quick for 10 s"
+        with self.loss(title, [node], expected, DISK_HANGS):
+            with frozen(node.data):
+                time.sleep(HANG_SECONDS)
+            self.whole_seconds = timed(self.cluster.wait_until_whole)
+            self.load.wait_for_acks()
+            led = self.cluster.leaders(TOPIC).count(node.number)
+            say(f"happened: {node} leads {led} partitions; none is under-replicated {self.whole_seconds:.2f} s after the disk has answered")
+
     def follower_controller(self) -> Node:
         active = self.cluster.active_controller()
         return next(node for node in self.cluster.controllers if node is not active)
@@ -197,18 +221,19 @@ def main() -> None:
     (BUILD / "cluster").mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix="run-", dir=BUILD / "cluster"))
     began = time.monotonic()
-    cluster, tools = None, None
+    cluster, tools, mounts = None, None, ExitStack()
     try:
         with (folder / "tools.log").open("wb") as log:
             tools = Tools(log)
         cluster = Cluster(folder, tools)
-        failures = show(cluster)
+        failures = show(cluster, mounts)
     except (Wrong, AssertionError, BrokerDied, KafkaException, subprocess.SubprocessError) as error:
         failures = [str(error)]
         print(f"\nFAILED: {error}\n\nThe warnings of the nodes:\n{cluster.warnings() if cluster else ''}", file=sys.stderr)
     finally:
         if cluster:
             cluster.close()
+        mounts.close()
         if tools:
             tools.process.kill()
         if not os.environ.get("KEEP"):
@@ -218,7 +243,7 @@ def main() -> None:
     print(f"\nAll held, in {time.monotonic() - began:.0f} s.")
 
 
-def show(cluster: Cluster) -> list[str]:
+def show(cluster: Cluster, mounts: ExitStack) -> list[str]:
     """Everything; returns what did not hold."""
     step("Start three controllers and three brokers, and load a topic with three replicas, min.insync.replicas=2")
     seconds = timed(cluster.start)
@@ -240,6 +265,7 @@ def show(cluster: Cluster) -> list[str]:
     losses.leader_paused()
     losses.leader_stopped()
     losses.rolled()
+    losses.disk_hangs(mounts)
 
     step("Check every record")
     load.stop()
