@@ -384,14 +384,17 @@ impl<A, W> Replica<A, W> {
         let follower = leader.followers.iter_mut().find(|known| known.node == fetch.node);
         let follower = follower.expect("who may read is a follower");
         let before = follower.last;
-        follower.fetched(LastFetch {
-            at: now,
-            end: fetch.durable,
-            received: fetch.offset,
-            log_start: fetch.log_start,
-            broker_epoch: fetch.broker_epoch,
-            leader_end: self.log.end,
-        });
+        follower.fetched(
+            LastFetch {
+                at: now,
+                end: fetch.durable,
+                received: fetch.offset,
+                log_start: fetch.log_start,
+                broker_epoch: fetch.broker_epoch,
+                leader_end: self.log.end,
+            },
+            fetch.unanswered,
+        );
         if follower.rounds.fetched(leader.round, fetch.unanswered) {
             self.waits.ring(On::Confirmation, effects);
         }

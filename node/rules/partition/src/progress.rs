@@ -5,7 +5,7 @@
 //! Invariant: everything here comes from fetches in the current leader epoch. A follower may have truncated its
 //! log in an epoch that this leader never saw, so nothing is kept from earlier ones.
 
-use crate::confirm::Rounds;
+use crate::confirm::{FETCHES_IN_FLIGHT_MAX, Rounds};
 use crate::metadata::Broker;
 use core::time::Duration;
 use flowstone_types::{Instant, NodeId, Offset};
@@ -23,6 +23,8 @@ pub struct Progress {
     pub caught_up: Option<Instant>,
     /// Once its records are durable up to this offset, it was caught up at this time.
     catching_up: Option<(Offset, Instant)>,
+    /// The leader's log end offset and the time at each of its last fetches, the newest first.
+    arrivals: [Option<(Offset, Instant)>; FETCHES_IN_FLIGHT_MAX],
     pub(crate) rounds: Rounds,
     /// When its log end offset last grew.
     advanced: Option<Instant>,
@@ -57,6 +59,7 @@ impl Progress {
             last: None,
             caught_up,
             catching_up: None,
+            arrivals: [None; FETCHES_IN_FLIGHT_MAX],
             rounds: Rounds::default(),
             advanced: None,
             is_silent: false,
@@ -74,16 +77,22 @@ impl Progress {
     /// Notes a fetch. A follower is caught up if it has all records of the leader. If it has all records that
     /// existed at its previous fetch, it was caught up at that time. Without the second rule, a follower of a
     /// busy leader would never count as caught up. Both rules take effect once those records are durable there.
-    pub(crate) fn fetched(&mut self, fetch: LastFetch) {
+    ///
+    /// The fetch was sent before the answers to the last `unanswered` ones, so the one before those is its previous fetch.
+    pub(crate) fn fetched(&mut self, fetch: LastFetch, unanswered: u8) {
         if self.last.is_some_and(|last| last.broker_epoch != fetch.broker_epoch) {
             // The broker has restarted. Its earlier fetches say nothing about this process.
             (self.last, self.caught_up, self.catching_up) = (None, None, None);
+            self.arrivals.fill(None);
         }
         let caught_up = if fetch.received >= fetch.leader_end {
             Some(fetch.at)
         } else {
-            self.last.filter(|last| fetch.received >= last.leader_end).map(|last| last.at)
+            let mut recent = self.arrivals.iter().take(usize::from(unanswered) + 1).flatten();
+            recent.find(|(leader_end, _)| fetch.received >= *leader_end).map(|(_, at)| *at)
         };
+        self.arrivals.copy_within(..FETCHES_IN_FLIGHT_MAX - 1, 1);
+        self.arrivals[0] = Some((fetch.leader_end, fetch.at));
         let (earlier, latest) = (self.catching_up.take(), caught_up.map(|at| (fetch.received, at)));
         for (offset, at) in earlier.into_iter().chain(latest) {
             if offset <= fetch.end {

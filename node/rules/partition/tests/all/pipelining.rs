@@ -49,6 +49,20 @@ fn a_follower_that_always_flushes_is_caught_up_unless_its_disk_hangs() {
 }
 
 #[test]
+fn a_follower_need_not_have_the_records_of_answers_that_are_under_way() {
+    for (unanswered, is_caught_up) in [(1, false), (2, true)] {
+        let mut sut = Sut::leading(&[1, 2]);
+        for end in 15..=100 {
+            sut.now = sut.now.after(Duration::from_secs(1));
+            sut.append(end);
+            fetch(&mut sut, end - 3, end - 3, unanswered);
+        }
+        let follower = sut.leader().follower(NodeId(2)).unwrap();
+        assert_eq!(follower.is_caught_up(Offset(100), sut.now, LAG), is_caught_up);
+    }
+}
+
+#[test]
 fn only_a_fetch_that_was_sent_after_an_answer_confirms_the_leader() {
     let mut sut = Sut::leading(&[1, 2]);
     let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
