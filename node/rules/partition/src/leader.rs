@@ -437,10 +437,13 @@ impl<A, W> Replica<A, W> {
         let follows = |known: &Progress| {
             known.is_caught_up(end, now, lag) && !known.holds_up(leader.round, now, lag)
         };
-        let kept =
-            self.rules.two_racks.then(|| leader.last_of_other_racks(follows, now, lag)).flatten();
+        let is_kept = |known: &Progress| {
+            self.rules.two_racks
+                && known.makes_progress(now, lag)
+                && leader.needs_for_its_rack(known, follows)
+        };
         let stays = |node: &NodeId| {
-            *node == me || Some(*node) == kept || leader.follower(*node).is_some_and(follows)
+            *node == me || leader.follower(*node).is_some_and(|it| follows(it) || is_kept(it))
         };
         let staying = leader.isr.committed().iter().copied().filter(stays);
         if staying.clone().count() < leader.isr.committed().len() {

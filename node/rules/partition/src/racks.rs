@@ -3,9 +3,7 @@
 use crate::leader::Leader;
 use crate::metadata::{Rack, Rules};
 use crate::progress::Progress;
-use core::time::Duration;
 use flowstone_metadata::floor;
-use flowstone_types::{Instant, NodeId};
 
 impl Leader {
     /// Whether this leader and the `healthy` followers are enough for an ISR that also has, or could have, `all` followers.
@@ -29,20 +27,14 @@ impl Leader {
         self.in_sync().filter(move |follower| self.is_in_other_rack(follower) == has_other_rack)
     }
 
-    /// The lagging follower that stays in the ISR because no follower of another rack `stays`. It has the longest log of those
-    /// that have made progress within `lag_time_max`.
-    pub(crate) fn last_of_other_racks(
+    /// Whether a lagging follower stays in the ISR, because it is in another rack, and no follower of another rack `follows`. All of
+    /// them stay: one that left would reach the high watermark of the others, and join again.
+    pub(crate) fn needs_for_its_rack(
         &self,
-        stays: impl Fn(&Progress) -> bool,
-        now: Instant,
-        lag_time_max: Duration,
-    ) -> Option<NodeId> {
-        let others = self.in_sync().filter(|follower| self.is_in_other_rack(follower));
-        if others.clone().any(stays) {
-            return None;
-        }
-        let advancing = others.filter(|follower| follower.makes_progress(now, lag_time_max));
-        advancing.max_by_key(|follower| follower.end()).map(|follower| follower.node)
+        follower: &Progress,
+        follows: impl Fn(&Progress) -> bool,
+    ) -> bool {
+        self.is_in_other_rack(follower) && !self.farthest_in_sync().any(follows)
     }
 
     fn rack(&self) -> Option<Rack> {

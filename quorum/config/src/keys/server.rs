@@ -489,7 +489,7 @@ typed_keys! {
     "flowstone.silence.ms" silence_ms: i32 = "1000", at_least(0), ClusterWide,
         "Time after which a silent follower, or a replica on a slow disk, leaves the ISR if enough other replicas are healthy. With 0, only Kafka's timeouts apply, and a leader that is cut off keeps its clients waiting.";
     "flowstone.two.racks" two_racks: bool = "false", ANY, ClusterWide,
-        "Whether the last in-sync replica outside the leader's rack stays in the ISR as long as it makes progress, however far it lags.";
+        "Whether lagging replicas of other racks stay in the ISR while they make progress, if the ISR would otherwise be in one rack.";
     "flowstone.controller.witness" controller_witness: bool = "false", ANY, ReadOnly,
         "Whether this voter resigns as the active controller once another voter has caught up. Set it on the voter at the third site.";
     "flowstone.undelete.ms" undelete_ms: i64 = "0", at_least(0), ClusterWide,

@@ -12,7 +12,8 @@ from contextlib import ExitStack, closing, contextmanager
 from types import SimpleNamespace
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import OffsetSpec
 from harness.disks import SlowDisk, frozen
 from harness.gaps import Clients
 from harness.hosts import IS_KAFKA, Hosts, Place
@@ -129,7 +130,7 @@ def test_saturated_cpus_and_disks_move_nothing(run_folder):
         clients.wait_until_steady()
         hogs = [":"] * 4 * os.cpu_count() + [f"dd if=/dev/zero of=hog-{number} bs=4M count=64 oflag=direct conv=fsync status=none" for number in range(4)]
         for work in () if os.environ.get("SATURATED") else hogs:
-            stack.callback(stack.enter_context(subprocess.Popen(["sh", "-c", f"while :; do {work}; done"], cwd=hosts.folder)).kill)
+            stack.callback(stack.enter_context(subprocess.Popen(["sh", "-c", f"while :; do {work}; done"], cwd=hosts.folder, start_new_session=True)).kill)
         time.sleep(LONG_SECONDS)
         clients.check_records()
         assert not [line for line in hosts.logged().splitlines() if "the ISR shrank" in line or "leaders were elected" in line]
@@ -217,6 +218,7 @@ def test_lag_on_a_narrow_link_does_not_drop_a_room(run_folder):
         for _ in range(400):
             producer.produce("in-1", os.urandom(10_000))
         producer.flush()
-        until(lambda: len(hosts.partition("in-1").isrs) < 4, what="that the ISR shrinks", pause=0.5)
-        time.sleep(12)
-        assert len(set(hosts.partition("in-1").isrs) & set(ROOMS[2])) == 1
+        time.sleep(20)
+        (latest,) = hosts.admin.list_offsets({TopicPartition("in-1", 0): OffsetSpec.latest()}).values()
+        assert 0 < latest.result().offset < 400, "the other room makes progress, and has not caught up"
+        assert "the ISR shrank" not in hosts.logged()

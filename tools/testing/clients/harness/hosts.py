@@ -4,7 +4,6 @@ import json
 import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from confluent_kafka import KafkaException  # type: ignore[import-not-found]
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[import-not-found]
@@ -42,7 +41,9 @@ class Hosts:
         commands = {number: self.format(number) for number in self.places}
         for number, command in commands.items():
             with (self.folder / f"{number}.log").open("ab") as log:
-                self.processes[number] = subprocess.Popen([*self.network.words(self.places[number].host), *command], stdout=log, stderr=log)
+                # Linux divides the CPUs between sessions, so a busy client or node does not starve the others.
+                words = [*self.network.words(self.places[number].host), *command]
+                self.processes[number] = subprocess.Popen(words, stdout=log, stderr=log, start_new_session=True)
         until(self.is_whole, 3 * HANG_SECONDS, "the start of the cluster", pause=0.5)
 
     def format(self, number: int) -> list[str]:
@@ -79,9 +80,6 @@ class Hosts:
     def create(self, topic: str, replicas: list[int]) -> None:
         """With one partition."""
         self.admin.create_topics([NewTopic(topic, 1, replica_assignment=[replicas])])[topic].result()
-
-    def partition(self, topic: str) -> Any:
-        return self.admin.list_topics(timeout=HANG_SECONDS).topics[topic].partitions[0]
 
     def is_whole(self, *, has_preferred_leaders: bool = False) -> bool:
         assert all(process.poll() is None for process in self.processes.values()), f"a node has ended; see {self.folder}"

@@ -103,19 +103,21 @@ fn a_follower_stays_out_until_its_backoff_ends_or_the_isr_needs_it() {
 
 #[test]
 fn lag_alone_does_not_drop_a_rack() {
-    let isr = |two_racks, advances: i64| {
+    let isr = |two_racks, third, fourth| {
         let mut sut = leading("aabb", 2);
         sut.replica.reconfigure(Rules { two_racks, ..*sut.replica.rules() }, &mut Vec::new());
         sut.append(1000);
         sut.now = sut.now.after(2 * LAG);
         sut.fetch(2, 1000);
-        sut.fetch(3, 10 + 2 * advances);
-        sut.fetch(4, 10 + advances);
+        sut.fetch(3, third);
+        sut.fetch(4, fourth);
         proposed(&sut.tick(SECOND))
     };
-    assert_eq!(isr(true, 1), [1, 2, 3]);
-    assert_eq!(isr(true, 0), [1, 2]);
-    assert_eq!(isr(false, 1), [1, 2]);
+    assert!(isr(true, 12, 11).is_empty());
+    assert_eq!(isr(true, 12, 10), [1, 2, 3]);
+    assert_eq!(isr(true, 1000, 11), [1, 2, 3]);
+    assert_eq!(isr(true, 10, 10), [1, 2]);
+    assert_eq!(isr(false, 12, 11), [1, 2]);
 }
 
 #[test]
