@@ -238,6 +238,30 @@ fn a_disk_that_hangs_takes_no_thread_of_another() {
     });
 }
 
+/// The journal must not wait while many segments are flushed, opened or closed.
+#[test]
+fn a_write_with_epoll_passes_slow_calls_on_its_disk() {
+    if !is_child() {
+        return check_success("a_write_with_epoll_passes_slow_calls_on_its_disk");
+    }
+    set_io(Io::Epoll);
+    let folder = Folder::new("slow-calls");
+    let (pipe, path) = (folder.join("pipe"), folder.join("file"));
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    on_one_shard(move || async move {
+        let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+        let file = File::open(&path, options).await.unwrap();
+        for pipe in vec![pipe.clone(); 100] {
+            spawn(async move { drop(File::open(&pipe, OpenOptions::default()).await) });
+        }
+        yield_now().await;
+        file.write_durably_at(vec![Bytes::from_static(b"written")], 0).await.unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), b"written");
+        // The pipe keeps its writer until the process ends.
+        std::mem::forget(std::fs::File::options().read(true).write(true).open(&pipe).unwrap());
+    });
+}
+
 /// Vendors bring io_uring to kernels that say an older version.
 #[test]
 fn uring_is_used_whatever_the_kernels_version() {

@@ -5,6 +5,8 @@
 use std::os::fd::RawFd;
 use std::time::Duration;
 
+use super::disks::Lane;
+
 /// The pause before an operation is repeated for which the kernel could not create a worker thread.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
@@ -89,8 +91,8 @@ pub(super) struct Submission {
     /// Names the operation.
     pub id: u64,
     pub call: Call,
-    /// The index of the disk that a file is on.
-    pub disk: usize,
+    /// The lane of a call on a file.
+    pub lane: Lane,
     /// Whether the last attempt ended with EAGAIN or EINTR.
     pub is_retry: bool,
 }

@@ -12,7 +12,7 @@ const TRANSFERS_MAX: usize = 256;
 const OTHERS_MAX: usize = 64;
 /// Threads for the directory operations of one disk.
 const DIRECTORY_THREADS_MAX: usize = 64;
-/// Threads for the file operations of one disk, without io_uring.
+/// Threads for the file operations of one lane, without io_uring.
 const FILE_THREADS_MAX: usize = 32;
 
 /// The first one stands for all paths outside of the others.
@@ -21,7 +21,8 @@ static DISKS: OnceLock<Vec<Disk>> = OnceLock::new();
 pub(super) struct Disk {
     root: PathBuf,
     pub directories: Pool,
-    pub files: Pool,
+    /// One for each lane.
+    files: [Pool; 2],
 }
 
 /// Names the directories that may each be on a disk of their own. Call it once, before the shards start.
@@ -33,7 +34,7 @@ fn disks_at(roots: Vec<PathBuf>) -> Vec<Disk> {
     let disk = |root| Disk {
         root,
         directories: Pool::new(DIRECTORY_THREADS_MAX),
-        files: Pool::new(FILE_THREADS_MAX),
+        files: [FILE_THREADS_MAX; 2].map(Pool::new),
     };
     std::iter::once(PathBuf::new()).chain(roots).map(disk).collect()
 }
@@ -54,10 +55,17 @@ pub(super) fn workers_max() -> usize {
 }
 
 /// Operations that share a limit. Reads and writes do not wait behind the other operations of their disk.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Lane {
     pub disk: usize,
     pub is_transfer: bool,
+}
+
+impl Lane {
+    /// The threads that make its calls without io_uring.
+    pub(super) fn threads(self) -> &'static Pool {
+        &disks()[self.disk].files[usize::from(self.is_transfer)]
+    }
 }
 
 /// Limits the operations that one shard has in flight in each lane.

@@ -16,7 +16,7 @@ use rustix::event::epoll::{CreateFlags, create};
 
 use super::bell::Bell;
 use super::call::{Call, Completion, Driver, FileCall, PAUSE, Remark, SocketCall, Submission};
-use super::disks::disks;
+use super::disks::Lane;
 
 /// Events that one turn takes, and calls that are queued before a turn is due.
 const BATCH_MAX: usize = 256;
@@ -50,10 +50,10 @@ impl Driver for Epoll {
     }
 
     fn enter(&mut self, wait: Option<Duration>, into: &mut Vec<Completion>) {
-        for Submission { id, call, disk, .. } in take(&mut self.queued) {
+        for Submission { id, call, lane, .. } in take(&mut self.queued) {
             match call {
                 Call::Socket(socket, call) => self.begin(id, socket, call, into),
-                Call::File(call) => self.give_to_thread(id, call, disk),
+                Call::File(call) => self.give_to_thread(id, call, lane),
             }
         }
         for id in take(&mut self.cancelled) {
@@ -89,9 +89,9 @@ impl Epoll {
         }
     }
 
-    fn give_to_thread(&self, id: u64, call: FileCall, disk: usize) {
+    fn give_to_thread(&self, id: u64, call: FileCall, lane: Lane) {
         let (done, bell) = (Arc::clone(&self.from_threads), Arc::clone(&self.bell));
-        disks()[disk].files.run(Box::new(move || {
+        lane.threads().run(Box::new(move || {
             // SAFETY: the caller of `push` guarantees it.
             let result = unsafe { call_file(call) };
             done.lock().unwrap_or_else(PoisonError::into_inner).push(completion(id, result));

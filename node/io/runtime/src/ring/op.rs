@@ -284,8 +284,8 @@ impl Ops {
     /// The next submission of an operation.
     pub(super) fn submission(&mut self, key: Key) -> Submission {
         let slot = self.slot(key).expect("submitted by its future or by `completed`: it lives");
-        let (disk, is_retry) = (slot.lane.map_or(0, |lane| lane.disk), slot.retries > 0);
-        let of = |call| Submission { id: key.user_data(), call, disk, is_retry };
+        let (lane, is_retry) = (slot.lane.unwrap_or_default(), slot.retries > 0);
+        let of = |call| Submission { id: key.user_data(), call, lane, is_retry };
         if slot.is_pausing {
             return of(Call::File(FileCall::Pause));
         }
