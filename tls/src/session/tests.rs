@@ -194,8 +194,7 @@ fn records_against_the_rules_end_the_connection_with_an_alert() {
     check(TLS13, &[(HANDSHAKE, &[24, 0]), (HANDSHAKE, &[0, 1, 0]), data], Err("BadRecordMac"));
     check(TLS12, &[(HANDSHAKE, &[24, 0, 0, 1, 0])], unexpected);
     let hello = (HANDSHAKE, &[1, 0, 0, 2, 3, 3][..]);
-    check(TLS12, &[hello, data], Ok("a"));
-    check(TLS12, &[hello, data, hello], unexpected);
+    check(TLS12, &[hello], Err("NoRenegotiation"));
     check(TLS13, &[hello], unexpected);
 }
 

@@ -45,7 +45,6 @@ pub struct Traffic {
     /// Bytes that are still to come behind that header.
     message_left: usize,
     records_without_data: u8,
-    has_refused_renegotiation: bool,
     /// Whether this side has sent its last record.
     has_ended: bool,
     /// Whether the peer has sent close_notify.
@@ -78,7 +77,6 @@ impl Traffic {
             message: Vec::new(),
             message_left: 0,
             records_without_data: 0,
-            has_refused_renegotiation: false,
             has_ended: false,
             is_closed: false,
         }
@@ -130,18 +128,18 @@ impl Traffic {
         Refusal::Failed(format!("the peer sent an invalid record ({alert:?})"))
     }
 
-    /// Decrypts a whole record in place. Returns where its data is. Appends an answer to `tls`, if one is due.
+    /// Decrypts a whole record in place. Returns where its data is. If the record is invalid, appends an alert to `tls`.
     pub fn open(&mut self, record: &mut [u8], tls: &mut Vec<u8>) -> Result<Range<usize>, Refusal> {
-        self.take_record(record, tls).map_err(|end| match end {
+        self.take_record(record).map_err(|end| match end {
             End::Invalid(alert) => self.refuse(alert, tls),
             End::Other(error) => error.into(),
         })
     }
 
-    fn take_record(&mut self, record: &mut [u8], tls: &mut Vec<u8>) -> Result<Range<usize>, End> {
+    fn take_record(&mut self, record: &mut [u8]) -> Result<Range<usize>, End> {
         let (kind, content) = self.receiving.open(record).map_err(End::Invalid)?;
         match kind {
-            HANDSHAKE if !content.is_empty() => self.take_messages(&record[content], tls)?,
+            HANDSHAKE if !content.is_empty() => self.take_messages(&record[content])?,
             _ if !self.message.is_empty() => return Err(UNEXPECTED),
             ALERT => self.take_alert(&record[content])?,
             DATA if content.is_empty() => {}
@@ -173,14 +171,14 @@ impl Traffic {
     }
 
     /// A record may hold several handshake messages, and parts of them. Only their headers are kept.
-    fn take_messages(&mut self, mut content: &[u8], tls: &mut Vec<u8>) -> Result<(), End> {
+    fn take_messages(&mut self, mut content: &[u8]) -> Result<(), End> {
         while let Some(&first) = content.first() {
             if self.message.len() < MESSAGE_HEADER_BYTES {
                 self.message.push(first);
                 content = &content[1..];
                 let [kind, high, middle, low] = self.message[..] else { continue };
                 self.message_left = u32::from_be_bytes([0, high, middle, low]) as usize;
-                self.begin_message(kind, tls)?;
+                self.check_message(kind)?;
             } else {
                 let taken = content.len().min(self.message_left);
                 self.message_left -= taken;
@@ -200,7 +198,7 @@ impl Traffic {
         Ok(())
     }
 
-    fn begin_message(&mut self, kind: u8, tls: &mut Vec<u8>) -> Result<(), End> {
+    fn check_message(&self, kind: u8) -> Result<(), End> {
         use KeySchedule::{Client, Server};
         match (self.is_tls13, kind, &self.schedule) {
             (true, KEY_UPDATE, _) if self.message_left != 1 => {
@@ -208,12 +206,9 @@ impl Traffic {
             }
             // Our clients resume no sessions, so they skip tickets.
             (true, KEY_UPDATE, _) | (true, NEW_SESSION_TICKET, Client(_)) => Ok(()),
-            (false, HELLO_REQUEST, Client(_)) | (false, CLIENT_HELLO, Server(_))
-                if !self.has_refused_renegotiation =>
-            {
-                self.has_refused_renegotiation = true;
-                self.send_record(ALERT, &[WARNING, Alert::NoRenegotiation.into()], tls);
-                Ok(())
+            // Kafka closes the connection, too. A warning would wait for the next response, and the peer for the warning.
+            (false, HELLO_REQUEST, Client(_)) | (false, CLIENT_HELLO, Server(_)) => {
+                Err(End::Invalid(Alert::NoRenegotiation))
             }
             _ => Err(UNEXPECTED),
         }

@@ -49,7 +49,7 @@ pub(crate) fn records(data: &[u8]) {
         }
         assert!(plain.is_empty() || may_give && content.starts_with(&plain));
     }
-    assert!(was_handshaking || outgoing(&mut to).len() <= 64, "two alerts at most");
+    assert!(was_handshaking || outgoing(&mut to).len() <= 32, "one alert at most");
 }
 
 fn outgoing(session: &mut Session) -> Vec<u8> {
