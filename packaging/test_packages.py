@@ -1,6 +1,7 @@
 """The deb and the rpm, built from the programs of the last `make build`: lints, and the life of an installation under a systemd of its own."""
 
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -38,6 +39,25 @@ def test_lintian_and_rpmlint_are_content():
     for command in (lintian, rpmlint):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_manuals_upgrade_asks_nothing_about_an_edited_configuration(tmp_path):
+    options = re.search(r"sudo dpkg (.*) flowstone\.deb", (HERE.parent / "docs/upgrade.md").read_text())[1].split()
+    tree, host = tmp_path / "package", tmp_path / "host"
+    for folder in (tree / "DEBIAN", tree / "etc/flowstone", host / "var/lib/dpkg"):
+        folder.mkdir(parents=True)
+        folder.chmod(0o755)
+    (tree / "DEBIAN/conffiles").write_text(f"{CONFIG}\n")
+    # The dpkg.cfg of a build host often answers the question.
+    dpkg = ["dpkg", f"--root={host}", "--log=/dev/null", "--force-not-root,bad-path,unsafe-io", "--refuse-confold,confdef,confnew"]
+    for version in (OLD, NEW):
+        (tree / "DEBIAN/control").write_text(f"Package: flowstone\nVersion: {version}\nArchitecture: all\n")
+        (tree / CONFIG[1:]).write_text(f"# {version}\n")
+        subprocess.run(["dpkg-deb", "-Znone", "--build", tree], check=True)
+        subprocess.run([*dpkg, *options, f"{tree}.deb"], stdin=subprocess.DEVNULL, check=True)
+        if version == OLD:
+            (host / CONFIG[1:]).write_text("node.id=4\n")
+    assert (host / CONFIG[1:]).read_text() == "node.id=4\n"
 
 
 def test_the_same_programs_give_the_same_packages(tmp_path):
