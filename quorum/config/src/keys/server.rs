@@ -462,7 +462,7 @@ typed_keys! {
         "How long the producer ids of a partition are remembered after their last write.";
     "flowstone.shards" shards: Option<i32> = none, at_least(1), ReadOnly,
         "Shards, each a thread with a core of its own; where not set, one for each CPU, but not more than the CPU quota of the cgroup.";
-    "flowstone.shard.placement" shard_placement: ShardPlacement = "load", ANY, ReadOnly,
+    "flowstone.shard.placement" shard_placement: ShardPlacement = "load", Range::OneOf(ShardPlacement::NAMES), ReadOnly,
         "How partitions are placed on shards: load uses as few shards as the traffic allows; fixed never moves a partition; random moves them all the time, for fault tests.";
     "flowstone.cpus" cpus: Option<String> = none, ANY, ReadOnly,
         "CPUs to run on, such as 0-3,8; all that the process may use where not set.";
