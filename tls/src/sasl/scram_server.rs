@@ -121,6 +121,12 @@ impl Challenged {
         if decode(binding)? != self.first.header.as_bytes() {
             return Err(ScramError::Invalid("another header than before"));
         }
+        // Apache Kafka 3.9 accepts this, and Kafka 4 does not.
+        if nonce.strip_prefix(&self.first.nonce) == Some(self.nonce.as_str()) {
+            return Err(ScramError::Invalid(
+                "the client repeats its nonce, as librdkafka before 2.6.1 does. Upgrade the client",
+            ));
+        }
         // The whole nonce, not its end: otherwise, a recorded login could be repeated (CVE-2024-56128).
         if nonce != self.nonce {
             return Err(ScramError::Invalid("another nonce than before"));

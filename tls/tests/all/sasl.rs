@@ -152,6 +152,14 @@ fn a_login_cannot_be_repeated() {
     );
 }
 
+#[test]
+fn the_refusal_of_an_old_librdkafka_names_it() {
+    let first = ClientFirst::read(Mechanism::Sha512, b"n,,n=anna,r=client").unwrap();
+    let (server, _) = first.challenge(None, &DECOYS, "server");
+    let why = server.finish(b"c=biws,r=clientclientserver,p=AAAA").unwrap_err();
+    assert!(why.to_string().contains("librdkafka before 2.6.1"), "{why}");
+}
+
 /// Each byte of a login changed, and each length: never a panic, never a login.
 #[test]
 fn damaged_messages_do_not_log_in() {
