@@ -44,6 +44,8 @@ const RECONNECT: Duration = Duration::from_millis(10);
 const HANDOVER_MAX: Duration = Duration::from_mins(1);
 /// The same, if no controller answers. An election takes a few seconds.
 const HANDOVER_UNANSWERED_MAX: Duration = Duration::from_secs(10);
+/// The same, if no other broker could take the partitions, as when a whole cluster stops. Docker kills a container after 10 s.
+const LAST_BROKER_UNANSWERED_MAX: Duration = Duration::from_secs(2);
 /// The first pause of a broker that waits for the controller to unfence it, or to let it stop. No image shows when the other
 /// brokers have reported its handover. The pause doubles up to [`RETRY`].
 const FIRST_WAIT: Duration = Duration::from_millis(5);
@@ -529,8 +531,13 @@ pub async fn leave(shard: &Rc<Shard>) {
     membership.changed.notify_all();
     let began = now();
     let until = began.after(HANDOVER_MAX);
+    let is_last = || {
+        let image = shard.view.image();
+        !image.brokers.keys().any(|id| *id != shard.node.id && image.is_active(*id))
+    };
     while !membership.may_stop.get() {
-        let unanswered = membership.answered.get().max(began).after(HANDOVER_UNANSWERED_MAX);
+        let patience = if is_last() { LAST_BROKER_UNANSWERED_MAX } else { HANDOVER_UNANSWERED_MAX };
+        let unanswered = membership.answered.get().max(began).after(patience);
         if now() >= until.min(unanswered) {
             let why = if unanswered < until { "no controller answers" } else { "it timed out" };
             warn!(
@@ -538,10 +545,10 @@ pub async fn leave(shard: &Rc<Shard>) {
             );
             return;
         }
-        deadline(until.min(unanswered), membership.changed.notified()).await;
+        let next_look = now().after(LAST_BROKER_UNANSWERED_MAX);
+        deadline(until.min(unanswered).min(next_look), membership.changed.notified()).await;
     }
-    let image = shard.view.image();
-    if image.brokers.keys().any(|id| *id != shard.node.id && image.is_active(*id)) {
+    if !is_last() {
         sleep(REDIRECTS_FOR).await;
     }
 }

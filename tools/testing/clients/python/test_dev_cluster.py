@@ -1,8 +1,11 @@
 """`flowstoned dev --nodes 3`, with the commands that it prints."""
 
+import os
 import re
 import shlex
+import signal
 import subprocess
+import time
 
 import pytest
 from harness.broker import Kafka, chosen
@@ -37,6 +40,17 @@ def test_a_node_is_killed_and_restarted_and_the_data_stays(tmp_path):
     assert "use --nodes 3" in refusal(words(data, 5))
     with dev_cluster(data) as (addresses, _):
         assert Command(addresses, *PATIENT).run("consume orders --from beginning -n 1").stdout == "a\n"
+
+
+@pytest.mark.timing
+def test_the_last_node_stops_before_docker_would_kill_it(tmp_path):
+    with dev_cluster(tmp_path):
+        for node in (1, 2):
+            file = tmp_path / f"node{node}/pid"
+            os.kill(int(file.read_text()), signal.SIGTERM)
+            until(lambda file=file: not file.exists())
+        began = time.monotonic()
+    assert time.monotonic() - began < 8
 
 
 def test_wrong_options_start_and_format_nothing(tmp_path):
