@@ -59,11 +59,20 @@ impl Brokers {
             let (address, cause) = probes.silent.pop_first().expect("an address was tried");
             return Err(Failure::Unreachable { address, cause });
         }
-        let timeout = if probes.silent.is_empty() { long } else { probes.timeout };
-        let mut cluster = Cluster::connect(&probes.answering.join(","), timeout, security.clone())?;
-        cluster.refresh(None)?;
+        let client = |probes: &Probes| -> Result<Cluster, Failure> {
+            let timeout = if probes.silent.is_empty() { long } else { probes.timeout };
+            let mut cluster =
+                Cluster::connect(&probes.answering.join(","), timeout, security.clone())?;
+            cluster.refresh(None)?;
+            Ok(cluster)
+        };
+        let (mut cluster, all_answered) = (client(&probes)?, probes.silent.is_empty());
         let all: Vec<String> = cluster.brokers.values().map(|it| it.address.clone()).collect();
         probes.add(&all)?;
+        if all_answered && !probes.silent.is_empty() {
+            // Only the metadata has named the silent broker, so the client has the long timeout.
+            cluster = client(&probes)?;
+        }
         *self.0.lock().expect("no panic") = all;
         let serving = cluster.brokers.values().filter(|it| probes.answering.contains(&it.address));
         let serving = serving.map(|it| it.id).collect();

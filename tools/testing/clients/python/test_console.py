@@ -169,6 +169,12 @@ def test_the_first_page_takes_under_three_seconds_with_paused_brokers(tmp_path, 
                 took = time.monotonic() - began
                 print(f"{took:.2f} s")
                 assert took < 3
+            # A new console knows only its bootstrap broker.
+            running = next(it for node, it in enumerate(addresses.split(","), 1) if node not in paused)
+            with console(Command(running)) as new:
+                began = time.monotonic()
+                assert f"{3 - len(paused)} of 3" in get(new)[1]
+                assert time.monotonic() - began < 3
         finally:
             for pid in pids:
                 os.kill(pid, signal.SIGCONT)
