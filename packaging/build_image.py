@@ -25,12 +25,14 @@ USER = 1000
 TOOLS = {"bash": "bash", "busybox": "busybox", "nc": "nc.openbsd"}
 # Any user may write here. A new volume gets the mode of its directory in the image.
 WRITABLE = ["/run/flowstone", "/var/lib/kafka", "/var/lib/kafka/data", "/bitnami/kafka", "/bitnami/kafka/data", "/tmp/kafka-logs", "/tmp/kraft-combined-logs"]
-# Compose files put KAFKA_LOG_DIRS below these, because the other images give them to their user.
-OWNED = ["/opt/kafka", "/opt/bitnami/kafka", "/var/log/kafka"]
+# Compose files put KAFKA_LOG_DIRS and JAAS files below these, because the other images give them to their user.
+OWNED = ["/opt/kafka", "/opt/kafka/config", "/opt/bitnami/kafka", "/opt/bitnami/kafka/config", "/etc/kafka", "/etc/kafka/secrets", "/var/log/kafka"]
 # Testcontainers and many scripts wait for one of these sentences in the log.
 READY_LINE = "Kafka Server started (Flowstone). Transitioning from RECOVERY to RUNNING"
 RUN = "/etc/kafka/docker/run"
-RUN_LINKS = ["/etc/confluent/docker/run", "/opt/bitnami/scripts/kafka/run.sh"]
+RUN_LINKS = ["/etc/confluent/docker/run", "/opt/bitnami/scripts/kafka/run.sh", "/run.sh"]
+# Compose files with a command of their own call these. Here, RUN does all the setup.
+ENTRYPOINTS = ["/opt/bitnami/scripts/kafka/entrypoint.sh", "/entrypoint.sh", "/__cacert_entrypoint.sh"]
 SCRIPTS = "/usr/libexec/flowstone/kafka-scripts"
 CERTIFICATES = Path("/usr/share/ca-certificates/mozilla")
 
@@ -114,6 +116,8 @@ def layer(binaries: Path) -> bytes:
     root.add(RUN, (HERE / "image/run").read_bytes(), EXECUTABLE)
     for path in RUN_LINKS:
         root.link(path, RUN)
+    for path in ENTRYPOINTS:
+        root.add(path, b'#!/bin/sh\nexec "$@"\n', EXECUTABLE)
     scripts = (HERE / "image/kafka-scripts").read_text()
     root.add(SCRIPTS, scripts.encode(), EXECUTABLE)
     for name in re.findall(r"^(kafka-[a-z-]+|cub)\(\)", scripts, re.MULTILINE):

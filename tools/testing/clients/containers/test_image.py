@@ -49,7 +49,7 @@ def test_the_scripts_of_health_checks_and_init_containers(docker):
     script("kafka-topics --alter --topic a --partitions 2")
     assert script("/opt/bitnami/kafka/bin/kafka-topics.sh --list") == "a"
     assert "PartitionCount: 2\tReplicationFactor: 1\tConfigs: retention.ms=-1\n\tTopic: a\tPartition: 0\tLeader: 1" in script("kafka-topics --describe")
-    script("kafka-console-producer.sh --topic a --property parse.key=true --property key.separator=:", "k:v\n")
+    script("kafka-console-producer.sh --topic a --property parse.key=True --property key.separator=:", "k:v\n")
     assert script("kafka-console-consumer --topic a --group g --from-beginning --max-messages 1 --property print.key=true") == "k\tv"
     script("kafka-configs --alter --entity-type topics --entity-name a --add-config cleanup.policy=[compact,delete],retention.ms=7")
     until(lambda: "compact,delete" in script("kafka-configs --describe --topic a"))
@@ -60,6 +60,7 @@ def test_the_scripts_of_health_checks_and_init_containers(docker):
     for line in ("kafka-broker-api-versions", "kafka-metadata-quorum describe --status", "kafka-topics --delete --topic a", "cub kafka-ready 1 60"):
         script(line)
     docker(f"exec {node} sh -c", "nc -z localhost 9092 && : </dev/tcp/localhost/9092 && ! cub kafka-ready -b localhost:9092 2 1")
+    docker(f"exec {node} /entrypoint.sh sh -c", "kafka-topics --version && kafka-topics --list --bootstrap-server :9092 >/opt/bitnami/kafka/config/topics")
     assert "--zookeeper is not supported" in docker.run("docker", "exec", node, "kafka-topics", "--list", "--zookeeper", "z").stderr
 
 
