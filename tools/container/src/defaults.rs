@@ -1,17 +1,10 @@
 //! The keys that the images set if the user does not.
 
+use crate::Settings;
 use crate::settings::DEFAULT;
-use crate::{Files, Settings};
 
-/// The image declares a volume here, as apache/kafka and cp-kafka do.
-const LOG_DIR: &str = "/var/lib/kafka/data";
-/// The log directories of the images, each with the paths at which users mount its volume.
-const LOG_DIRS: [(&str, &[&str]); 4] = [
-    ("/bitnami/kafka/data", &["/bitnami", "/bitnami/kafka", "/bitnami/kafka/data"]),
-    ("/tmp/kraft-combined-logs", &["/tmp/kraft-combined-logs"]),
-    ("/tmp/kafka-logs", &["/tmp/kafka-logs"]),
-    (LOG_DIR, &[]),
-];
+const AUTHORIZER: &str = "authorizer.class.name";
+const VOTERS: &str = "controller.quorum.voters";
 const REPLICA_KEYS: [&str; 6] = [
     "default.replication.factor",
     "offsets.topic.replication.factor",
@@ -31,8 +24,9 @@ pub fn listeners(settings: &mut Settings) {
     }
 }
 
-/// Without `process.roles`, the node is a whole cluster. That also replaces one broker and its ZooKeeper.
-pub fn single_node(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<(), String> {
+/// Without `process.roles`, the node is broker and controller. Unless other voters are named, it is a whole cluster. That also
+/// replaces one broker and its ZooKeeper.
+pub fn combined_node(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<(), String> {
     const REMEDY: &str = "Set KAFKA_PROCESS_ROLES, KAFKA_NODE_ID, KAFKA_CONTROLLER_QUORUM_VOTERS and \
                           KAFKA_CONTROLLER_LISTENER_NAMES, and add the controller's listener (docs/containers.md)";
     if settings.get("zookeeper.connect").is_some() {
@@ -48,33 +42,60 @@ pub fn single_node(settings: &mut Settings, warnings: &mut Vec<String>) -> Resul
         warnings
             .push(format!("{source}: ZooKeeper is not used. This node is a cluster of its own"));
     }
-    if settings.get("authorizer.class.name").is_some() {
-        let source = settings.source("authorizer.class.name");
-        return Err(format!(
-            "{source}: an authorizer needs a controller listener of your choice. {REMEDY}"
-        ));
-    }
     if settings.get("listeners").is_none() {
         settings.set("listeners", "PLAINTEXT://:9092", DEFAULT);
-        // Containers that share a network with a ZooKeeper reach the broker by its host name.
-        if settings.get("zookeeper.connect").is_none() {
+        // Containers that share a network with a ZooKeeper or with other voters reach the broker by its host name.
+        if settings.get("zookeeper.connect").is_none() && !has_several_voters(settings) {
             settings.fill("advertised.listeners", "PLAINTEXT://localhost:9092", DEFAULT);
+        }
+    }
+    if let Some(class) = settings.get(AUTHORIZER) {
+        let source = settings.source(AUTHORIZER).to_owned();
+        if !trusts_anonymous_brokers(settings) {
+            return Err(format!(
+                "{source}: an authorizer needs a controller listener of your choice. {REMEDY}"
+            ));
+        }
+        if class == "kafka.security.authorizer.AclAuthorizer" {
+            settings.set(
+                AUTHORIZER,
+                "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+                &source,
+            );
+            warnings.push(format!(
+                "{source}: StandardAuthorizer is used. ACLs in ZooKeeper do not apply"
+            ));
         }
     }
     let id = settings.get("node.id").or_else(|| settings.get("broker.id"));
     let id = id.filter(|id| *id != "-1").unwrap_or("1").to_owned();
     settings.set("process.roles", "broker,controller", DEFAULT);
     settings.fill("node.id", &id, DEFAULT);
-    settings.fill("controller.listener.names", "CONTROLLER", DEFAULT);
-    let address = controller_address(settings);
+    let address = controller_address(settings, &id);
     if settings.get("controller.quorum.bootstrap.servers").is_none() {
-        settings.fill("controller.quorum.voters", &format!("{id}@{address}"), DEFAULT);
+        settings.fill(VOTERS, &format!("{id}@{address}"), DEFAULT);
     }
     Ok(())
 }
 
-/// The address of the controller listener. If there is none, it adds one on loopback.
-fn controller_address(settings: &mut Settings) -> String {
+/// Whether the static quorum has more than one controller.
+pub fn has_several_voters(settings: &Settings) -> bool {
+    settings.list(VOTERS).len() > 1
+}
+
+/// Whether a broker without a login has its permissions already. A controller listener without a login then grants nothing new.
+fn trusts_anonymous_brokers(settings: &Settings) -> bool {
+    let is_anonymous = settings.listeners().iter().any(|(name, protocol)| {
+        settings.is_between_brokers(name) && !protocol.has_tls() && !protocol.has_sasl()
+    });
+    let text = |key: &str| settings.get(key).unwrap_or_default();
+    is_anonymous
+        && (text("allow.everyone.if.no.acl.found").eq_ignore_ascii_case("true")
+            || text("super.users").split(';').any(|it| it.trim() == "User:ANONYMOUS"))
+}
+
+/// The address of the controller listener. If there is none, it adds one: where the voters expect this node, or else on loopback.
+fn controller_address(settings: &mut Settings, id: &str) -> String {
     const MAP: &str = "listener.security.protocol.map";
     let all = settings.list("listeners");
     let mut named = all.iter().filter_map(|it| it.split_once("://"));
@@ -83,7 +104,10 @@ fn controller_address(settings: &mut Settings) -> String {
         return on_all.map_or_else(|| address.to_owned(), |port| format!("127.0.0.1:{port}"));
     }
     let free = (9093..u16::MAX).find(|free| all.iter().all(|it| port(it) != Some(*free)));
-    let address = format!("127.0.0.1:{}", free.unwrap_or_default());
+    let voters = settings.list(VOTERS);
+    let own = voters.iter().find_map(|it| it.strip_prefix(id)?.strip_prefix('@'));
+    let address =
+        own.map_or_else(|| format!("127.0.0.1:{}", free.unwrap_or_default()), str::to_owned);
     let standard = "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL";
     settings.fill(MAP, standard, DEFAULT);
     for (key, rest) in [("listeners", format!("//{address}")), (MAP, "PLAINTEXT".to_owned())] {
@@ -95,20 +119,11 @@ fn controller_address(settings: &mut Settings) -> String {
     address
 }
 
-/// One replica for the internal topics, as in the `server.properties` that Kafka ships.
-pub fn single_replicas(settings: &mut Settings) {
+/// The controller's listener name and one replica for the internal topics, as in the `server.properties` that Kafka ships.
+pub fn shipped_file(settings: &mut Settings) {
+    settings.fill("controller.listener.names", "CONTROLLER", DEFAULT);
     for key in REPLICA_KEYS {
         settings.fill(key, "1", DEFAULT);
-    }
-}
-
-/// Chooses the directory that is formatted, or else the one on a volume.
-pub fn log_dir(settings: &mut Settings, files: &dyn Files) {
-    let formatted =
-        LOG_DIRS.iter().find(|(dir, _)| files.exists(&format!("{dir}/meta.properties")));
-    let mounted = || LOG_DIRS.iter().find(|(_, paths)| paths.iter().any(|it| files.is_volume(it)));
-    if settings.get("log.dir").is_none() {
-        settings.fill("log.dirs", formatted.or_else(mounted).map_or(LOG_DIR, |it| it.0), DEFAULT);
     }
 }
 

@@ -10,11 +10,13 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod volumes;
 
 use flowstone_config::{Config, Endpoint, SaslMechanism, properties};
 
 pub use settings::Settings;
 use variables::Variables;
+pub use volumes::check_directories;
 
 /// The places at which the images take a `server.properties`. The first file that exists counts.
 const MOUNTED_FILES: [&str; 5] = [
@@ -75,15 +77,16 @@ pub fn plan(
     let is_bitnami = variables.are_bitnamis();
     variables.take_keys(&mut settings);
     variables.check_jvm_options(&mut settings)?;
-    let is_alone = settings.get("process.roles").is_none();
+    let has_roles = settings.get("process.roles").is_some();
+    let is_alone = !has_roles && !defaults::has_several_voters(&settings);
     defaults::listeners(&mut settings);
-    if is_alone {
-        defaults::single_node(&mut settings, &mut warnings)?;
+    if !has_roles || is_bitnami {
+        defaults::shipped_file(&mut settings);
     }
-    if is_alone || is_bitnami {
-        defaults::single_replicas(&mut settings);
+    if !has_roles {
+        defaults::combined_node(&mut settings, &mut warnings)?;
     }
-    defaults::log_dir(&mut settings, files);
+    volumes::choose(&mut settings, files, &mut warnings);
     secrets::stores(&mut variables, &mut settings, files)?;
     let mut users = secrets::scram_users(&mut variables, &mut settings, files)?;
     bitnami::mounted_files(&mut variables, &mut settings, files)?;

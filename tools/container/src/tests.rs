@@ -171,3 +171,68 @@ fn only_a_file_for_bitnami_gets_its_default_user() {
 fn bitnamis_tls_requires_client_certificates() {
     assert_eq!(value("KAFKA_CFG_LISTENERS=SSL://:9092", &[], "ssl.client.auth"), "required");
 }
+
+#[test]
+fn bitnamis_clusters_need_no_roles_and_no_controller_listener_name() {
+    loaded(&for_bitnami(&KRAFT.replace("KAFKA_CONTROLLER_LISTENER_NAMES=CONTROLLER", "")), &[])
+        .unwrap();
+    let variables = "KAFKA_CFG_NODE_ID=1|KAFKA_CFG_CONTROLLER_QUORUM_VOTERS=10@a:9093,1@b:9095";
+    loaded(variables, &[]).unwrap();
+    assert_eq!(value(variables, &[], "listeners"), "PLAINTEXT://:9092,CONTROLLER://b:9095");
+    assert_eq!(value(variables, &[], "advertised.listeners"), "");
+    assert_eq!(planned(variables, &[]).unwrap().new_cluster_id.unwrap(), SHARED_CLUSTER_ID);
+}
+
+#[test]
+fn zookeepers_authorizer_is_replaced_only_if_brokers_need_no_login() {
+    let closed = "KAFKA_ZOOKEEPER_CONNECT=z:2181|KAFKA_AUTHORIZER_CLASS_NAME=kafka.security.authorizer.AclAuthorizer";
+    let open = format!("{closed}|KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true");
+    for variables in [&open, &format!("{closed}|KAFKA_SUPER_USERS=User:a;User:ANONYMOUS")] {
+        let config = loaded(variables, &[]).unwrap();
+        assert!(
+            config.server_text("authorizer.class.name").unwrap().ends_with("StandardAuthorizer")
+        );
+    }
+    for variables in [closed, &format!("{open}|{SASL}")] {
+        assert!(loaded(variables, &[]).unwrap_err().starts_with("KAFKA_AUTHORIZER_CLASS_NAME"));
+    }
+}
+
+#[test]
+fn a_variable_that_can_protect_nothing_is_ignored() {
+    let is_ignored = |variables: &str, name: &str| {
+        planned(&format!("{variables}|{name}=x"), &[]).unwrap().warnings.concat().contains(name)
+    };
+    assert!(is_ignored(KRAFT, "KAFKA_SSL_ENABLED_MECHANISMS"));
+    assert!(!is_ignored(&format!("{KRAFT}|{SASL}"), "KAFKA_SSL_ENABLED_MECHANISMS"));
+    let store = "KAFKA_LISTENER_NAME_CONTROLLER_SSL_TRUSTSTORE";
+    assert!(is_ignored(&format!("{KRAFT}|{store}_LOCATION=/x"), &format!("{store}_FILENAME")));
+    assert!(!is_ignored(KRAFT, &format!("{store}_FILENAME")));
+}
+
+#[test]
+fn unused_data_and_volumes_are_named() {
+    let warnings = |variables: &str, files: &[(&str, &str)]| {
+        planned(variables, files).unwrap().warnings.concat()
+    };
+    let (data, volume) = (("/var/lib/kafka/data/meta.properties", ""), ("/bitnami", "volume"));
+    assert!(warnings("KAFKA_LOG_DIRS=/new", &[data]).contains("/var/lib/kafka/data is not served"));
+    assert!(warnings("", &[data, volume]).contains("/bitnami gets no data"));
+    assert_eq!(warnings("KAFKA_LOG_DIRS=/var/lib/kafka/data/,/bitnami/x", &[data, volume]), "");
+}
+
+#[test]
+fn no_new_metadata_log_replaces_that_of_the_data() {
+    let check = |variables: &str, dirs: &str, version: &str, log: &str| {
+        let config = loaded(&format!("{variables}|KAFKA_LOG_DIRS={dirs}"), &[]).unwrap();
+        check_directories(&config, "a", &Mounted(&[("/old/meta.properties", version), (log, "")]))
+    };
+    let (metadata, orders) = ("/old/__cluster_metadata-0", "/old/orders-0");
+    check(KRAFT, "/old,/new", "version=1", metadata).unwrap();
+    assert!(check(KRAFT, "/new,/old", "version=1", metadata).unwrap_err().ends_with("DIR=/old"));
+    assert!(
+        check(KRAFT, "/new,/old", "version=1", orders).unwrap_err().contains("no other controller")
+    );
+    check(&format!("{KRAFT},2@b:9093,3@c:9093"), "/new,/old", "version=1", orders).unwrap();
+    assert!(check(KRAFT, "/old", "version=0", orders).unwrap_err().contains("ZooKeeper"));
+}

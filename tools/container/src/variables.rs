@@ -131,12 +131,9 @@ impl Variables {
     /// Returns a warning with the variables that have no effect. Those that suggest a protection become keys, which the node
     /// refuses unless it knows them to be harmless.
     pub fn finish(self, settings: &mut Settings) -> Option<String> {
-        let protects = |key: &String| {
-            SECURITY_KEYS.iter().any(|it| key.starts_with(it)) && !CLIENT_KEYS.contains(&&**key)
-        };
         let mut ignored = Vec::new();
         for (name, value) in self.0.into_iter().filter(|(_, value)| !value.is_empty()) {
-            if let Some(key) = key_of(&name, settings).filter(protects) {
+            if let Some(key) = key_of(&name, settings).filter(|key| may_protect(key, settings)) {
                 settings.set(&key, &value, &name);
             } else if NAMED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
                 ignored.push(name);
@@ -145,6 +142,27 @@ impl Variables {
         let why = "these variables are ignored, because they are for the JVM or name no server key";
         (!ignored.is_empty()).then(|| format!("{why}: {}", ignored.join(", ")))
     }
+}
+
+/// Whether it could weaken security to ignore this unknown key.
+fn may_protect(key: &str, settings: &Settings) -> bool {
+    // No image reads the files of a listener's stores. Confluent's examples name them beside the keys that count.
+    if let Some((scope, name)) = key.split_once(".ssl.") {
+        let counterpart = match name.split_once('.') {
+            Some((store, "filename")) => Some(format!("{store}.location")),
+            Some(("key", "credentials")) => Some("keystore.password".to_owned()),
+            Some((store, "credentials")) => Some(format!("{store}.password")),
+            _ => None,
+        };
+        if counterpart.is_some_and(|it| settings.get(&format!("{scope}.ssl.{it}")).is_some()) {
+            return false;
+        }
+    }
+    // Only SASL has mechanisms. Many files with TLS have copied this key.
+    if key == "ssl.enabled.mechanisms" {
+        return settings.listeners().values().any(|it| it.has_sasl());
+    }
+    SECURITY_KEYS.iter().any(|it| key.starts_with(it)) && !CLIENT_KEYS.contains(&key)
 }
 
 /// `_` is a dot, `__` an underscore and `___` a hyphen. In the name of a listener or a mechanism, one underscore is enough.

@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use clap::Args;
 use flowstone_config::{Config, File};
-use flowstone_container::{Files, Plan, is_standalone};
+use flowstone_container::{Files, Plan, check_directories, is_standalone};
 use flowstone_log::names;
 use flowstone_metadata::format::InitialControllers;
 use rustix::fs::{Access, access};
@@ -52,6 +52,8 @@ impl Container {
         file.and_then(|mut file| file.write_all(text.as_bytes()))
             .with_context(|| format!("cannot write {name}; mount a tmpfs at its directory"))?;
         check_owner(Path::new(&loaded.config.metadata_dir))?;
+        check_directories(&loaded.config, &format::own_host_name(), &Disk)
+            .map_err(Failure::Usage)?;
         format_if_new(common, &plan, &loaded.config)?;
         let daemon = std::env::current_exe()?.with_file_name("flowstoned");
         let error = Command::new(&daemon).arg("--config").arg(&self.write).exec();
@@ -81,6 +83,12 @@ fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Resul
         && known != required
     {
         bail!("CLUSTER_ID is {required}, but {} belongs to cluster {known}", path.display());
+    }
+    if known.is_some() && !plan.users.is_empty() {
+        eprintln!(
+            "flowstone: SCRAM users are created only at the first start. If you have changed a user or a password since, the old \
+             one still works until you change it with `flowstone users`"
+        );
     }
     // The node itself reports a directory that cannot be read, and may serve without it.
     let is_new = |dir: &format::Directory| {
