@@ -13,6 +13,7 @@ SETTINGS = {
     "offsets.topic.replication.factor": "3",
     "broker.session.timeout.ms": "600000",
     "replica.lag.time.max.ms": "600000",
+    "flowstone.silence.ms": "0",
 }
 
 

@@ -23,7 +23,9 @@ type Game = fn(&mut Cluster, [i32; 3]) -> anyhow::Result<()>;
 
 /// S28.
 pub fn games(stage: &mut Stage) -> anyhow::Result<()> {
-    let layout = Layout::separate().set("broker.session.timeout.ms", SESSION_MS);
+    let layout = Layout::separate()
+        .set("broker.session.timeout.ms", SESSION_MS)
+        .set("flowstone.silence.ms", "0");
     let (mut cluster, load) = start_loaded(stage, layout)?;
     admin::create(&mut cluster, GAMES, &Placement::Spread { partitions: 1, replicas: 3 }, &[])?;
     let mut promised = Promised::new(GAMES);

@@ -25,6 +25,7 @@ use std::time::Duration;
 use cluster::{Cluster, PATIENCE};
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_simulator::client::Client;
+use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
 use flowstone_wire::messages::MetadataRequest;
 use flowstone_wire::{ErrorCode, topic_name};
 
@@ -132,9 +133,7 @@ fn a_replaced_coordinator_tells_no_offsets() {
 /// An eligible leader replica may have replaced it, and no follower is left in the ISR to show that.
 #[test]
 fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
-    let properties =
-        [flowstone_simulator::scenarios::cluster::SHORT_SESSIONS, "min.insync.replicas=2\n"]
-            .concat();
+    let properties = [SHORT_SESSIONS, "min.insync.replicas=2\n"].concat();
     Cluster::with_properties(&properties, |cluster, _| async move {
         cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
         let first = cluster.coordinator().await.unwrap();
@@ -200,7 +199,8 @@ fn a_broker_whose_node_id_was_taken_over_ends() {
 fn producers_that_wait_for_a_follower_hold_up_nobody_else() {
     /// More than the memory for requests.
     const PRODUCERS: usize = 16;
-    Cluster::with(|cluster, _| async move {
+    let properties = [SHORT_SESSIONS, "flowstone.silence.ms=0\n"].concat();
+    Cluster::with_properties(&properties, |cluster, _| async move {
         let (leader, in_sync) = cluster.led().await;
         let (leads, address) = cluster.broker(leader).unwrap();
         let follower = in_sync.into_iter().find(|id| *id != leader).unwrap();
