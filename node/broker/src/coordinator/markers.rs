@@ -233,7 +233,7 @@ fn append(
 
 #[cfg(test)]
 mod tests {
-    use crate::transactions::*;
+    use super::*;
 
     #[test]
     fn an_unknown_partition_counts_as_deleted_only_in_a_current_image() {
