@@ -2,18 +2,21 @@
 //!
 //! A commit takes no lock here. It only tells its bytes.
 
+use std::pin::pin;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_log::scheduling::{Class, Commits, Scheduler, Ticket};
-use flowstone_runtime::{File, Mailer, mailbox, now};
+use flowstone_runtime::{File, Mailer, deadline, mailbox, now};
 
 use crate::dir::lock;
 
 /// For this long after a commit, another one is expected.
 const COMMITS_EXPECTED_FOR: Duration = Duration::from_millis(200);
+/// A request counts as in flight for at most this long. One that hangs, as on a bad sector, must not stop those of other logs.
+const TURN_MAX: Duration = Duration::from_millis(500);
 
 /// The drive of one log directory.
 #[derive(Default)]
@@ -68,8 +71,8 @@ impl Drive {
     ) -> std::io::Result<()> {
         while !pages.is_empty() {
             let bytes = pages.len().min(self.step_bytes());
-            let _turn = self.turn(Class::Background, bytes).await;
-            file.write_at(vec![pages.split_to(bytes)], at).await?;
+            let turn = self.turn(Class::Background, bytes).await;
+            turn.run(file.write_at(vec![pages.split_to(bytes)], at)).await?;
             at += bytes as u64;
         }
         Ok(())
@@ -89,6 +92,18 @@ impl Drive {
             0 if now().0 >= self.commits_until.load(Relaxed) => Commits::Idle,
             bytes => Commits::Active(bytes),
         }
+    }
+}
+
+impl Turn<'_> {
+    /// Performs the request. The turn ends with it, or after [`TURN_MAX`].
+    pub async fn run<T>(self, request: impl Future<Output = T>) -> T {
+        let mut request = pin!(request);
+        if let Some(result) = deadline(now().after(TURN_MAX), request.as_mut()).await {
+            return result;
+        }
+        drop(self);
+        request.await
     }
 }
 

@@ -30,9 +30,11 @@ pub(crate) async fn create(
         if !dir.is_forgotten() {
             dir.checkpoint().await?;
         }
-        let _turn = dir.drive().turn(Class::Background, 0).await;
-        fs::create_dir_all(path).await.map_err(StorageError::io(Action::Make, path))?;
-        write_partition_metadata(path, id).await
+        let make = async {
+            fs::create_dir_all(path).await.map_err(StorageError::io(Action::Make, path))?;
+            write_partition_metadata(path, id).await
+        };
+        dir.drive().turn(Class::Background, 0).await.run(make).await
     };
     let made = made.await;
     if made.is_err() {

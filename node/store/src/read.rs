@@ -422,10 +422,11 @@ impl Inner {
             Need::Now => (&self.disk().reading, Class::Fetch),
             Need::Later => (&self.disk().reading_ahead, Class::ReadAhead),
         };
-        let turn = (permits.acquire().await, self.log_dir().drive().turn(class, wanted).await);
+        let permit = permits.acquire().await;
+        let turn = self.log_dir().drive().turn(class, wanted).await;
         self.shard.shrink_cache();
-        let (result, buffer) = file.read_at(Buffer::for_read(wanted), page).await;
-        drop(turn);
+        let (result, buffer) = turn.run(file.read_at(Buffer::for_read(wanted), page)).await;
+        drop(permit);
         self.log_dir().drive().count_read();
         if self.is_closed() {
             return Err(ReadError::Closed); // Its path may be another log's by now.

@@ -118,8 +118,8 @@ async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Result<(), StorageError>
         return Ok(());
     }
     let bytes = log.state.borrow().unwritten_bytes() as usize;
-    let _turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
-    log.clone().settle(end).await
+    let turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
+    turn.run(log.clone().settle(end)).await
 }
 
 /// Starts to write what is journaled to its segment.

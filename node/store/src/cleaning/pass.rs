@@ -254,8 +254,7 @@ impl Pass<'_> {
         let drive = self.log.log_dir().drive();
         let buffer = Buffer::with_capacity((skip + bytes).max(left.min(drive.step_bytes())));
         let turn = drive.turn(Class::Background, buffer.capacity()).await;
-        let (result, buffer) = file.read_at(buffer, page).await;
-        drop(turn);
+        let (result, buffer) = turn.run(file.read_at(buffer, page)).await;
         let path = self.log.log_path(span.segment.base);
         self.log
             .shard

@@ -218,12 +218,13 @@ impl Mirror {
         for (step, at) in (1..).zip((first_page..original.bytes).step_by(STEP_BYTES as usize)) {
             self.wait_for_throttle(log, pace).await?;
             let len = STEP_BYTES.min(original.bytes - at) as usize;
-            let turn = match pace {
-                Pace::Throttled => Some(log.log_dir().drive().turn(Class::Background, len).await),
-                Pace::AtOnce => None,
+            let read = || source.read_at(Buffer::with_capacity(len), at);
+            let (read, mut buffer) = match pace {
+                Pace::Throttled => {
+                    log.log_dir().drive().turn(Class::Background, len).await.run(read()).await
+                }
+                Pace::AtOnce => read().await,
             };
-            let (read, mut buffer) = source.read_at(Buffer::with_capacity(len), at).await;
-            drop(turn);
             let whole =
                 |read| if read < len { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) };
             read.and_then(whole).map_err(StorageError::io(Action::Read, &from))?;

@@ -187,3 +187,31 @@ fn fetches_give_up_a_disk_that_hangs_and_return_to_it() {
         }
     });
 }
+
+/// Beside commits, one large read is all that a drive gets.
+#[test]
+fn a_read_that_hangs_does_not_stop_the_reads_of_other_logs() {
+    live_in(1, |control, machine| async move {
+        let mut logs = Vec::new();
+        // The first batch of each log is on disk only.
+        for end in 1..=2 {
+            let (_dir, store) = eager().await;
+            logs.clear();
+            for topic in ["bad", "good"] {
+                let (log, ear) = open_at(&store, topic, 0, LogConfig::default()).await;
+                append(&log, batch(0, 900_000));
+                ear.until_durable(end).await;
+                logs.push(log);
+            }
+        }
+        control.hang(machine, "bad-0");
+        let bad = logs[0].clone();
+        spawn(async move { drop(bad.read(Offset(0), Offset(1), 1 << 20, false).await) });
+        sleep(Duration::from_millis(10)).await;
+        let began = now();
+        let read = logs[1].read_for_fetch(Offset(0), Offset(1), 1 << 20).await;
+        assert!(read.unwrap().bytes > 0);
+        let waited = now().since(began).as_millis();
+        assert!((400..1000).contains(&waited), "it waits for one turn, not for {waited} ms");
+    });
+}
