@@ -61,28 +61,41 @@ async fn look(path: &Path, segment: &Segment, epochs: &mut Epochs) -> Result<boo
     let index = OffsetIndex::decode(segment.base, &index, segment.bytes);
     let near_end = index.map_or(0, |index| u64::from(index.last_position()));
     let mut last = None;
-    each_header(path, segment, near_end, |header| last = Some(header)).await?;
-    let is_known = |last: BatchHeader| epochs.of(last.base_offset) == last.leader_epoch;
-    if last.is_none_or(is_known) {
+    let file = (segment.base, segment.bytes);
+    each_header(path, file, near_end, |header| last = Some(header)).await?;
+    correct(path, file, last, epochs).await
+}
+
+/// Takes the epochs of the segment with this base offset and size from its batches, if its `last` batch contradicts the checkpoint.
+/// Returns whether it did.
+pub(crate) async fn correct(
+    path: &Path,
+    (base, bytes): (Offset, u64),
+    last: Option<BatchHeader>,
+    epochs: &mut Epochs,
+) -> Result<bool, StorageError> {
+    if last.is_none_or(|last| epochs.of(last.base_offset) == last.leader_epoch) {
         return Ok(false);
     }
-    info!(log = %path.display(), segment = %segment.base, "leader epoch checkpoint was incomplete: epochs added from this segment");
-    each_header(path, segment, 0, |header| epochs.found(header.leader_epoch, header.base_offset))
-        .await?;
+    info!(log = %path.display(), segment = %base, "leader epoch checkpoint was incomplete: epochs added from this segment");
+    each_header(path, (base, bytes), 0, |header| {
+        epochs.found(header.leader_epoch, header.base_offset);
+    })
+    .await?;
     Ok(true)
 }
 
 /// Goes through a segment's batches from `position` on.
 async fn each_header(
     path: &Path,
-    segment: &Segment,
+    (base, bytes): (Offset, u64),
     position: u64,
     mut take: impl FnMut(BatchHeader),
 ) -> Result<(), StorageError> {
-    let log = path.join(names::segment_file(segment.base, FileKind::Log));
+    let log = path.join(names::segment_file(base, FileKind::Log));
     let file = File::open(&log, OpenOptions::default()).await;
     let file = file.map_err(StorageError::io(Action::Open, &log))?;
-    let scanner = Scanner::new(segment.base, position, segment.base, segment.bytes, true);
+    let scanner = Scanner::new(base, position, base, bytes, true);
     let mut scan = SegmentScan::open(file, log, scanner);
     while let Some((header, _)) = scan.next().await? {
         take(header);

@@ -396,8 +396,10 @@ impl Loader<'_> {
         loop {
             let scanner = Scanner::new(base, from, base, planned.file_bytes, true);
             let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
+            let mut last = None;
             while let Some((header, _)) = scan.next().await? {
                 segment.push(&header, interval);
+                last = Some(header);
             }
             let (ended, good) = scan.ended();
             if from > 0 && good == from {
@@ -412,6 +414,9 @@ impl Loader<'_> {
                 file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
                 planned.file_bytes = segment.bytes;
             }
+            // The checkpoint has no checksum, and an epoch that is too high would fence the leader.
+            let last = last.filter(|last| last.base_offset >= self.found.start);
+            epochs::correct(self.found.path, (base, segment.bytes), last, &mut self.epochs).await?;
             segment.aborted = aborted;
             return Ok((segment, scan.next_offset(), ended));
         }

@@ -310,6 +310,12 @@ fn a_leader_whose_log_has_a_later_epoch_than_the_metadata_says_so() {
     produced(&daemon, "t", "two");
     daemon.end_by(Signal::TERM);
     std::fs::write(dir.join("t-0/leader-epoch-checkpoint"), "0\n2\n0 0\n50 1\n").unwrap();
+    let path = dir.join("t-0/00000000000000000000.log");
+    let mut segment = std::fs::read(&path).unwrap();
+    // The two batches have the same size. The checksum does not cover the leader epoch.
+    let epoch_at = segment.len() / 2 + 12;
+    segment[epoch_at..][..4].copy_from_slice(&50_i32.to_be_bytes());
+    std::fs::write(path, segment).unwrap();
     let line = Daemon::dev(&dir, &[]).line("the log has leader epoch 50");
     assert_eq!((&line["level"], &line["topic"]), (&"ERROR".into(), &"t".into()));
 }

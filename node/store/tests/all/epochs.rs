@@ -143,6 +143,27 @@ fn a_checkpoint_that_lacks_the_epochs_of_a_segment_is_completed() {
     }
 }
 
+/// One flipped bit turns the digit 0 into 8.
+#[test]
+fn an_epoch_that_no_batch_has_is_corrected_after_a_clean_stop() {
+    for count in [2, 20] {
+        let world = World::new(6);
+        let machine = world.machine("node");
+        live_on(&world, machine, move || async move {
+            let (dir, store) = store_in(Path::new(DATA)).await;
+            let (log, ear) = open_in(&store, 0, config()).await;
+            fill(&log, &ear, 0, count).await;
+            store.shutdown().await.unwrap();
+            dir.close(-1).await.unwrap();
+            let path = PathBuf::from(format!("{DATA}/topic-0/{}", names::EPOCHS));
+            fs::write_atomic(&path, b"0\n1\n8 0\n".to_vec()).await.unwrap();
+        });
+        let image = world.image(machine);
+        drop(world);
+        check_on(&image, 1, format!("{count} batches"));
+    }
+}
+
 #[test]
 fn a_checkpoint_that_was_deleted_after_a_clean_stop_is_rebuilt() {
     // In one segment, or in several.
