@@ -80,6 +80,17 @@ def test_a_roll_stops_at_a_failure_and_continues(start):
     assert not any("controlled shutdown failed" in host.log.read_text() for host in hosts.values())
 
 
+def test_a_roll_must_see_all_topics(start):
+    acls = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
+    _, flowstone = start([COMBINED], lambda _: acls)
+    flowstone("topics create salaries")
+    flowstone.run("produce salaries", "1\n").check_returncode()
+    flowstone("acls add --principal User:other --operation All --topic salaries")
+    until(lambda: "salaries" not in flowstone.run("topics list").stdout)
+    status, order, output = roll(flowstone, lambda _: 1, "--allow-unavoidable")
+    assert (status, order, 'may not describe the topic "salaries"' in output) == (2, [], True)
+
+
 @pytest.mark.jvm
 @pytest.mark.whole
 def test_apache_kafka_is_rolled_and_migrated(tmp_path):

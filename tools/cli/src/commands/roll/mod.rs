@@ -6,13 +6,16 @@
 mod nodes;
 mod restart;
 
+use std::collections::BTreeSet;
 use std::io::stderr;
 use std::process::Command;
+use std::slice;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
+use flowstone_wire::ErrorCode;
 use serde_json::json;
 
 use super::change::report;
@@ -22,7 +25,7 @@ use crate::doctor::{self, ClusterFacts};
 use crate::failure::Failure;
 use crate::finding::{Finding, State};
 use crate::output::{Table, inert};
-use crate::{Common, units};
+use crate::{Common, survey, units};
 use nodes::Node;
 use restart::Restart;
 
@@ -110,6 +113,7 @@ impl Roll {
         let timeout = cluster.timeout;
         let (mut all, facts) = until(timeout, || {
             let facts = doctor::ask_availability(cluster)?;
+            check_sees_all_topics(cluster, &facts)?;
             Ok((nodes::all(cluster, &facts)?, facts))
         })?;
         if let Some(id) =
@@ -221,6 +225,31 @@ impl Roll {
             Ok(Look::WaitsFor(format!("a new process of node {}", node.id)))
         })
     }
+}
+
+/// Metadata leaves out the topics that the principal may not describe, so the roll would not wait for their replicas. The log
+/// directories list all topics.
+fn check_sees_all_topics(cluster: &mut Cluster, facts: &ClusterFacts) -> Result<(), Failure> {
+    let mut unlisted = BTreeSet::new();
+    for broker in facts.serving() {
+        unlisted
+            .extend(survey::stored(cluster, broker)?.replicas.into_keys().map(|(topic, _)| topic));
+    }
+    for topic in &facts.topics {
+        unlisted.remove(&topic.name);
+    }
+    for topic in unlisted {
+        match cluster.refresh(Some(slice::from_ref(&topic))) {
+            Err(failure) if failure.is(ErrorCode::TopicAuthorizationFailed) => {
+                return Err(Failure::Usage(format!(
+                    "this principal may not describe the topic {topic:?}, so the roll could take it offline. It needs Describe and DescribeConfigs on all topics"
+                )));
+            }
+            Err(Failure::Refused { .. }) => {} // It was deleted.
+            other => other?,
+        }
+    }
+    Ok(())
 }
 
 /// The first check that does not pass.
