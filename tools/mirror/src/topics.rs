@@ -122,21 +122,37 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// What the mirror does with the configs of a topic that the target has.
-    fn decide_configs(&self, topic: &Surveyed) -> Decision {
+    fn decide_configs(&self, topic: &Surveyed, target_configs: &TopicConfigs) -> Decision {
         let (state, name) = (self.state.borrow(), &topic.source.name);
         let partitions = state.partitions.range((name.clone(), 0)..=(name.clone(), i32::MAX));
         let refused = partitions.map(|(_, it)| it.borrow().refused).reduce(|a, b| Refused {
             bytes: a.bytes.max(b.bytes),
             timestamp: a.timestamp || b.timestamp,
         });
-        let follows = self.config.syncs_configs && !topic.is_to_original;
         decide(
             &self.config,
             &topic.source_configs,
-            &topic.target_configs,
-            follows,
+            target_configs,
+            self.follows_configs(topic),
             refused.unwrap_or_default(),
         )
+    }
+
+    fn follows_configs(&self, topic: &Surveyed) -> bool {
+        self.config.syncs_configs && !topic.is_to_original
+    }
+
+    /// The decision, after the target has told which further keys it takes.
+    async fn plan_configs(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<Decision, Error> {
+        let (mut wanted, mut configs) =
+            (topic.source_configs.own.clone(), topic.target_configs.clone());
+        wanted.retain(|key, _| self.follows_configs(topic) && self.config.configs.selects(key));
+        target.add_unlisted_defaults(&topic.name, &wanted, &mut configs.effective).await?;
+        Ok(self.decide_configs(topic, &configs))
     }
 
     pub(crate) async fn sync_configs(
@@ -144,7 +160,7 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         topic: &Surveyed,
     ) -> Result<Decision, Error> {
-        let decision = self.decide_configs(topic);
+        let decision = self.plan_configs(target, topic).await?;
         if !decision.changes.is_empty() {
             target.alter_topic_configs(&topic.name, &decision.set, &decision.delete).await?;
             self.log(format_args!("configs of {}: {}", topic.name, decision.changes.join("; ")));
@@ -160,7 +176,9 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<Vec<String>, Error> {
         let decision = match topic.step {
             Step::Create => self.new_topic(target, topic).await?.1,
-            Step::Copy | Step::Return if !topic.is_half_returned() => self.decide_configs(topic),
+            Step::Copy | Step::Return if !topic.is_half_returned() => {
+                self.plan_configs(target, topic).await?
+            }
             _ => Decision::default(),
         };
         Ok([decision.changes, decision.differences].concat())
@@ -199,7 +217,7 @@ impl<N: Network + Clone> Flow<N> {
             ),
             configs,
         };
-        let effective = match target.topic_defaults(&new).await {
+        let effective = match target.topic_defaults(&new, &topic.source_configs.own).await {
             // The target's policy may demand configs.
             Err(error) if error.is(ErrorCode::PolicyViolation) => Configs::new(),
             defaults => defaults?,
@@ -230,7 +248,7 @@ impl<N: Network + Clone> Flow<N> {
                     route.target,
                     rule.unwrap_or_default()
                 ));
-                for difference in self.decide_configs(topic).differences {
+                for difference in self.decide_configs(topic, &topic.target_configs).differences {
                     self.log(format_args!("warning: {}: {difference}", route.target));
                 }
             }

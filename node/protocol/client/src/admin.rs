@@ -22,6 +22,7 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
+use crate::topic_configs::unlisted;
 use crate::{Cluster, Error, Network, check};
 
 /// Kafka's resource type of a topic, for configs and for ACLs.
@@ -89,6 +90,14 @@ pub struct Acl {
     pub permission: i8,
 }
 
+/// Whether configs have passed a validation.
+fn is_accepted(validation: Result<(), Error>) -> Result<bool, Error> {
+    match validation {
+        Err(error) if error.is(ErrorCode::InvalidConfig) => Ok(false),
+        other => other.map(|()| true),
+    }
+}
+
 impl<N: Network> Cluster<N> {
     /// Creates a topic.
     pub async fn create_topic(&mut self, topic: &NewTopic) -> Result<(), Error> {
@@ -101,9 +110,35 @@ impl<N: Network> Cluster<N> {
     }
 
     /// The effective configs that a new topic of this name would have. Empty if the cluster does not tell them: before
-    /// Kafka 2.4, or without the permission DescribeConfigs.
-    pub async fn topic_defaults(&mut self, topic: &NewTopic) -> Result<Configs, Error> {
-        self.ask_for_topic(&NewTopic { configs: Configs::new(), ..topic.clone() }, true).await
+    /// Kafka 2.4, or without the permission DescribeConfigs. They include the `wanted` keys that the cluster takes without listing them.
+    pub async fn topic_defaults(
+        &mut self,
+        topic: &NewTopic,
+        wanted: &Configs,
+    ) -> Result<Configs, Error> {
+        let mut topic = NewTopic { configs: Configs::new(), ..topic.clone() };
+        let mut defaults = self.ask_for_topic(&topic, true).await?;
+        topic.configs = unlisted(wanted, &defaults);
+        if !topic.configs.is_empty() && is_accepted(self.validate_topic(&topic).await)? {
+            defaults.extend(topic.configs);
+        }
+        Ok(defaults)
+    }
+
+    /// Adds to the `effective` configs of a topic the defaults of the `wanted` keys that the cluster takes without listing them.
+    pub async fn add_unlisted_defaults(
+        &mut self,
+        topic: &str,
+        wanted: &Configs,
+        effective: &mut Configs,
+    ) -> Result<(), Error> {
+        let defaults = unlisted(wanted, effective);
+        if !defaults.is_empty()
+            && is_accepted(self.ask_for_configs(topic, &defaults, &[], true).await)?
+        {
+            effective.extend(defaults);
+        }
+        Ok(())
     }
 
     async fn ask_for_topic(
@@ -195,6 +230,16 @@ impl<N: Network> Cluster<N> {
         set: &Configs,
         delete: &[String],
     ) -> Result<(), Error> {
+        self.ask_for_configs(topic, set, delete, false).await
+    }
+
+    async fn ask_for_configs(
+        &mut self,
+        topic: &str,
+        set: &Configs,
+        delete: &[String],
+        validate_only: bool,
+    ) -> Result<(), Error> {
         let config = |key: &String| AlterableConfig::default().with_name(string(key));
         let set = set.iter().map(|(key, value)| config(key).with_value(Some(string(value))));
         let delete = delete.iter().map(|key| config(key).with_config_operation(1).with_value(None));
@@ -202,7 +247,9 @@ impl<N: Network> Cluster<N> {
             .with_resource_type(TOPIC)
             .with_resource_name(string(topic))
             .with_configs(set.chain(delete).collect());
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let request = IncrementalAlterConfigsRequest::default()
+            .with_resources(vec![resource])
+            .with_validate_only(validate_only);
         self.call_any(|_| request).await?.responses.iter().try_for_each(|it| {
             check(
                 || format!("change of the configs of topic {topic}"),

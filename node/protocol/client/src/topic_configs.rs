@@ -26,7 +26,7 @@ pub struct Fitted {
 /// If it is empty, the target is taken to be Kafka 4, and judges unknown keys itself.
 pub fn fit(wanted: &Configs, target: &Configs) -> Fitted {
     let is_kafka_3 = REMOVED.iter().any(|key| target.contains_key(*key));
-    let is_flowstone = target.keys().any(|key| key.starts_with("flowstone."));
+    let is_flowstone = is_flowstone(target);
     let mut fitted = Fitted::default();
     for (name, value) in wanted {
         let key = topic_key(name);
@@ -55,6 +55,21 @@ pub fn fit(wanted: &Configs, target: &Configs) -> Fitted {
         fitted.configs.insert(name.clone(), value);
     }
     fitted
+}
+
+/// The defaults of the `wanted` keys that the target may have without listing them. Flowstone lists the keys of Kafka 4.4 only
+/// while they are set, and Flowstone 0.1.0 refuses them. So only a validation by the target tells.
+pub(crate) fn unlisted(wanted: &Configs, target: &Configs) -> Configs {
+    let names = wanted.keys().filter(|name| is_flowstone(target) && !target.contains_key(*name));
+    names
+        .filter_map(|name| topic_key(name))
+        .filter(|key| key.treatment == Treatment::Used && !key.name.starts_with("flowstone."))
+        .filter_map(|key| Some((key.name.to_owned(), key.default.text()?.to_owned())))
+        .collect()
+}
+
+fn is_flowstone(target: &Configs) -> bool {
+    target.keys().any(|key| key.starts_with("flowstone."))
 }
 
 #[cfg(test)]

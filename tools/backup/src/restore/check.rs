@@ -157,7 +157,10 @@ impl<'a, N: Network> Target<'a, N> {
         // The controller decides: it also gives replicas to brokers that are down, which the metadata does not list.
         let defaults = loop {
             let may_lower = stated.is_none() && new.replication_factor > 1;
-            match self.retry(async |cluster| cluster.topic_defaults(&new).await).await {
+            match self
+                .retry(async |cluster| cluster.topic_defaults(&new, &topic.configs).await)
+                .await
+            {
                 Err(error) if may_lower && error.is(ErrorCode::InvalidReplicationFactor) => {
                     new.replication_factor -= 1;
                 }

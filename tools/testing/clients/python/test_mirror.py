@@ -91,6 +91,25 @@ def test_failover_and_return(sites: Sites, new_mirror: NewMirror, name: str) -> 
     assert [row["equal_records"] for row in mirror.rows("verify")] == [4, 0]
 
 
+def test_copies_of_a_dead_letter_topic_take_dead_letters(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
+    """The target lists this key only while it is set."""
+    (a, b), key = sites, "errors.deadletterqueue.group.enable"
+
+    def is_enabled(topic: str) -> bool:
+        return bool(re.search(f"{key} +true", b.cli.run(f"configs describe --topic {topic}").stdout))
+
+    a.cli(f"topics create {name} --config {key}=true")
+    a.cli(f"topics create {name}-later")
+    mirror = new_mirror({"mode": "exact", "refresh.topics.interval.seconds": "1"})
+    mirror.start()
+    until(lambda: mirror.has_logged(f"created topic a.{name}-later") and is_enabled(f"a.{name}"))
+    a.cli(f"configs set --topic {name}-later {key}=true")
+    until(lambda: is_enabled(f"a.{name}-later"))
+    a.cli.run(f"backup run {tmp_path} --once --topics {name}").check_returncode()
+    b.cli.run(f"backup restore {tmp_path} {name} --no-groups").check_returncode()
+    until(lambda: is_enabled(name))
+
+
 def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), copy = sites, f"a.{name}"
     mirror = new_mirror({"mode": "exact", "b->a.enabled": "true"})
