@@ -100,6 +100,15 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} have a transaction that is open for too long"
           action: "Their read_committed consumers wait, and compaction stops. `flowstone transactions list --hanging` finds the transaction, and `flowstone transactions abort` ends it."
+      - alert: FlowstoneDeadLettersDropped
+        # A group's series may begin with its first drop, which increase() does not count.
+        expr: >-
+          increase(flowstone_share_dead_letters_dropped_total{job="flowstone"}[10m]) > 0
+          or (flowstone_share_dead_letters_dropped_total{job="flowstone"} > 0 unless flowstone_share_dead_letters_dropped_total{job="flowstone"} offset 10m)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has archived records of the share group {{ $labels.group }} without their dead letters"
+          action: "The node's log has the cause and the offsets. Correct the dead-letter topic, and read these records from their own topic before its retention deletes them."
       - alert: FlowstoneCoordinatorMemory
         expr: flowstone_coordinator_memory_bytes{job="flowstone"} / flowstone_coordinator_memory_limit_bytes{job="flowstone"} > 0.5
         for: 5m

@@ -57,6 +57,7 @@ REASONS = {
     "FlowstoneOfflineReplicas": {("kafka_server_replicamanager_offlinereplicacount", ""): gauge(0, 7)},
     "FlowstoneUncleanablePartitions": {("kafka_log_logcleanermanager_uncleanable_partitions_count", 'logDirectory="/data"'): gauge(0, 1)},
     "FlowstoneHangingTransaction": {("kafka_server_replicamanager_partitionswithlatetransactionscount", ""): gauge(0, 1)},
+    "FlowstoneDeadLettersDropped": {("flowstone_share_dead_letters_dropped_total", 'group="jobs"'): counter(0, 1)},
     "FlowstoneCoordinatorMemory": {
         ("flowstone_coordinator_memory_bytes", 'kind="groups"'): gauge(40, 60),
         ("flowstone_coordinator_memory_limit_bytes", 'kind="groups"'): gauge(100, 100),

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import boards
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from harness import wire
 from harness.places import free_port
 from observed import PROMETHEUS, Node, Prometheus, hastened, until
@@ -316,6 +316,23 @@ def dynamic_config_is_ignored(scene):
     restart("")
 
 
+@contextmanager
+def dead_letter_topic_is_missing(scene):
+    """One record is rejected, so the counter begins at 1 and stays there."""
+    scene.node.run("features", "upgrade", "share.version=2", "--yes")
+    scene.node.run("configs", "set", "--group", "jobs", "share.auto.offset.reset=earliest", "errors.deadletterqueue.topic.name=dlq.jobs")
+    scene.node.run("topics", "create", "jobs")
+    scene.node.run("produce", "jobs", sent="x\n")
+    member = ShareConsumer({"bootstrap.servers": scene.node.broker, "group.id": "jobs", "share.acknowledgement.mode": "explicit"})
+    member.subscribe(["jobs"])
+    for message in until(lambda: list(member.poll(0.1))):
+        member.acknowledge(message, AcknowledgeType.REJECT)
+    member.commit_sync()
+    member.close()
+    yield
+    scene.node.run("topics", "delete", "jobs", "--yes")
+
+
 # Each with what else fires for the same reason.
 REASONS = {
     "FlowstoneDiskFilling": (lambda scene: scene.disk.filled(0.8), set()),
@@ -324,6 +341,7 @@ REASONS = {
     "FlowstoneConsumersStopped": (group_has_stopped, set()),
     "FlowstoneUncleanablePartitions": (segment_is_damaged, set()),
     "FlowstoneHangingTransaction": (transaction_hangs, set()),
+    "FlowstoneDeadLettersDropped": (dead_letter_topic_is_missing, set()),
     "FlowstoneCoordinatorMemory": (transactional_ids_pile_up, set()),
     "FlowstoneProduceFails": (disk_is_full, {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneOfflineReplicas"}),
     "FlowstoneBatchesRefused": (batches_are_too_large, {"FlowstoneProduceFails"}),
