@@ -74,7 +74,8 @@ def test_a_roll_stops_at_a_failure_and_continues(start):
     status, order, output = roll(flowstone, lambda node: hosts[node].stop() + 7)
     assert (status, order, "stopped at node 4, and --nodes 4," in output) == (1, [4], True)
     assert roll(flowstone, lambda _: 0, "--nodes 1 --wait 0s")[:2] == (1, []), "another node is down"
-    status, order, _ = roll(flowstone, lambda node: restart(hosts[node]), "--from 4")
+    left = output.split("stopped at node 4, and --nodes ")[1].split()[0]
+    status, order, _ = roll(flowstone, lambda node: restart(hosts[node]), f"--nodes {left}")
     assert (status, order[0], sorted(order)) == (0, 4, [1, 2, 3, 4])
     until(lambda: [it["leader"] for it in flowstone("topics describe orders")[0]["partitions"]] == [2, 3, 4])
     assert not any("controlled shutdown failed" in host.log.read_text() for host in hosts.values())

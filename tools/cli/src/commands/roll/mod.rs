@@ -54,9 +54,6 @@ pub struct Roll {
     /// Only these nodes. Separated by commas
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     nodes: Vec<i32>,
-    /// Leave out the nodes before this one. The order depends on the active controller
-    #[arg(long, value_name = "ID", conflicts_with = "nodes")]
-    from: Option<i32>,
     /// How long to wait for a healthy cluster, before and after each restart
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = units::duration)]
     wait: Duration,
@@ -116,17 +113,10 @@ impl Roll {
             check_sees_all_topics(cluster, &facts)?;
             Ok((nodes::all(cluster, &facts)?, facts))
         })?;
-        if let Some(id) =
-            self.nodes.iter().chain(&self.from).find(|id| all.iter().all(|it| it.id != **id))
-        {
+        if let Some(id) = self.nodes.iter().find(|id| all.iter().all(|it| it.id != **id)) {
             bail!(Failure::Usage(format!("node {id} is neither a broker nor a voter")));
         }
         all.retain(|it| self.nodes.is_empty() || self.nodes.contains(&it.id));
-        all.sort_by_key(|it| it.rank(&facts));
-        if let Some(first @ 1..) = all.iter().position(|it| Some(it.id) == self.from) {
-            eprintln!("--from leaves out the nodes {}.", nodes::ids(&all[..first]));
-            all.drain(..first);
-        }
         nodes::sort(&mut all, &facts);
         let is_healthy = problem(doctor::health(&facts)).is_none();
         for node in &all {

@@ -24,7 +24,7 @@ impl Node {
     }
 
     /// Brokers come first. The active controller comes last, so that it changes once.
-    pub fn rank(&self, facts: &ClusterFacts) -> (bool, bool, i32) {
+    fn rank(&self, facts: &ClusterFacts) -> (bool, bool, i32) {
         (self.is_voter, facts.quorum.as_ref().is_some_and(|it| it.leader == self.id), self.id)
     }
 
