@@ -18,6 +18,7 @@ use flowstone_base::settings::TopicSettings;
 use flowstone_controller::told_directory;
 use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
+use flowstone_partition::stalls::Timing;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
@@ -319,6 +320,7 @@ pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
         min_insync_replicas: usize::try_from(topic.min_insync_replicas).unwrap_or(1),
         lag_time_max: duration(config.settings.replica_lag_time_ms_max),
         two_racks: config.settings.two_racks,
+        silence: Timing::of(config.settings.silence_ms),
         fetch_backoff: duration(config.settings.replica_fetch_backoff_ms.into()),
         is_rewritten: topic.is_internal,
         is_compacted: topic.log.compaction.is_some(),

@@ -302,7 +302,7 @@ impl<A, W> Replica<A, W> {
     /// The same on a broker that has not heard the controller for a session. Either the quorum is lost, and the followers
     /// go on fetching; or this broker is fenced, and they have another leader. Records that wait for no follower would be
     /// lost then, so they are refused if no in-sync follower has fetched within `patience`. If the ISR has other racks, only
-    /// their followers count: a whole rack may be cut off.
+    /// their followers count: a whole rack may be cut off. That needs `flowstone.silence.ms` or `flowstone.two.racks`.
     pub fn may_append_unconfirmed(
         &self,
         acks: Option<Acks>,
@@ -311,8 +311,12 @@ impl<A, W> Replica<A, W> {
     ) -> Result<LeaderEpoch, Refused> {
         let leader = self.leader_or_refused()?;
         let heard = |follower| leader.has_heard(follower, now, patience);
-        let is_left = leader.farthest_in_sync().map(heard).max() == Some(false);
-        if is_left && acks != Some(Acks::All) {
+        let has_heard = if self.rules.silence.is_some() || self.rules.two_racks {
+            leader.farthest_in_sync().map(heard).max()
+        } else {
+            leader.in_sync().map(heard).max()
+        };
+        if has_heard == Some(false) && acks != Some(Acks::All) {
             return Err(self.not_leader());
         }
         self.may_append(acks)

@@ -2,6 +2,7 @@
 //!
 //! Separate because the other files share these types. Nothing is decided here.
 
+use crate::stalls::Timing;
 use core::time::Duration;
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 
@@ -93,6 +94,8 @@ pub struct Rules {
     pub lag_time_max: Duration,
     /// `flowstone.two.racks`: lag alone does not reduce the ISR to one rack.
     pub two_racks: bool,
+    /// `flowstone.silence.ms`. `None` if only Kafka's timeouts apply.
+    pub silence: Option<Timing>,
     /// `replica.fetch.backoff.ms`: a follower's pause after an error.
     pub fetch_backoff: Duration,
     /// Whether the leader writes live records again before it raises the log start, as a group coordinator does. A replica
@@ -109,6 +112,7 @@ impl Default for Rules {
             min_insync_replicas: 1,
             lag_time_max: Duration::from_secs(30),
             two_racks: false,
+            silence: None,
             fetch_backoff: Duration::from_secs(1),
             is_rewritten: false,
             is_compacted: false,

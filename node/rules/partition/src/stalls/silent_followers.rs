@@ -11,7 +11,8 @@ use alloc::vec::Vec;
 use flowstone_types::{Instant, NodeId};
 
 impl Leader {
-    /// Whether a follower may join the ISR once it has caught up. Its back-off ends early if the ISR needs it.
+    /// Whether a follower may join the ISR once it has caught up. Its back-off ends early if the ISR needs it, or with
+    /// `flowstone.silence.ms=0`.
     pub(crate) fn admits(&self, follower: &Progress, rules: &Rules, now: Instant) -> bool {
         let is_needed = || {
             let healthy = self.in_sync().filter(|other| !other.is_silent);
@@ -19,7 +20,7 @@ impl Leader {
         };
         follower.is_eligible()
             && !follower.is_silent
-            && (now >= follower.kept_out_until || is_needed())
+            && (now >= follower.kept_out_until || rules.silence.is_none() || is_needed())
     }
 }
 

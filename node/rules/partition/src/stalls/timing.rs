@@ -3,6 +3,9 @@
 use core::time::Duration;
 use flowstone_types::Instant;
 
+/// A lower limit would keep the shards busy with checks, and count every flush as slow.
+const LIMIT_MIN: Duration = Duration::from_millis(100);
+
 /// `flowstone.silence.ms`, if it is not 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
@@ -44,8 +47,8 @@ impl Lateness {
 impl Timing {
     /// `None` if only Kafka's timeouts apply.
     pub fn of(silence_ms: i32) -> Option<Self> {
-        (silence_ms > 0)
-            .then(|| Self { limit: Duration::from_millis(silence_ms.unsigned_abs().into()) })
+        let limit = Duration::from_millis(silence_ms.unsigned_abs().into()).max(LIMIT_MIN);
+        (silence_ms > 0).then_some(Self { limit })
     }
 
     /// The pause between two checks: 200 ms.

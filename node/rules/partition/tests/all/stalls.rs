@@ -16,7 +16,8 @@ fn leading(racks: &str, min_insync_replicas: usize) -> Sut {
     for (id, rack) in all.iter().zip(racks.bytes()) {
         sut.brokers.get_mut(id).unwrap().rack = (rack != b'-').then_some(Rack(rack.into()));
     }
-    sut.replica.reconfigure(Rules { min_insync_replicas, ..*sut.replica.rules() }, &mut Vec::new());
+    let rules = Rules { min_insync_replicas, silence: Timing::of(1000), ..*sut.replica.rules() };
+    sut.replica.reconfigure(rules, &mut Vec::new());
     sut.apply(&told(1, EPOCH.0, 20, &all, &all));
     for id in &all[1..] {
         sut.fetch(*id, 10);
@@ -99,6 +100,36 @@ fn a_follower_stays_out_until_its_backoff_ends_or_the_isr_needs_it() {
         }
         assert_eq!(proposed(&sut.fetch(3, 12)), [1, 2, 3]);
     }
+}
+
+#[test]
+fn the_silence_is_off_or_at_least_100_ms() {
+    let limits = [0, 1, 101].map(|ms| Timing::of(ms).map(|it| it.limit.as_millis()));
+    assert_eq!(limits, [None, Some(100), Some(101)]);
+}
+
+#[test]
+fn a_silence_of_0_ends_a_running_backoff() {
+    let mut sut = leading("---", 2);
+    sut.fetch(2, 11);
+    let request = wished(&fall_silent(&mut sut, &[3]));
+    sut.applied(&request);
+    assert!(proposed(&sut.fetch(3, 11)).is_empty());
+    sut.replica.reconfigure(Rules { silence: None, ..*sut.replica.rules() }, &mut Vec::new());
+    assert_eq!(proposed(&sut.fetch(3, 11)), [1, 2, 3]);
+}
+
+#[test]
+fn with_a_silence_of_0_only_two_racks_make_an_isolated_rack_refuse_acks_1() {
+    let takes = |two_racks| {
+        let mut sut = leading("aabb", 2);
+        let rules = Rules { two_racks, silence: None, ..*sut.replica.rules() };
+        sut.replica.reconfigure(rules, &mut Vec::new());
+        sut.tick(2 * SECOND);
+        sut.fetch(2, 11);
+        sut.replica.may_append_unconfirmed(Some(Acks::Leader), sut.now, SECOND).is_ok()
+    };
+    assert_eq!([false, true].map(takes), [true, false]);
 }
 
 #[test]
