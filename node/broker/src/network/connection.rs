@@ -11,6 +11,7 @@
 
 use super::sasl::{self, LoginError};
 use crate::api;
+use crate::cluster::stalls::cut_off;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::share;
 use bytes::Bytes;
@@ -254,6 +255,7 @@ async fn requests(
     let replies = &handle.replies;
     let budget = Budget::new(CONNECTION_BYTES_MAX);
     let mut overlapping = 0;
+    let mut was_lookup = false;
     if state.login.as_ref().is_some_and(|login| !login.is_done()) {
         Box::pin(sasl::log_in(shard, &handle.socket, frames, state, None)).await?;
     }
@@ -324,6 +326,10 @@ async fn requests(
         }
         drop((frame, arrived));
         state.client.asks(&request.header);
+        let is_lookup = matches!(request.header.api, Api::Metadata | Api::FindCoordinator);
+        if std::mem::replace(&mut was_lookup, is_lookup) && is_lookup {
+            cut_off::asks_again(shard, &state.client);
+        }
         handle.may_hang.set(may_hang_after(request.header.api, &state.client));
         let row = request.header.api.row();
         if state.client.on_controller_listener && row.listener == wire::Listener::Broker {

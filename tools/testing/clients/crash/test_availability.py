@@ -168,9 +168,12 @@ def two_rooms(stack, folder, settings):
     return hosts
 
 
+@contextmanager
 def room_of_controller_is_lost(hosts):
     room = min(hosts.active_controller(), 2)  # Apache Kafka's active controller may be at the third site.
-    return hosts.network.cut([room], [3 - room, WITNESS, CLIENTS])
+    with hosts.network.cut([room], [3 - room, WITNESS, CLIENTS]):
+        yield
+        until(lambda: IS_KAFKA or hosts.active_controller() == 3 - room, what="that the other room has the active controller")
 
 
 FAULTS_OF_ROOMS = {
@@ -207,6 +210,18 @@ class TestTwoRooms:
         clients.wait_until_steady()
         clients.check_records()
         judge(f"{title}, controller {controller}", gaps, dict.fromkeys(LED_IN_ROOMS, 15))
+
+
+@only_flowstone
+def test_a_room_that_is_cut_off_does_not_keep_a_client_that_asks_for_leaders(run_folder):
+    """The client's broker leads nothing, and names its neighbour as the leader."""
+    with ExitStack() as stack:
+        hosts = two_rooms(stack, run_folder / "neighbour", {})
+        clients = stack.enter_context(closing(Clients(hosts.brokers[2], has_short_timeouts=True)))
+        clients.start_librdkafka(["in-2"])
+        for group in "ab":
+            clients.start_commits("in-2", group)
+        judge("a room is cut off", clients.gaps(hosts.network.cut([2], [1, WITNESS]), ["in-2"]), {"in-2": 20})
 
 
 @only_flowstone

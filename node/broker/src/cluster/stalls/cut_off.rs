@@ -91,3 +91,13 @@ pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [Metadata
         client.is_sent_away.set(true);
     }
 }
+
+/// A client has asked for a leader or a coordinator twice in a row. In a room that is cut off, the brokers would send it to each other
+/// for ever, so its connection is closed after the response. The `flowstone` command stays: it must be able to examine this room.
+pub fn asks_again(shard: &Shard, client: &Client) {
+    if shard.replicas.work.stalls.cut_off.get().is_some() && shard.view.config().settings.two_racks
+    {
+        let is_tool = client.software.borrow().as_ref().is_some_and(|it| it.0 == "flowstone-cli");
+        client.is_sent_away.set(!is_tool);
+    }
+}
