@@ -78,7 +78,8 @@ impl Checkpoints {
             (names::LOG_STARTS, &mut table.starts),
             (names::HIGH_WATERMARKS, &mut table.high_watermarks),
         ] {
-            if entries.iter().any(|entry| entry.name == name) {
+            // Apache Kafka creates the files empty.
+            if entries.iter().any(|entry| entry.name == name && entry.len > 0) {
                 let file = path.join(name);
                 match decode_offsets(&read_text(&file).await?) {
                     Ok(read) => *offsets = read.into(),
