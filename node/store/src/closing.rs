@@ -39,7 +39,7 @@ impl Store {
             }
         }
         inner.close().await;
-        let dir = &shard.config.dirs[inner.dir()];
+        let dir = inner.log_dir();
         if keep_free_percent.is_some() {
             dir.needs_recovery(&inner.topic, inner.partition.index);
         }
@@ -58,7 +58,7 @@ impl Store {
     async fn give_up(&self, log: &Log) -> Result<(), StorageError> {
         let (shard, inner) = (&self.0, &log.0);
         let delay = millis(log.config().file_delete_delay_ms);
-        let dir = &shard.config.dirs[inner.dir()];
+        let dir = inner.log_dir();
         dir.forget(&inner.topic, inner.partition.index);
         let retired = dir.retired_path(&inner.topic, inner.partition.index);
         if let Err(error) = fs::rename(&inner.path(), &retired).await {
@@ -90,7 +90,7 @@ impl Store {
         }
         shard.logs.borrow_mut().clear();
         for Log(log) in &logs {
-            shard.config.dirs[log.dir()].release(&log.topic, log.partition.index);
+            log.log_dir().release(&log.topic, log.partition.index);
         }
         shard.files.borrow_mut().forget(|_| true);
         results.into_iter().collect()

@@ -409,7 +409,7 @@ impl Log {
 
     /// The id of the log directory it is in.
     pub fn directory_id(&self) -> Uuid {
-        self.0.shard.config.dirs[self.0.dir()].directory_id()
+        self.0.log_dir().directory_id()
     }
 
     /// Its own directory.
@@ -441,7 +441,7 @@ impl Log {
         };
         self.0.note();
         self.0.watcher.start_raised();
-        let dir = &self.0.shard.config.dirs[self.0.dir()];
+        let dir = self.0.log_dir();
         dir.with_reserve(async || dir.checkpoint().await).await?;
         Ok(start)
     }
@@ -676,7 +676,7 @@ impl Inner {
 
     /// Notes these offsets: the recovery point, the log's start, the high watermark.
     pub fn note_offsets(&self, recovery_point: Offset, start: Offset, high_watermark: Offset) {
-        let dir = &self.shard.config.dirs[self.dir()];
+        let dir = self.log_dir();
         dir.note(&self.topic, self.partition.index, recovery_point, start, high_watermark);
         self.mark_changed(); // A truncation notes other offsets than the log has in the end.
     }

@@ -174,7 +174,7 @@ async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageEr
     let Some(sealed) = sealed else { return Ok(true) };
     let name = names::segment_file(sealed.next, FileKind::Snapshot);
     let store = async || write_file(&log.path(), &name, sealed.snapshot.clone()).await;
-    match log.shard.config.dirs[log.dir()].with_reserve(store).await {
+    match log.log_dir().with_reserve(store).await {
         Ok(()) => Ok(true),
         Err(error) if error.may_pass() => {
             warn!(log = %log.path().display(), %error, "expired segments not deleted yet: their producers must be stored first, and there is no space");

@@ -167,7 +167,7 @@ pub(crate) async fn prepare_to_keep(log: &Rc<Inner>, free_percent: i32) -> bool 
 
 /// Keeps the directory of this log, which is prepared and closed. Returns whether that has worked.
 pub(crate) async fn keep(log: &Inner) -> bool {
-    let dir = &log.shard.config.dirs[log.dir()];
+    let dir = log.log_dir();
     if let Err(error) = dir.keep(&log.topic, log.partition, true).await {
         warn!(log = %log.path().display(), %error, "cannot keep the log of a deleted topic");
         if error.is_failed_write() {

@@ -38,7 +38,7 @@ impl Pass<'_> {
     ) -> Result<(), Stop> {
         let (log, offsets) = (self.log, cleaned[0].base..group[group.len() - 1].end);
         // A replay writes by segment name and position: it would overwrite the cleaned segment.
-        log.shard.config.dirs[log.dir()].drop_old_journal().await?;
+        log.log_dir().drop_old_journal().await?;
         log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;
         if log.state.borrow().writer.base == offsets.end {
             // Otherwise the next start would append to the cleaned segment.

@@ -32,7 +32,7 @@ pub(super) async fn cut_to(
         (state.core.start(), state.high_watermark(), state.core.epochs.clone())
     };
     log.note_offsets(rest.end, start.min(rest.end), committed.min(to));
-    log.shard.config.dirs[log.dir()].checkpoint().await?;
+    log.log_dir().checkpoint().await?;
     epochs.truncate_from_end(rest.end);
     epochs.mark_dirty(); // A segment that ended had them stored with it, and perhaps goes unstored.
     if let Some(text) = epochs.take_dirty() {
@@ -77,7 +77,7 @@ pub(super) async fn remove_all(
     base: Offset,
     log_start: Offset,
 ) -> Result<(), StorageError> {
-    let dir = &log.shard.config.dirs[log.dir()];
+    let dir = log.log_dir();
     // What is left on the way ends at or behind this offset, or has no segment.
     let (start, holding) = {
         let state = log.state.borrow();

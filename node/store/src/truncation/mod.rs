@@ -219,7 +219,7 @@ pub async fn insist<T>(
 ) -> Result<T, StorageError> {
     let mut is_told = false;
     loop {
-        match log.shard.config.dirs[log.dir()].with_reserve(&step).await {
+        match log.log_dir().with_reserve(&step).await {
             Err(error) if error.may_pass() && !log.shard.closed.get() => {
                 log.state.borrow().must_go_on()?;
                 if !std::mem::replace(&mut is_told, true) {
