@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use flowstone_log::names::{self, Named};
 use flowstone_log::{FileKind, KeptLog};
@@ -20,7 +20,7 @@ use flowstone_types::{Offset, PartitionId, Uuid};
 use tracing::warn;
 
 use crate::config::LogSpec;
-use crate::dir::{FoundPartition, LogDir, distrust, is_cut_allowed};
+use crate::dir::{FoundPartition, LogDir, distrust, is_cut_allowed, lock};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
 use crate::log::{Health, Inner, State};
@@ -65,7 +65,7 @@ impl KeptLogs {
     }
 
     fn topics(&self) -> MutexGuard<'_, BTreeMap<Uuid, OfTopic>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

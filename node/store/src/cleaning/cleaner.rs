@@ -4,11 +4,13 @@
 //! would need many more passes. The mutex is held for a few instructions, never across an await.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use flowstone_runtime::{now, sleep};
 use flowstone_types::Instant;
+
+use crate::dir::lock;
 
 /// A pass that waits for its turn looks again after a tenth of the time so far, within these limits.
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(2);
@@ -172,7 +174,6 @@ impl Cleaner {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        // A panic ends the process; a poisoned lock is only ever seen on the way out.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
