@@ -3,8 +3,7 @@
 //! Kafka's metrics have the names that the usual exporters give Kafka's MBeans, in lower case, so dashboards
 //! and alerts work unchanged. Metrics that only Flowstone has begin with `flowstone_`.
 //!
-//! Each shard keeps its own counts. A scrape collects them (`scrape.rs`) and writes the text
-//! (`text.rs`).
+//! Each shard keeps its own counts. A scrape collects them (`scrape/`) and writes the text (`text.rs`).
 
 mod cleaner;
 pub mod ends;

@@ -1,7 +1,7 @@
 //! One client connection: reads requests, has them answered, and keeps the order of the replies.
 //!
-//! A request goes from here to `api::answer`, `api/<name>.rs`, `partition.rs` and the store. Its reply goes
-//! back through `replies.rs`.
+//! A request goes from here to `api::answer` and `api/<name>.rs`. node/shard has the handlers of Produce and Fetch, and
+//! `network/replies.rs`, which sends the replies.
 //!
 //! As in Kafka, the requests of a connection are handled one after the other. Only produce requests overlap:
 //! each is appended before the next is read, but the next does not wait for its flush. A follower's next request may end the

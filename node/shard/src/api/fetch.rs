@@ -1,6 +1,6 @@
 //! Fetch (key 1): returns records of the partitions that a consumer or a follower names, once there are enough.
 //!
-//! This file handles the protocol: names, sessions (KIP-227, `fetch/session.rs`), and what a response leaves
+//! This file handles the protocol: names, sessions (KIP-227), and what a response leaves
 //! out. `fetch/mod.rs` reads and waits.
 
 use super::call::{Answering, Call, Fetching, Response, without_successes};
