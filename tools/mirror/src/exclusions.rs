@@ -65,12 +65,14 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
     ) -> Result<(Exclusions, bool), Error> {
         let config = &self.config;
-        let stored = match stored(target, &config.policy.exclusions(), &config.group).await {
-            // A process that cannot store its exclusions warns of that.
-            Err(error)
-                if error.is(ErrorCode::UnknownTopicOrPartition)
-                    || error.is(ErrorCode::TopicAuthorizationFailed) =>
-            {
+        let topic = config.policy.exclusions();
+        let stored = match stored(target, &topic, &config.group).await {
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Exclusions::default(),
+            // The ACLs for an earlier release lack this topic, and must keep working.
+            Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
+                self.warn(format_args!(
+                    "this process could copy topics that another file has excluded. Allow it Read on {topic} in the target: {error}"
+                ));
                 Exclusions::default()
             }
             stored => stored?,
