@@ -3,7 +3,7 @@
 //! A Flowstone broker tells the incarnation id of each node. Apache Kafka and Flowstone 0.1.0 tell none. There, the evidence is
 //! a listener that has ended a connection, and accepts connections again.
 
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +22,8 @@ use crate::failure::Failure;
 const HELD_FOR: Duration = Duration::from_secs(1);
 /// A listener at its connection limit, or a proxy without a server, closes a new connection within this time.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
+/// The pause after a network fault.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Watches one node until it is dropped.
 pub struct Restart {
@@ -91,13 +93,25 @@ fn incarnation(node: Option<&flowstone_wire::nodes::Node>) -> Option<Uuid> {
 /// Keeps a connection until the listener ends or refuses one, or until nobody else has `has_stopped`.
 fn hold(first: TcpStream, address: &str, timeout: Duration, has_stopped: &Arc<AtomicBool>) {
     let mut stream = Ok(first);
-    while stream.as_ref().is_ok_and(|it| stays_open(it, HELD_FOR)) {
+    while !shows_stop(stream.as_ref()) {
         if Arc::strong_count(has_stopped) == 1 {
             return;
         }
         stream = connect(address, timeout);
     }
     has_stopped.store(true, Ordering::Relaxed);
+}
+
+/// Waits a moment for evidence. A timeout, a missing route or a failed lookup says nothing about the process.
+fn shows_stop(stream: Result<&TcpStream, &io::Error>) -> bool {
+    match stream.map_err(io::Error::kind) {
+        Ok(stream) => !stays_open(stream, HELD_FOR),
+        Err(ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) => true,
+        Err(_) => {
+            thread::sleep(RETRY_AFTER);
+            false
+        }
+    }
 }
 
 fn accepts(address: &str, timeout: Duration) -> bool {
@@ -107,4 +121,15 @@ fn accepts(address: &str, timeout: Duration) -> bool {
 fn stays_open(mut stream: &TcpStream, time: Duration) -> bool {
     let read = stream.set_read_timeout(Some(time)).and_then(|()| stream.read(&mut [0]));
     read.is_err_and(|it| matches!(it.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_network_fault_is_not_a_stop() {
+        let kinds = [ErrorKind::TimedOut, ErrorKind::HostUnreachable, ErrorKind::ConnectionRefused];
+        assert_eq!(kinds.map(|kind| shows_stop(Err(&io::Error::from(kind)))), [false, false, true]);
+    }
 }
