@@ -40,7 +40,13 @@ struct Parcel {
 
 /// Takes the logs out of the journal. Returns the moves that can go on, with [`give`] or [`cancel`].
 pub async fn prepare(shard: Rc<Shard>, mut moves: Vec<Move>) -> Vec<Move> {
-    moves.retain(|it| shard.replicas.find(it.id).is_some_and(|it| it.replica().may_change_shard()));
+    // Images and requests would wait for the commit of a slow disk.
+    moves.retain(|it| {
+        shard
+            .replicas
+            .find(it.id)
+            .is_some_and(|it| it.replica().may_change_shard() && !has_slow_disk(&shard, &it.log))
+    });
     let until = now().after(PREPARE_MAX);
     let prepared = shard.store.prepare_to_detach(logs(&shard, &moves), until).await;
     moves.retain(|it| prepared.contains(&it.id));
@@ -97,6 +103,10 @@ fn take(shard: &Rc<Shard>, from: usize, parcel: Parcel) {
         shard.replicas.attach(shard.node.id, &shard.store, partition, ack);
     }
     shares::attach(shard, parcel.shares);
+}
+
+fn has_slow_disk(shard: &Shard, log: &Log) -> bool {
+    shard.node.dirs.iter().any(|dir| dir.is_slow() && dir.directory_id() == log.directory_id())
 }
 
 fn logs(shard: &Shard, moves: &[Move]) -> Vec<Log> {
