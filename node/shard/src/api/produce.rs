@@ -315,7 +315,7 @@ pub async fn append_own(
             commit(appended, waits, until).await.map(drop)
         }
     };
-    shard.owners.all_settled().await;
+    shard.owners.settled(std::iter::once(id)).await;
     shard.call(shard.owners.of(id), work).await
 }
 

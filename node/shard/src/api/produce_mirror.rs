@@ -71,7 +71,7 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
         }
         with_room.append(&mut writes);
     }
-    shard.owners.all_settled().await;
+    shard.owners.settled(with_room.iter().map(|(_, it)| it.id)).await;
     let mut answers = Vec::new();
     for (owner, writes) in by_owner(shard, with_room) {
         let work = move |owner: &Rc<Shard>| {
