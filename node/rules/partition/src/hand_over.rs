@@ -8,7 +8,11 @@ impl<A, W> Replica<A, W> {
     pub fn may_change_shard(&self) -> bool {
         match &self.role {
             Role::Offline(_) => false,
-            Role::Leader(leader) => leader.isr.is_settled() && leader.unheard().next().is_none() && leader.cut_off.is_none(),
+            Role::Leader(leader) => {
+                leader.isr.is_settled()
+                    && leader.unheard().next().is_none()
+                    && leader.cut_off.is_none()
+            }
             Role::Follower(follower) => {
                 !matches!(follower.fetching, Fetching::AskingRange | Fetching::Truncating)
             }

@@ -254,7 +254,7 @@ mod tests {
     fn nothing_of_a_frame_is_kept() {
         let frame = Bytes::from(b"me, and a megabyte of records".to_vec());
         let header = RequestHeader {
-            api: flowstone_wire::Api::Produce,
+            api: Api::Produce,
             version: 9,
             correlation_id: 1,
             client_id: StrBytes::from_utf8(frame.slice(..2)).ok(),
