@@ -120,7 +120,16 @@ fn controller_address(settings: &mut Settings, id: &str) -> String {
 }
 
 /// The controller's listener name and one replica for the internal topics, as in the `server.properties` that Kafka ships.
-pub fn shipped_file(settings: &mut Settings) {
+pub fn shipped_file(settings: &mut Settings, warnings: &mut Vec<String>) {
+    let is_unset = |key: &&str| key.ends_with(".replication.factor") && settings.get(key).is_none();
+    let unset: Vec<_> = REPLICA_KEYS.into_iter().filter(is_unset).collect();
+    let is_broker = settings.get("process.roles") != Some("controller");
+    if is_broker && has_several_voters(settings) && !unset.is_empty() {
+        warnings.push(format!(
+            "the cluster has several nodes, but topics get one replica and are offline while its broker is down. Before clients connect, set {}",
+            unset.join(", ")
+        ));
+    }
     settings.fill("controller.listener.names", "CONTROLLER", DEFAULT);
     for key in REPLICA_KEYS {
         settings.fill(key, "1", DEFAULT);

@@ -81,7 +81,7 @@ pub fn plan(
     let is_alone = !has_roles && !defaults::has_several_voters(&settings);
     defaults::listeners(&mut settings);
     if !has_roles || is_bitnami {
-        defaults::shipped_file(&mut settings);
+        defaults::shipped_file(&mut settings, &mut warnings);
     }
     if !has_roles {
         defaults::combined_node(&mut settings, &mut warnings)?;

@@ -66,6 +66,18 @@ fn a_cluster_keeps_kafkas_replication_and_shares_a_cluster_id() {
 }
 
 #[test]
+fn one_replica_by_default_is_a_warning_with_several_voters() {
+    let warns = |variables: &str| {
+        let warnings = planned(&for_bitnami(variables), &[]).unwrap().warnings.concat();
+        warnings.contains("offsets.topic.replication.factor")
+    };
+    let several = format!("{KRAFT},2@b:9093");
+    assert!(warns(&several));
+    assert!(!warns(&format!("{several}|KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1")));
+    assert!(!warns(KRAFT));
+}
+
+#[test]
 fn one_broker_with_zookeeper_gets_a_controller_on_a_free_port() {
     let variables = "KAFKA_ZOOKEEPER_CONNECT=z:2181|KAFKA_BROKER_ID=0|KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://a:9093";
     assert_eq!(loaded(variables, &[]).unwrap().static_voters, [(0, "127.0.0.1".to_owned(), 9094)]);
