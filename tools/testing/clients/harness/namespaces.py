@@ -11,6 +11,8 @@ from contextlib import contextmanager
 
 CLIENTS = 100
 CLONE_NEWNET = 0x40000000
+OWN_NAMESPACE = "/proc/thread-self/ns/net"
+LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def address(host: int) -> str:
@@ -18,23 +20,36 @@ def address(host: int) -> str:
     return f"198.51.100.{host}"
 
 
-def new_namespace() -> int:
-    with subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
-        assert holder.stdout is not None
-        assert holder.stdout.readline(), "cannot make a network namespace"
-        return os.open(f"/proc/{holder.pid}/ns/net", os.O_RDONLY)
+def checked(result: int) -> None:
+    if result != 0:
+        raise OSError(ctypes.get_errno(), f"a network namespace needs root: {os.strerror(ctypes.get_errno())}")
 
 
 def enter(namespace: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(namespace, CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "cannot enter a network namespace")
+    checked(LIBC.setns(namespace, CLONE_NEWNET))
+
+
+@contextmanager
+def returning() -> Iterator[None]:
+    """Moves the thread back into its namespace at the end."""
+    with open(OWN_NAMESPACE, "rb") as before:
+        try:
+            yield
+        finally:
+            enter(before.fileno())
+
+
+def new_namespace() -> int:
+    with returning():
+        checked(LIBC.unshare(CLONE_NEWNET))
+        return os.open(OWN_NAMESPACE, os.O_RDONLY)
 
 
 class Network:
     """Hosts with numbers below CLIENTS. The kernel removes each namespace with its last process."""
 
     def __init__(self, hosts: Iterable[int]) -> None:
-        self.home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+        self.home = os.open(OWN_NAMESPACE, os.O_RDONLY)
         self.hosts = {host: new_namespace() for host in (CLIENTS, *hosts)}
         self.run(CLIENTS, "ip link add lan type bridge")
         for host in self.hosts:

@@ -6,7 +6,6 @@ last process. Creating them needs root, which may be that of a user namespace.
 
 import collections
 import contextlib
-import ctypes
 import fcntl
 import os
 import select
@@ -16,29 +15,13 @@ import threading
 import time
 from collections.abc import Iterator
 
-CLONE_NEWNET = 0x40000000
+from harness.namespaces import enter, new_namespace, returning
+
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
-OWN_NAMESPACE = "/proc/thread-self/ns/net"
 # Large packets keep the cost of the relay low.
 MTU = 60_000
 QUEUED_PACKETS = 10_000
 IDLE_SECONDS = 0.1
-LIBC = ctypes.CDLL(None, use_errno=True)
-
-
-def checked(result: int) -> None:
-    if result != 0:
-        raise OSError(ctypes.get_errno(), f"a network namespace needs root: {os.strerror(ctypes.get_errno())}")
-
-
-@contextlib.contextmanager
-def returning() -> Iterator[None]:
-    """Moves the thread back into its namespace at the end."""
-    with open(OWN_NAMESPACE, "rb") as before:
-        try:
-            yield
-        finally:
-            checked(LIBC.setns(before.fileno(), CLONE_NEWNET))
 
 
 class Site:
@@ -46,9 +29,8 @@ class Site:
 
     def __init__(self, address: str) -> None:
         self.address = address
-        with returning():
-            checked(LIBC.unshare(CLONE_NEWNET))
-            self.namespace = os.open(OWN_NAMESPACE, os.O_RDONLY)
+        self.namespace = new_namespace()
+        with self.entered():
             self.device = os.open("/dev/net/tun", os.O_RDWR)
             fcntl.ioctl(self.device, TUNSETIFF, struct.pack("16sH22x", b"wan", IFF_TUN | IFF_NO_PI))
             for line in ("link set lo up", f"address add {address}/24 dev wan", f"link set wan mtu {MTU} txqueuelen {QUEUED_PACKETS} up"):
@@ -58,7 +40,7 @@ class Site:
     def entered(self) -> Iterator[None]:
         """The sockets, threads and processes that this thread creates meanwhile are in the site."""
         with returning():
-            checked(LIBC.setns(self.namespace, CLONE_NEWNET))
+            enter(self.namespace)
             yield
 
 
