@@ -107,7 +107,7 @@ declare_packages() {
 
 copy_jars() {
   mvn -q -B -f "${pom:-$here/kafka/pom.xml}" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies "${@:2}" \
-    -DincludeScope=runtime -DoutputDirectory="$clients/$1" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
+    -DincludeScope=runtime -DoutputDirectory="$1" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
 }
 
 bring_jars() {
@@ -116,9 +116,9 @@ bring_jars() {
   say "Apache Kafka's jars from Maven Central into $clients/kafka"
   rm -rf "$clients/kafka"
   mkdir -p "$clients/kafka/runner"
-  copy_jars kafka/libs
-  copy_jars kafka/libs-3.9 -Dkafka.version=3.9.1
-  copy_jars kafka/libs-4.4 -Dkafka.version=4.4.0
+  copy_jars "$clients/kafka/libs"
+  copy_jars "$clients/kafka/libs-3.9" -Dkafka.version=3.9.1
+  copy_jars "$clients/kafka/libs-4.4" -Dkafka.version=4.4.0
   javac -nowarn -proc:none -d "$clients/kafka/runner" -cp "$clients/kafka/libs/*" "$here"/kafka/*.java
   mark_done "$stamp"
 }
@@ -129,7 +129,7 @@ bring_omb() {
   done_before "$stamp" && return
   say "the libraries of the OpenMessaging Benchmark from Maven Central into $clients/omb"
   rm -rf "$clients/omb"
-  copy_jars omb
+  copy_jars "$clients/omb"
   mark_done "$stamp"
 }
 
@@ -257,7 +257,7 @@ bring_containers() {
   [ -x "$tools/kubernetes/bin/helm" ] ||
     micromamba create -q -y -p "$tools/kubernetes" -c conda-forge docker-compose=5.5 kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 etcd
   rm -rf "$tools/testcontainers"
-  mvn -q -B -f "$here/containers/testcontainers/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$tools/testcontainers"
+  pom=$here/containers/testcontainers/pom.xml copy_jars "$tools/testcontainers"
   mark_done "$stamp"
 }
 
