@@ -8,11 +8,10 @@ import subprocess
 import sys
 from collections.abc import Callable
 from dataclasses import replace
-from itertools import zip_longest
 from pathlib import Path
 
 import rust
-from run import BUILD, REPO, Job, Run
+from run import BUILD, CPUS, REPO, Job, Run
 from totals import of_faults, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "testing" / "clients"
@@ -23,7 +22,7 @@ DEBUG, RELEASE, SEEDS = BUILD / "debug", BUILD / "release", BUILD / "seeds"
 PYTEST = [str(BUILD / "clients" / "venv" / "bin" / "pytest"), "-c", str(CLIENTS / "pytest.ini"), "--rootdir", str(CLIENTS), "-p", "no:cacheprovider"]
 IS_QUICK = bool(os.environ.get("QUICK"))
 # Most tests wait for a socket or a disk for a part of their time.
-TESTS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
+TESTS_AT_ONCE = 2 * CPUS
 
 GATE_MARKS = "not (jvm or timing or whole)"
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
@@ -141,14 +140,14 @@ def gate(run: Run) -> None:
     run.step(rust.BUILD_JOB)
     remove_test_data()
     tests = [test for test in rust.tests() if not test.is_timing]
-    run.steps("Rust tests", [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR] + runtime_on_epoll(tests), TESTS_AT_ONCE)
-    remove_test_data()
+    rust_tests = [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR] + runtime_on_epoll(tests)
     simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items() if count]
     simulators += [core_simulator(DEBUG, 0, GATE_CORE_SEEDS), *(test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR)]
     tools = [pytest(f"Tests of {name}", REPO / name, GATE_MARKS, PYTHONPATH=str(REPO / name)) for name in ("benches/compare", "tools/testing/gate")]
-    # A simulator never waits, so it uses the CPU time that the clients leave.
-    jobs = [job for pair in zip_longest([demo(DEBUG), *gate_clients(), *tools], simulators) for job in pair if job]
-    run.steps("Both simulators with fixed seeds, real clients without a JVM, and the demo", jobs, TESTS_AT_ONCE)
+    jobs = [*rust_tests, demo(DEBUG), *gate_clients(), *tools]
+    # A simulator never waits, so it uses the CPU time that the others leave.
+    run.steps("Rust tests, the demo, real clients without a JVM, and both simulators with fixed seeds", jobs, TESTS_AT_ONCE, beside=simulators)
+    remove_test_data()
 
 
 def docs(run: Run) -> None:

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 
 from totals import Totals, of_check
@@ -18,6 +19,7 @@ from totals import Totals, of_check
 REPO = Path(__file__).resolve().parents[3]
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 LOGS = BUILD / "test-logs"
+CPUS = len(os.sched_getaffinity(0))
 LINES_SHOWN = 120
 STEP_SECONDS_MAX = int(os.environ.get("STEP_MINUTES", "60")) * 60
 
@@ -60,14 +62,14 @@ class Run:
         """Runs one job. Raises StepFailed if it fails."""
         self.steps(job.name, [job])
 
-    def steps(self, title: str, jobs: Sequence[Job], at_once: int = 1) -> None:
-        """Runs the jobs in their order, `at_once` at the same time. Raises StepFailed if one fails."""
+    def steps(self, title: str, jobs: Sequence[Job], at_once: int = 1, beside: Sequence[Job] = ()) -> None:
+        """Runs the jobs in their order, `at_once` at the same time, and one job of `beside` for each CPU. Raises StepFailed if one fails."""
         print(f"== {title}", flush=True)
         began, totals = time.monotonic(), Totals()
         self.stopping.clear()
-        with ThreadPoolExecutor(at_once) as pool:
+        with ThreadPoolExecutor(at_once) as pool, ThreadPoolExecutor(CPUS) as second:
             try:
-                for result in pool.map(self.perform, jobs):
+                for result in chain(pool.map(self.perform, jobs), second.map(self.perform, beside)):
                     totals.add(result)
             except KeyboardInterrupt:
                 self.stopping.set()

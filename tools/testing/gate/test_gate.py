@@ -47,6 +47,13 @@ def test_a_failure_ends_a_step_unless_the_run_keeps_going(keep_going, checks):
     assert run.totals == Totals(failed=1, checks=checks)
 
 
+def test_a_job_beside_the_others_fails_the_step():
+    run = Run(keep_going=True)
+    with pytest.raises(StepFailed):
+        run.steps("two jobs", [Job("gate passes", ["true"])], beside=[Job("gate fails", ["false"])])
+    assert run.totals == Totals(failed=1, checks=1)
+
+
 def test_a_job_that_hangs_fails():
     with pytest.raises(StepFailed):
         Run(keep_going=False).step(Job("gate hangs", [sys.executable, "-c", "import signal; signal.pause()"], seconds_max=0))
