@@ -27,6 +27,8 @@ pub const DATA: &str = "/data";
 const FAR_APART: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 /// Virtual time of each life; long enough for its writers.
 const LIFE: Duration = Duration::from_secs(3);
+/// Each writer pauses once for so long, so that its later batches find a file of the journal.
+const JOURNAL_MADE_WITHIN: Duration = Duration::from_millis(60);
 
 /// When a world begins, by its wall clock.
 const BEGAN_MS: i64 = 1_763_683_200_000;
@@ -436,6 +438,9 @@ async fn write(books: &Rc<Books>, store: &Store, partition: u32, opened: (Log, R
     let mut left = plan.batches;
     while left > 0 {
         sleep(Duration::from_micros(random_u64() % 8_000)).await;
+        if left == plan.batches * 2 / 3 {
+            sleep(JOURNAL_MADE_WITHIN).await;
+        }
         if plan.deletes && random_u64().is_multiple_of(40) {
             // The controller's decision comes first; then the partition goes, and another comes.
             books.note(partition, |known| {
