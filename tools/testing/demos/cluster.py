@@ -225,7 +225,7 @@ def main() -> None:
     try:
         with (folder / "tools.log").open("wb") as log:
             tools = Tools(log)
-        cluster = Cluster(folder, tools)
+        cluster = Cluster(folder, tools, {"offsets.topic.replication.factor": "3"})
         failures = show(cluster, mounts)
     except (Wrong, AssertionError, BrokerDied, KafkaException, subprocess.SubprocessError) as error:
         failures = [str(error)]
