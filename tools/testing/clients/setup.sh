@@ -286,6 +286,14 @@ bring_released() {
   mark_done "released-$commit"
 }
 
+# Debian 12's valgrind stops all threads while one waits in io_uring_enter, so the daemon can hang at its start.
+bring_valgrind() {
+  [ -x "$build/tools/valgrind/bin/valgrind" ] && return
+  command -v micromamba >/dev/null || { say "no micromamba on this machine: if the daemon hangs under $(valgrind --version), install valgrind 3.27"; return; }
+  say "valgrind 3.27 into $build/tools"
+  micromamba create -q -y -p "$build/tools/valgrind" -c conda-forge valgrind=3.27
+}
+
 bring_inferno() {
   [ -x "$build/tools/bin/inferno-flamegraph" ] && return
   say "inferno, which draws flame graphs, into $build/tools (a minute or two, once)"
@@ -295,5 +303,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | valgrind | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done

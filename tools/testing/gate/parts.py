@@ -178,7 +178,8 @@ def seeds(run: Run) -> None:
 def instructions(run: Run) -> None:
     run.step(setup("valgrind", "python"))
     run.step(build("release", "micro", "blast", "broker", "cli"))
-    run.step(Job("Instructions of a produce and a fetch", [RELEASE / "flowstone-instructions"]))
+    path = {"PATH": f"{BUILD / 'tools' / 'valgrind' / 'bin'}:{os.environ['PATH']}"}
+    run.step(Job("Instructions of a produce and a fetch", [RELEASE / "flowstone-instructions"], env=path))
     budget = [BUILD / "clients" / "venv" / "bin" / "python", REPO / "benches" / "compare" / "budget.py"]
     programs = {"FLOWSTONED": str(RELEASE / "flowstoned"), "BLAST": str(RELEASE / "flowstone-blast")}
     run.step(Job("Commits, wake-ups and fetches of a request with 16 shards", budget, env=programs))

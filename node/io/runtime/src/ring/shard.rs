@@ -89,7 +89,11 @@ pub(crate) fn shard_count() -> usize {
 
 pub(crate) fn busy_nanos() -> u64 {
     // The thread's CPU time. It includes the kernel's work in our system call.
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    // rustix would read the vDSO, which valgrind unmaps.
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call writes only `time`.
+    let status = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    assert_eq!(status, 0, "every thread has a CPU clock");
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
