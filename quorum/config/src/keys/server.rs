@@ -487,7 +487,7 @@ typed_keys! {
     "flowstone.broker.disconnect.grace.ms" broker_disconnect_grace_ms: i32 = "500", at_least(1), ReadOnly,
         "Time after which the controller fences a broker that alone has lost all its connections, to the controller and to other brokers, if none comes back; broker.session.timeout.ms is the limit all the same.";
     "flowstone.silence.ms" silence_ms: i32 = "1000", at_least(0), ClusterWide,
-        "Time after which a silent follower, or a replica on a slow disk, leaves the ISR if enough other replicas are healthy. With 0, only Kafka's timeouts apply, and a leader that is cut off keeps its clients waiting.";
+        "Time after which a silent follower, or a replica on a slow disk, leaves the ISR if enough other replicas are healthy. Values from 1 to 99 count as 100. With 0, only Kafka's timeouts apply, and a leader that is cut off keeps its clients waiting.";
     "flowstone.two.racks" two_racks: bool = "false", ANY, ClusterWide,
         "Whether lagging replicas of other racks stay in the ISR while they make progress, if the ISR would otherwise be in one rack.";
     "flowstone.controller.witness" controller_witness: bool = "false", ANY, ReadOnly,
