@@ -3,7 +3,7 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::kept_logs;
 use flowstone_base::refusal::Refusal;
-use flowstone_runtime::now;
+use flowstone_runtime::{IoInterface, io_in_use, now};
 use flowstone_shard::shard::Shard;
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
@@ -116,11 +116,13 @@ async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
 }
 
 fn io_choice(broker: i32) -> Symptom {
-    let io = flowstone_runtime::io_in_use();
-    let (kind, text) = match (io.refusal, io.name) {
+    let io = io_in_use();
+    let (kind, text) = match (io.refusal, io.interface) {
         (Some(why), _) => (Kind::UringRefused, why.to_string()),
-        (None, "epoll") => (Kind::IoAsWanted, "epoll, because flowstone.io=epoll".to_owned()),
-        (None, _) => (Kind::IoAsWanted, "io_uring".to_owned()),
+        (None, IoInterface::Epoll) => {
+            (Kind::IoAsWanted, "epoll, because flowstone.io=epoll".to_owned())
+        }
+        (None, IoInterface::Uring) => (Kind::IoAsWanted, "io_uring".to_owned()),
     };
     Symptom { kind: kind as i8, subject: format!("broker {broker}"), text, ..Symptom::default() }
 }

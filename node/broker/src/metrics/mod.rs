@@ -566,7 +566,7 @@ metrics! {
         "The running version, as a label; always 1." = |_, out| out.put(&[flowstone_base::version::current()], 1);
     Gauge "flowstone_io_info" [io, cause]
         "Whether the node uses uring or epoll, and the cause of epoll; always 1." =
-        |_, out| out.put(&[io_in_use().name, io_in_use().cause], 1);
+        |_, out| out.put(&[io_in_use().interface.name(), io_in_use().cause], 1);
     Gauge "flowstone_fips_approved" [module, version, certificate]
         "1 if a FIPS module with a known certificate does all cryptography; the labels name it." =
         |_, out| fips_module(out);

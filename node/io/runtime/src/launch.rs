@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 
 pub(crate) use io_choice::ring_if_chosen;
-pub use io_choice::{Io, IoInUse, io_in_use, set_io};
+pub use io_choice::{Io, IoInUse, IoInterface, io_in_use, set_io};
 pub(crate) use probe::NO_THREAD;
 pub use probe::{Host, Limits, ProbeError, probe};
 pub use topology::Topology;

@@ -54,8 +54,8 @@ pub mod sim;
 pub use file::{DirEntry, File, OpenOptions, Space, fs};
 pub use guarded_clock::guarded_clock;
 pub use launch::{
-    Host, Io, IoInUse, Limits, Plan, ProbeError, Topology, io_in_use, launch, launch_unpinned,
-    probe, set_io,
+    Host, Io, IoInUse, IoInterface, Limits, Plan, ProbeError, Topology, io_in_use, launch,
+    launch_unpinned, probe, set_io,
 };
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{

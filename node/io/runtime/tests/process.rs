@@ -184,7 +184,7 @@ fn check_refusal(words: &str, cause: &str) {
     assert!(error.contains(words) && error.contains("flowstone.io=auto"), "{error}");
     set_io(Io::Auto);
     on_one_shard(|| sleep(Duration::from_micros(10)));
-    assert_eq!((io_in_use().name, io_in_use().cause), ("epoll", cause));
+    assert_eq!((io_in_use().interface.name(), io_in_use().cause), ("epoll", cause));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn epoll_sleeps_on_a_kernel_without_exact_waits() {
         sleep(Duration::from_millis(3)).await;
         assert_eq!(offload(|| 7).await, 7);
     });
-    assert_eq!((io_in_use().name, io_in_use().cause), ("epoll", "configured"));
+    assert_eq!((io_in_use().interface.name(), io_in_use().cause), ("epoll", "configured"));
 }
 
 /// A pipe to which nobody writes does not open, as no file does on a disk that hangs.
@@ -276,7 +276,7 @@ fn uring_is_used_whatever_the_kernels_version() {
     assert!(unsafe { libc::personality(UNAME26) } >= 0);
     assert!(probe().unwrap().kernel.starts_with("2.6."));
     on_one_shard(|| async {});
-    assert_eq!(io_in_use().name, "uring");
+    assert_eq!(io_in_use().interface.name(), "uring");
 }
 
 /// A sandbox may forbid only one of the three calls.

@@ -29,11 +29,30 @@ pub enum Io {
     Epoll,
 }
 
+/// The kernel interface with which a shard performs I/O.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum IoInterface {
+    /// io_uring.
+    Uring,
+    /// epoll, and threads for files.
+    Epoll,
+}
+
+impl IoInterface {
+    /// Its name in logs and metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Uring => "uring",
+            Self::Epoll => "epoll",
+        }
+    }
+}
+
 /// How the shards of this process perform I/O.
 #[derive(Clone, Copy, Debug)]
 pub struct IoInUse {
-    /// `uring`, or `epoll` if any shard uses that.
-    pub name: &'static str,
+    /// It is epoll if any shard uses that.
+    pub interface: IoInterface,
     /// The cause of `epoll` in one word. Empty with `uring`.
     pub cause: &'static str,
     /// Why io_uring was refused, with the remedy.
@@ -55,7 +74,7 @@ pub fn io_in_use() -> IoInUse {
     let refusal = REFUSAL.get();
     let cause = match refusal {
         None if wanted() == Io::Epoll => "configured",
-        None => return IoInUse { name: "uring", cause: "", refusal },
+        None => return IoInUse { interface: IoInterface::Uring, cause: "", refusal },
         Some(E::Kernel { .. } | E::IoUringMissing | E::IoUringTooOld) => "kernel",
         Some(E::IoUringDisabled { .. }) => "sysctl",
         Some(E::IoUringForbidden | E::IoUringHidden) => "seccomp",
@@ -63,7 +82,7 @@ pub fn io_in_use() -> IoInUse {
         Some(E::LockedMemory { .. }) => "locked_memory",
         Some(E::NoMemory | E::NoThread | E::OpenFiles { .. } | E::Other { .. }) => "other",
     };
-    IoInUse { name: "epoll", cause, refusal }
+    IoInUse { interface: IoInterface::Epoll, cause, refusal }
 }
 
 /// Opens the ring for one of `shards` shards. `open` takes its number of entries. Returns `None` if the shard is to use epoll.
@@ -71,7 +90,7 @@ pub(crate) fn ring_if_chosen<T>(
     shards: usize,
     open: fn(u32) -> io::Result<T>,
 ) -> Result<Option<T>, ProbeError> {
-    if io_in_use().name == "epoll" {
+    if io_in_use().interface == IoInterface::Epoll {
         return Ok(None);
     }
     let opened = match entries_that_fit(shards) {
@@ -96,7 +115,8 @@ fn entries_that_fit(shards: usize) -> u64 {
 
 /// Logs the choice.
 pub(super) fn announce(shards: usize) {
-    let IoInUse { name: io, cause, refusal } = io_in_use();
+    let IoInUse { interface, cause, refusal } = io_in_use();
+    let io = interface.name();
     if let Some(why) = refusal {
         warn!(io, cause, "using epoll, which is as durable as io_uring but slower; {why}");
     } else if wanted() == Io::Epoll {
