@@ -1,6 +1,7 @@
 //! Who the client of a connection is, and the decisions that are cached for the client.
 
 use crate::policy::remembered::Remembered;
+use crate::software::Software;
 use flowstone_access::Claims;
 use flowstone_controller::ConnectionId;
 use flowstone_types::Uuid;
@@ -38,7 +39,7 @@ pub struct Identity {
     /// What the policy has answered about it.
     pub remembered: RefCell<Remembered>,
     /// The name and version of its software (KIP-511).
-    pub software: RefCell<Option<Box<(String, String)>>>,
+    pub software: RefCell<Option<Box<Software>>>,
     /// API key and correlation id of its last request.
     pub asked: Cell<(i16, i32)>,
     /// `client.id` of its last request.
@@ -72,6 +73,11 @@ impl Identity {
             version: 0,
             writable: WritableTopics::default(),
         }
+    }
+
+    /// Whether it has named its software, and that passes `test`.
+    pub fn runs(&self, test: impl FnOnce(&Software) -> bool) -> bool {
+        self.software.borrow().as_deref().is_some_and(test)
     }
 
     /// Notes the claims of its token. Each login calls this, also one that renews a session.

@@ -16,6 +16,7 @@ pub mod login;
 pub mod permissions;
 pub mod policy;
 pub mod principal;
+pub mod software;
 mod state;
 pub mod tls;
 

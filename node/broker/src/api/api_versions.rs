@@ -5,6 +5,7 @@ use crate::cluster::node_apis::PEER_APIS;
 use flowstone_audit::kept;
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{FEATURES, Feature, KRAFT_VERSION, METADATA_VERSION};
+use flowstone_security::software::Software;
 use flowstone_wire::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use flowstone_wire::{
     ErrorCode, FinalizedFeature, ReplyTo, RequestHeader, SupportedFeature, VersionsAnswer,
@@ -25,7 +26,9 @@ impl Respond for ApiVersionsRequest {
             &RequestHeader { api, version: client.version, correlation_id, client_id: None };
         if !request.client_software_name.is_empty() {
             let (name, version) = (&request.client_software_name, &request.client_software_version);
-            client.software.replace(Some(Box::new((kept(name), kept(version)))));
+            client
+                .software
+                .replace(Some(Box::new(Software { name: kept(name), version: kept(version) })));
         }
         // The address of a broker may belong to another node now (KIP-1242). As in Kafka, controllers do not check that.
         if let Some(cluster_id) = &request.cluster_id

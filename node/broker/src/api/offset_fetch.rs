@@ -13,7 +13,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
-use flowstone_shard::cluster::lost_coordinators::is_librdkafka;
+use flowstone_security::software::Software;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::offset_fetch_request::{
@@ -75,12 +75,7 @@ impl Respond for OffsetFetchRequest {
                 tell(&image, version, found(group, topics), left_out)
             }
             Err(error @ (Error::NotCoordinator | Error::CoordinatorNotAvailable))
-                if require_stable
-                    && client
-                        .software
-                        .borrow()
-                        .as_ref()
-                        .is_some_and(|it| is_librdkafka(&it.0, &it.1)) =>
+                if require_stable && client.runs(Software::is_librdkafka) =>
             {
                 to_be_repeated(&image, version, group).with_error_code(code(Some(error)))
             }

@@ -26,7 +26,8 @@ pub fn document(client: &Identity, protocol: SecurityProtocol, question: Questio
     let header_version =
         Api::from_key(key).map_or(2, |api| api.request_header_version(client.version));
     let software = client.software.borrow();
-    let (software, version) = software.as_deref().map_or(("unknown", "unknown"), |(a, b)| (a, b));
+    let (software, version) =
+        software.as_deref().map_or(("unknown", "unknown"), |it| (&it.name, &it.version));
     let input = json!({
         "action": {
             "operation": constant(question.operation),

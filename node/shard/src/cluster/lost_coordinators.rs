@@ -53,37 +53,5 @@ impl LostCoordinators {
 #[inline]
 pub fn may_hang_after(api: Api, client: &Identity) -> bool {
     matches!(api, Api::AddOffsetsToTxn)
-        && client.software.borrow().as_ref().is_some_and(|it| is_affected(&it.0, &it.1))
-}
-
-/// Whether the software that ApiVersions names may have the fault. Bindings have their own names and version numbers.
-fn is_affected(name: &str, version: &str) -> bool {
-    if name == "librdkafka" {
-        let numbers = version.trim_start_matches('v').split('.');
-        return numbers.map(|it| it.parse().unwrap_or(u32::MAX)).ge(AFFECTED_SINCE);
-    }
-    is_librdkafka(name, version)
-}
-
-/// Whether the software that ApiVersions names is librdkafka or one of its bindings.
-pub fn is_librdkafka(name: &str, version: &str) -> bool {
-    name.starts_with("confluent-kafka") || name.contains("rdkafka") || version.contains("rdkafka")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_affected;
-
-    #[test]
-    fn only_librdkafka_and_its_bindings_are_affected() {
-        for (name, version, want) in [
-            ("librdkafka", "2.10.0", true),
-            ("librdkafka", "2.8.0", false),
-            ("confluent-kafka-python", "2.16.0-rdkafka-2.16.0", true),
-            ("apache-kafka-java", "4.3.1", false),
-            ("kgo", "1.22.2", false),
-        ] {
-            assert_eq!(is_affected(name, version), want, "{name} {version}");
-        }
-    }
+        && client.runs(|it| it.may_be_librdkafka_since(AFFECTED_SINCE))
 }

@@ -172,7 +172,7 @@ impl Client {
                 client_id: self.id.as_deref().unwrap_or_default().to_owned(),
                 software: software
                     .as_ref()
-                    .map(|it| format!("{} {}", it.0, it.1))
+                    .map(|it| format!("{} {}", it.name, it.version))
                     .unwrap_or_default(),
                 host: self.address.ip().to_string(),
                 ..User::default()

@@ -2,6 +2,7 @@
 
 use super::timing::in_force;
 use flowstone_runtime::now;
+use flowstone_security::software::Software;
 use flowstone_shard::network::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_store::LogDir;
@@ -97,7 +98,6 @@ pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [Metadata
 pub fn asks_again(shard: &Shard, client: &Client) {
     if shard.replicas.work.stalls.cut_off.get().is_some() && shard.view.config().settings.two_racks
     {
-        let is_tool = client.software.borrow().as_ref().is_some_and(|it| it.0 == "flowstone-cli");
-        client.is_sent_away.set(!is_tool);
+        client.is_sent_away.set(!client.runs(Software::is_flowstone_command));
     }
 }
