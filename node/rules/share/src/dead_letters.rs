@@ -40,6 +40,9 @@ pub struct DeadLetters {
 impl SharePartition {
     /// The records that wait, in the order of their offsets. Their dead letters may be written once [`Self::version`] is stored.
     pub fn dead_letters(&self, limits: &Limits) -> Vec<DeadLetters> {
+        if !self.has_dead_letters() {
+            return Vec::new();
+        }
         let waiting = self.spans.iter().filter_map(|span| {
             let State::Archiving { is_rejected } = span.state else { return None };
             let is_at_limit = !is_rejected && span.deliveries >= limits.deliveries_max;
@@ -51,7 +54,7 @@ impl SharePartition {
 
     /// Whether a record waits for its dead letter.
     pub fn has_dead_letters(&self) -> bool {
-        self.spans.iter().any(|span| span.state.is_archiving())
+        self.spans.has_archiving()
     }
 
     /// Archives the records of `waiting` below `end`, and removes them from that list. Returns their number.

@@ -60,12 +60,14 @@ impl Span {
 #[derive(Debug)]
 pub(crate) struct Spans {
     start: i64,
-    spans: VecDeque<Span>,
+    list: VecDeque<Span>,
+    /// Whether a span was archiving at the last [`Spans::tidy`], which ends each change of states.
+    has_archiving: bool,
 }
 
 impl Spans {
     pub fn new(start: i64) -> Self {
-        Self { start, spans: VecDeque::new() }
+        Self { start, list: VecDeque::new(), has_archiving: false }
     }
 
     pub fn start(&self) -> i64 {
@@ -74,20 +76,24 @@ impl Spans {
 
     /// The first offset that is not in flight.
     pub fn end(&self) -> i64 {
-        self.spans.back().map_or(self.start, |span| span.end)
+        self.list.back().map_or(self.start, |span| span.end)
+    }
+
+    pub fn has_archiving(&self) -> bool {
+        self.has_archiving
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Span> {
-        self.spans.iter()
+        self.list.iter()
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Span> {
-        self.spans.iter_mut()
+        self.list.iter_mut()
     }
 
     /// The spans that have an offset of `range`.
     pub fn overlapping(&self, range: Range<i64>) -> impl Iterator<Item = &Span> {
-        let after = self.spans.range(self.spans.partition_point(|span| span.end <= range.start)..);
+        let after = self.list.range(self.list.partition_point(|span| span.end <= range.start)..);
         after.take_while(move |span| span.first.max(range.start) < range.end)
     }
 
@@ -95,17 +101,17 @@ impl Spans {
     pub fn cut(&mut self, range: Range<i64>) -> impl Iterator<Item = &mut Span> {
         let first = self.split_at(range.start);
         let end = self.split_at(range.end.max(range.start));
-        self.spans.range_mut(first..end)
+        self.list.range_mut(first..end)
     }
 
     /// Returns the index of the first span from `offset` on.
     fn split_at(&mut self, offset: i64) -> usize {
-        let at = self.spans.partition_point(|span| span.end <= offset);
-        match self.spans.get_mut(at) {
+        let at = self.list.partition_point(|span| span.end <= offset);
+        match self.list.get_mut(at) {
             Some(span) if span.first < offset => {
                 let rest = Span { first: offset, ..*span };
                 span.end = offset;
-                self.spans.insert(at + 1, rest);
+                self.list.insert(at + 1, rest);
                 at + 1
             }
             Some(_) | None => at,
@@ -117,20 +123,20 @@ impl Spans {
         let first = self.end();
         if first < end {
             let state = State::Available;
-            self.spans.push_back(Span { first, end, state, deliveries: 0, is_dirty: false });
+            self.list.push_back(Span { first, end, state, deliveries: 0, is_dirty: false });
         }
     }
 
     /// Forgets the offsets below `start`.
     pub fn raise_start(&mut self, start: i64) {
         let below = self.split_at(start);
-        self.spans.drain(..below);
+        self.list.drain(..below);
         self.start = self.start.max(start);
     }
 
     /// Moves the start offset past the records that are done.
     pub fn advance(&mut self) {
-        while let Some(done) = self.spans.pop_front_if(|span| span.state.is_done()) {
+        while let Some(done) = self.list.pop_front_if(|span| span.state.is_done()) {
             self.start = done.end;
         }
     }
@@ -138,17 +144,19 @@ impl Spans {
     /// Advances, and merges neighbours in the same state.
     pub fn tidy(&mut self) {
         self.advance();
+        self.has_archiving = self.list.front().is_some_and(|span| span.state.is_archiving());
         let mut kept = 0;
-        for at in 1..self.spans.len() {
-            let (span, last) = (self.spans[at], &mut self.spans[kept]);
+        for at in 1..self.list.len() {
+            let (span, last) = (self.list[at], &mut self.list[kept]);
             if (last.state, last.deliveries) == (span.state, span.deliveries) {
                 last.end = span.end;
                 last.is_dirty |= span.is_dirty;
             } else {
                 kept += 1;
-                self.spans[kept] = span;
+                self.has_archiving |= span.state.is_archiving();
+                self.list[kept] = span;
             }
         }
-        self.spans.truncate(kept + 1);
+        self.list.truncate(kept + 1);
     }
 }

@@ -44,6 +44,20 @@ fn a_record_is_archiving_until_its_own_dead_letter_is_written() {
 }
 
 #[test]
+fn dead_letters_are_noticed_at_any_place_until_they_are_written() {
+    for offset in 0..3 {
+        let mut sut = SharePartition::load(0, &[batch(offset, offset, 0, 1)]);
+        let ask = Ask { holder: Holder(1), records_max: 3, is_strict: true };
+        sut.acquire(0, &[LogBatch { offsets: 0..3, is_deliverable: true }], ask, &LIMITS, at(0));
+        assert!(!sut.has_dead_letters());
+        sut.release(ask.holder, &LIMITS);
+        assert!(sut.has_dead_letters());
+        assert_eq!(sut.archive_dead_letters(&mut sut.dead_letters(&LIMITS), 3), 1);
+        assert!(!sut.has_dead_letters());
+    }
+}
+
+#[test]
 fn a_deleted_record_still_gets_its_dead_letter() {
     let mut sut = SharePartition::load(0, &[batch(2, 2, 3, 1)]);
     sut.follow_log_start(10);
