@@ -27,9 +27,7 @@ pub async fn detach(
     loop {
         left.retain(|key| {
             let Ok(Some(led)) = leader::find(shard, key) else { return false };
-            // The table, its task and `led` refer to it. Any other reference is that of a request.
-            let is_unused = Rc::strong_count(&led) == 3;
-            let Some(share) = is_unused.then(|| led.detach()).flatten() else { return true };
+            let Some(share) = led.detach() else { return true };
             all.borrow_mut().remove(key);
             detached.push(share);
             false

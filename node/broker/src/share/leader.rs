@@ -10,7 +10,7 @@ use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::Wake;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
 use flowstone_shard::shard::Shard;
-use flowstone_shard::share::partitions::{Led, SHARE_PARTITIONS_MAX};
+use flowstone_shard::share::partitions::{InUse, Led, SHARE_PARTITIONS_MAX};
 use flowstone_shard::share::settings::{Delivery, GroupSettings, Reset};
 use flowstone_share::{Exhausted, Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
 use flowstone_types::{Instant, Offset, Timestamp};
@@ -42,11 +42,11 @@ pub fn enter(
     key: &Key,
     holder: Holder,
     delivery: Delivery,
-) -> Result<Rc<Led>, Refusal> {
+) -> Result<InUse, Refusal> {
     if let Some(led) = find(shard, key)? {
         led.delivery.set(delivery);
         led.enter(holder);
-        return Ok(led);
+        return Ok(InUse::new(led));
     }
     if shard.shares.led.borrow().len() >= SHARE_PARTITIONS_MAX {
         let message =
@@ -59,7 +59,7 @@ pub fn enter(
     }
     led.enter(holder);
     spawn(run(Rc::clone(shard), Rc::clone(&led)));
-    Ok(led)
+    Ok(InUse::new(led))
 }
 
 /// The task of a share partition.

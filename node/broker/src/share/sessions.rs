@@ -5,7 +5,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::{deadline, now};
 use flowstone_shard::shard::Shard;
-use flowstone_shard::share::partitions::Led;
+use flowstone_shard::share::partitions::InUse;
 use flowstone_shard::share::settings::Delivery;
 use flowstone_share::{
     AckError, Acknowledgements, Holder, Key, Session, SessionKey, Sessions, Text, Version,
@@ -114,7 +114,7 @@ fn apply(
     holder: Holder,
     delivery: Delivery,
     acknowledgements: &Acknowledgements,
-) -> Result<(Rc<Led>, Version), Refusal> {
+) -> Result<(InUse, Version), Refusal> {
     let led = find(shard, key)?.ok_or_else(|| refusal_of(AckError::NotAcquired))?;
     let applied = led.with(|core| {
         let before = core.start_offset();
@@ -127,7 +127,7 @@ fn apply(
     });
     let version = applied?.unwrap_or(Err(AckError::NotAcquired)).map_err(refusal_of)?;
     led.changed.notify_all();
-    Ok((led, version))
+    Ok((InUse::new(led), version))
 }
 
 /// Kafka's error for acknowledgements that are refused.

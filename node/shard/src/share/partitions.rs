@@ -14,6 +14,7 @@ use flowstone_types::LeaderEpoch;
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::rc::Rc;
 
 /// The size of a record until the first read. The default of 500 records for a fetch then reads 1 MiB.
@@ -72,6 +73,33 @@ pub struct Led {
     pub reading: Semaphore,
     /// The average size of a record in the last read.
     pub record_bytes: Cell<usize>,
+    /// The number of its [`InUse`] values.
+    requests: Cell<usize>,
+}
+
+/// A share partition that a request works on. It stays on its shard meanwhile.
+pub struct InUse(Rc<Led>);
+
+impl InUse {
+    /// Counts a request until the value is dropped.
+    pub fn new(led: Rc<Led>) -> Self {
+        led.requests.update(|count| count + 1);
+        Self(led)
+    }
+}
+
+impl Deref for InUse {
+    type Target = Led;
+
+    fn deref(&self) -> &Led {
+        &self.0
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.0.requests.update(|count| count - 1);
+    }
 }
 
 /// A share partition between two shards. All of its changes are stored.
@@ -108,14 +136,15 @@ impl Led {
             settled: Notify::new(),
             reading: Semaphore::new(1),
             record_bytes: Cell::new(RECORD_BYTES_ASSUMED),
+            requests: Cell::new(0),
         }
     }
 
-    /// Takes its state out and ends its task, if it serves and all of its changes and dead letters are stored.
+    /// Takes its state out and ends its task, if it serves, no request works on it, and all of its changes and dead letters are stored.
     pub fn detach(&self) -> Option<DetachedShare> {
         let is_done =
             self.with(|core| core.version() == self.stored.get() && !core.has_dead_letters());
-        if !matches!(is_done, Ok(Some(true))) {
+        if self.requests.get() > 0 || !matches!(is_done, Ok(Some(true))) {
             return None;
         }
         let ended = State::Ended(ErrorCode::NotLeaderOrFollower.into());

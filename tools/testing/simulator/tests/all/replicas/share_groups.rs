@@ -231,3 +231,23 @@ fn records_keep_their_locks_when_their_partition_changes_its_shard() {
         assert!(cluster.control.trace().matches("moved=1").count() > 1);
     });
 }
+
+/// A move is due at any time, also while a request waits for the share coordinator.
+#[test]
+fn a_share_partition_that_is_always_in_use_changes_its_shard_between_requests() {
+    let moving = "flowstone.shards=3\nflowstone.shard.placement=random\n";
+    Cluster::with_properties(&[ONE_COORDINATOR, moving].concat(), |cluster, _| async move {
+        cluster.place("t", &[4]).await;
+        assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
+        let partition = ShareConsumer::default().assigned(&cluster, 0).await;
+        let mut session = Session::new(&cluster, 4, partition).await;
+        assert_eq!(session.fetch_through(0).await, [0]);
+        cluster.control.keep_trace(usize::MAX);
+        for offset in 1..100 {
+            assert!(cluster.produce(10).await);
+            assert_eq!(session.fetch().await, [offset]);
+            session.acknowledge(&[offset - 1], ACCEPT).await;
+        }
+        assert!(cluster.control.trace().contains("moved=1"));
+    });
+}
