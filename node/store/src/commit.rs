@@ -177,8 +177,7 @@ impl Committer {
 
     /// When the oldest running group or preparation began. A disk that hangs never ends the group, so [`Committer::stats`] does not show it.
     pub fn running_since(&self) -> Option<Instant> {
-        let groups = self.running.iter().filter_map(Cell::get).map(|group| group.since);
-        groups.chain(self.preparations.oldest()).min()
+        self.meter.running_since()
     }
 
     fn route(&self, log: &Inner) -> Route {
@@ -210,9 +209,9 @@ impl Committer {
                 members.append(&mut queue.prepared.borrow_mut());
             }
             if !logs.is_empty() || !members.is_empty() {
-                self.running[lane].set(Some(Running { since: now(), logs: 0 }));
-                Self::build(route, &mut logs, &mut members);
                 let began = self.meter.begin();
+                self.running[lane].set(Some(Running { since: began, logs: 0 }));
+                Self::build(route, &mut logs, &mut members);
                 self.commit(lane, &mut members).await;
                 self.meter.end(began, self.stats.borrow().bytes);
             } else if self.stopped.get() {

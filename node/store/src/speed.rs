@@ -1,23 +1,22 @@
 //! Measures how fast the disk of a log directory is. The broker decides what follows from that.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use flowstone_log::names;
-use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, turn_began};
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, now, turn_began};
 use flowstone_types::Instant;
 
-use crate::dir::LogDir;
+use crate::dir::{LogDir, lock};
 use crate::error::{Action, StorageError};
 
 /// The group commits of all shards in one directory.
 #[derive(Default)]
 pub(crate) struct Speed {
-    begun: AtomicU64,
-    ended: AtomicU64,
-    /// `begun` at the last [`LogDir::take_commits`].
-    begun_before: AtomicU64,
+    /// For each committer, when its oldest running commit began.
+    running_since: Mutex<Vec<Weak<AtomicU64>>>,
     nanos_max: AtomicU64,
     bytes: AtomicU64,
     is_slow: AtomicBool,
@@ -28,8 +27,8 @@ pub(crate) struct Speed {
 pub struct RecentCommits {
     /// The longest one that has ended.
     pub longest: Duration,
-    /// Whether one has been running all that time.
-    pub is_stuck: bool,
+    /// The age of the oldest one that has not ended.
+    pub running: Duration,
     /// The bytes of those that have ended.
     pub bytes: u64,
 }
@@ -38,22 +37,43 @@ pub struct RecentCommits {
 pub(crate) struct Meter {
     dir: LogDir,
     counted_bytes: Cell<u64>,
+    /// When each running group or preparation began, the oldest first.
+    running: RefCell<Vec<Instant>>,
+    /// The first of those times, for other shards.
+    published: Arc<AtomicU64>,
 }
 
 impl Meter {
-    pub const fn new(dir: LogDir) -> Self {
-        Self { dir, counted_bytes: Cell::new(0) }
+    pub fn new(dir: LogDir) -> Self {
+        let published = Arc::new(AtomicU64::new(Instant::NEVER.0));
+        let mut all = lock(&dir.speed().running_since);
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&published));
+        drop(all);
+        Self { dir, counted_bytes: Cell::new(0), running: RefCell::default(), published }
+    }
+
+    pub fn running_since(&self) -> Option<Instant> {
+        self.running.borrow().first().copied()
     }
 
     pub fn begin(&self) -> Instant {
-        self.dir.speed().begun.fetch_add(1, Relaxed);
-        turn_began()
+        let began = now();
+        self.running.borrow_mut().push(began);
+        self.publish();
+        began
+    }
+
+    fn publish(&self) {
+        self.published.store(self.running_since().unwrap_or(Instant::NEVER).0, Relaxed);
     }
 
     /// `total_bytes` is all that the committer has written so far.
     pub fn end(&self, began: Instant, total_bytes: u64) {
+        let at = self.running.borrow().iter().position(|it| *it == began);
+        self.running.borrow_mut().remove(at.expect("a commit ends once"));
+        self.publish();
         let speed = self.dir.speed();
-        speed.ended.fetch_add(1, Relaxed);
         speed.nanos_max.fetch_max(turn_began().since(began).as_nanos() as u64, Relaxed);
         speed.bytes.fetch_add(total_bytes - self.counted_bytes.replace(total_bytes), Relaxed);
     }
@@ -63,10 +83,14 @@ impl LogDir {
     /// The group commits since the last call.
     pub fn take_commits(&self) -> RecentCommits {
         let speed = self.speed();
-        let begun_before = speed.begun_before.swap(speed.begun.load(Relaxed), Relaxed);
+        let oldest = lock(&speed.running_since)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|it| it.load(Relaxed))
+            .min();
         RecentCommits {
             longest: Duration::from_nanos(speed.nanos_max.swap(0, Relaxed)),
-            is_stuck: speed.ended.load(Relaxed) < begun_before,
+            running: now().since(oldest.map_or(Instant::NEVER, Instant)),
             bytes: speed.bytes.swap(0, Relaxed),
         }
     }

@@ -2,14 +2,10 @@
 //!
 //! No group waits for this. The log keeps its [`flowstone_log::Activity::Commit`], and joins the next group of its route.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use flowstone_log::routing::Route;
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::now;
-use flowstone_types::Instant;
 
 use super::group::Member;
 use crate::log::Inner;
@@ -19,35 +15,25 @@ pub(super) struct Preparations {
     /// A log's first segment takes several flushes, and a new topic has many such logs. Other logs do not queue behind them.
     new_logs: Semaphore,
     other_logs: Semaphore,
-    /// Since when each runs, and for which log.
-    running: RefCell<BTreeSet<(Instant, u64)>>,
 }
 
 impl Preparations {
     pub fn new(at_once: usize) -> Self {
         let (new_logs, other_logs) = (Semaphore::new(at_once), Semaphore::new(at_once));
-        Self { new_logs, other_logs, running: RefCell::default() }
-    }
-
-    /// When the oldest running one began.
-    pub fn oldest(&self) -> Option<Instant> {
-        self.running.borrow().first().map(|(since, _)| *since)
+        Self { new_logs, other_logs }
     }
 }
 
 /// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
 pub(super) async fn prepare(log: Rc<Inner>, route: Route) {
     let committer = log.committer().clone();
-    let Preparations { new_logs, other_logs, running } = &committer.preparations;
+    let Preparations { new_logs, other_logs } = &committer.preparations;
     let permits = if log.state.borrow().is_home_durable { other_logs } else { new_logs };
     let _permit = permits.acquire().await;
-    let key = (now(), log.id);
-    running.borrow_mut().insert(key);
-    log.report(); // In memory mode, what was appended while nothing ran.
     let began = committer.meter.begin();
+    log.report(); // In memory mode, what was appended while nothing ran.
     let built = log.build().await;
     committer.meter.end(began, committer.stats.borrow().bytes);
-    running.borrow_mut().remove(&key);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
     let queue = committer.queue_of(route);
     queue.prepared.borrow_mut().push(Member::new(log, run, route));

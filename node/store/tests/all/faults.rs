@@ -391,3 +391,20 @@ fn the_age_of_a_commit_grows_while_its_disk_hangs() {
         assert!((29..=30).contains(&age.as_secs()), "{age:?}");
     });
 }
+
+#[test]
+fn commits_that_end_do_not_hide_one_that_hangs() {
+    live_in(1, |control, machine| async move {
+        let (dir, store) = store().await;
+        let ((hanging, _ear), (other, ear)) = (fill(&store, 0).await, fill(&store, 1).await);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(dir.take_commits().running, Duration::ZERO);
+        control.hang(machine, "/data/topic-0/");
+        append(&hanging, batch(0, 7_500)); // It needs a new segment.
+        for seconds in 1..=3 {
+            sleep(Duration::from_secs(1)).await;
+            ear.until_durable(append(&other, batch(0, 10)).last_offset.0 + 1).await;
+            assert_eq!(dir.take_commits().running.as_secs(), seconds);
+        }
+    });
+}

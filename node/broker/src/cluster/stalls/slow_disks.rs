@@ -54,16 +54,24 @@ impl Disk {
         let ended = self.test_took.take().inspect(|_| self.test_began = None).map(TestWrite::Took);
         let test = ended.or(self.test_began.map(|at| TestWrite::Running(check.now.since(at))));
         let commits = dir.take_commits();
-        let has_late_commit = commits.is_stuck || commits.longest >= check.timing.slow_write();
-        let speed =
-            self.watch.check(check, DiskSample { has_late_commit, bytes: commits.bytes, test });
+        let has_late_commit = commits.running >= check.timing.interval()
+            || commits.longest >= check.timing.slow_write();
+        let speed = self.watch.check(
+            check,
+            DiskSample {
+                has_late_commit,
+                commit_running: commits.running,
+                bytes: commits.bytes,
+                test,
+            },
+        );
         if let (DiskSpeed::Slow, Some(test)) = (speed, test) {
             let subject = format!("broker {} {}", shard.node.id, dir.path().display());
             shard.metrics.symptoms.borrow_mut().note(
                 check.now,
                 Kind::SlowReplicas,
                 subject,
-                || describe(test),
+                || describe(test, commits.running),
             );
         }
         if speed != DiskSpeed::Quick && self.test_began.is_none() {
@@ -79,13 +87,14 @@ impl Disk {
     }
 }
 
-fn describe(test: TestWrite) -> String {
+fn describe(test: TestWrite, commit_running: Duration) -> String {
     let (how, time) = match test {
         TestWrite::Running(time) => ("has been running for", time),
         TestWrite::Took(time) => ("took", time),
     };
     format!(
-        "the disk is slow: a test write {how} {} ms. Its replicas leave the ISRs that have enough healthy replicas",
-        time.as_millis()
+        "the disk is slow: a test write {how} {} ms, and the oldest running write of records is {} ms old. Its replicas leave the ISRs that have enough healthy replicas",
+        time.as_millis(),
+        commit_running.as_millis()
     )
 }

@@ -2,6 +2,8 @@
 //!
 //! A late group commit is only a reason to look, because it may be large or may have waited for a CPU. Small test writes decide.
 //! A disk that still commits many bytes is busy, not slow.
+//!
+//! A commit may also hang alone, as on one bad member of a RAID. Then its age decides.
 
 use super::timing::{Check, Repeats, Timing};
 use core::time::Duration;
@@ -9,6 +11,8 @@ use flowstone_types::Instant;
 
 /// A disk that commits so many bytes a second is busy. Any disk that works is faster.
 const BUSY_BYTES_PER_SECOND: u128 = 16 << 20;
+/// A group commit hangs if it runs for so many times `flowstone.silence.ms`.
+const HANGS_AFTER_LIMITS: u32 = 10;
 
 /// What is known about the speed of a disk. In each state but the first, test writes are made.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -18,7 +22,7 @@ pub enum DiskSpeed {
     Quick,
     /// A commit was late.
     Testing,
-    /// Its test writes are slow, but not for long yet. Its replicas do not count as healthy.
+    /// Its test writes are slow or a commit does not end, but not for long yet. Its replicas do not count as healthy.
     Doubtful,
     /// It was slow, and its test writes are quick again. Its replicas stay out of their ISRs.
     Recovering,
@@ -31,6 +35,8 @@ pub enum DiskSpeed {
 pub struct DiskSample {
     /// Whether a group commit was slow, or has not ended.
     pub has_late_commit: bool,
+    /// The age of the oldest group commit that has not ended.
+    pub commit_running: Duration,
     /// The bytes of its group commits.
     pub bytes: u64,
     /// The test write.
@@ -88,13 +94,22 @@ impl DiskWatch {
                 self.late_since = now;
             }
             if self.speed == Slow || now.since(self.late_since) >= patience {
-                if self.speed < Recovering {
-                    self.repeats.note(check);
-                }
-                (self.speed, self.slow_at) = (Slow, now);
+                self.note_slow(check);
             }
             self.speed = self.speed.max(Doubtful);
         }
+        if !is_late && sample.commit_running >= HANGS_AFTER_LIMITS * patience {
+            self.note_slow(check);
+        } else if sample.commit_running >= timing.limit {
+            self.speed = self.speed.max(Doubtful);
+        }
         self.speed
+    }
+
+    fn note_slow(&mut self, check: Check) {
+        if self.speed < DiskSpeed::Recovering {
+            self.repeats.note(check);
+        }
+        (self.speed, self.slow_at) = (DiskSpeed::Slow, check.now);
     }
 }

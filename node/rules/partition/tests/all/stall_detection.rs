@@ -43,10 +43,18 @@ impl Checks {
     }
 }
 
-const HEALTHY: DiskSample =
-    DiskSample { has_late_commit: false, bytes: 0, test: Some(TestWrite::Took(ms(10))) };
-const CRAWLS: DiskSample =
-    DiskSample { has_late_commit: true, bytes: 4096, test: Some(TestWrite::Took(ms(200))) };
+const HEALTHY: DiskSample = DiskSample {
+    has_late_commit: false,
+    commit_running: ms(0),
+    bytes: 0,
+    test: Some(TestWrite::Took(ms(10))),
+};
+const CRAWLS: DiskSample = DiskSample {
+    has_late_commit: true,
+    bytes: 4096,
+    test: Some(TestWrite::Took(ms(200))),
+    ..HEALTHY
+};
 const HANGS: DiskSample = DiskSample { test: Some(TestWrite::Running(ms(200))), ..CRAWLS };
 
 #[test]
@@ -106,6 +114,16 @@ fn a_disk_is_slow_after_a_second_and_quick_after_a_doubling_time() {
         assert_eq!([1, 3, 1].map(|count| checks.disk(count, fault)), [Testing, Doubtful, Slow]);
         assert_eq!(checks.disk(5 * seconds, HEALTHY), Recovering);
     }
+}
+
+#[test]
+fn a_commit_that_hangs_for_ten_seconds_counts_although_test_writes_are_quick() {
+    let mut checks = Checks::default();
+    let speeds = [400, 1000, 9800, 10_000, 10_200].map(|age| {
+        checks.disk(1, DiskSample { has_late_commit: true, commit_running: ms(age), ..HEALTHY })
+    });
+    assert_eq!(speeds, [Testing, Doubtful, Doubtful, Slow, Slow]);
+    assert_eq!([50, 1].map(|count| checks.disk(count, HEALTHY)), [Recovering, Quick]);
 }
 
 #[test]
