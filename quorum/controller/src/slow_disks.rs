@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //!
-//! - The floor of the ISR is kept.
+//! - The floor of the ISR is kept. A paused broker stays unfenced for a session, so only brokers that answer the asking one count.
 //! - A leader is replaced only in the leader epoch for which it has asked. That epoch ends even if the leader must stay, so that no
 //!   late copy of its request replaces it when it acknowledges `acks=1` alone again.
 
@@ -92,7 +92,8 @@ impl Active {
         for replica in &request.may_leave {
             let is_quick = |directory| !self.slow_disks.reported.contains_key(&directory);
             let partition = self.image.topics.partition(replica.id());
-            results.push(partition.is_some_and(|it| self.may_leave(broker, replica, it, is_quick)));
+            results
+                .push(partition.is_some_and(|it| self.may_leave(request, replica, it, is_quick)));
         }
         for replica in &request.leave {
             let id = replica.id();
@@ -101,7 +102,7 @@ impl Active {
                 continue;
             };
             // Reports since the question do not count: a leader whose metadata log hangs could not follow a refusal.
-            let leaves = self.may_leave(broker, replica, before, |_| true);
+            let leaves = self.may_leave(request, replica, before, |_| true);
             let record = if leaves {
                 if let Some(directory) = told_directory(before, broker) {
                     self.slow_disks.hold(directory, self.now);
@@ -125,12 +126,13 @@ impl Active {
 
     fn may_leave(
         &self,
-        broker: NodeId,
+        request: &AssignReplicasToDirsRequest,
         replica: &SlowReplica,
         partition: &Partition,
         is_quick: impl Fn(Uuid) -> bool,
     ) -> bool {
-        let (image, isr) = (&self.image, &partition.isr);
+        let (image, isr, broker) = (&self.image, &partition.isr, NodeId(request.broker_id));
+        let answers = |node: &NodeId| request.answering_brokers.contains(&node.0);
         let leads_in =
             if partition.leader == broker { partition.leader_epoch } else { LeaderEpoch::NONE };
         // A leader of Apache Kafka would take the replica back at its next fetch.
@@ -141,11 +143,18 @@ impl Active {
             let works = |directory| is_online(image, **node, directory) && is_quick(directory);
             // The change may complete a reassignment.
             let stays = **node != broker && !partition.removing.contains(node);
-            stays && image.is_active(**node) && told_directory(partition, **node).is_some_and(works)
+            stays
+                && answers(node)
+                && image.is_active(**node)
+                && told_directory(partition, **node).is_some_and(works)
         };
         let (rack, min_isr) =
             (|node: &NodeId| image.rack(*node), self.rules(replica.topic_id).min_isr);
+        // Any member may be elected, and clients would wait for a silent one. The leader removes that member first.
+        let may_elect_silent =
+            partition.leader == broker && isr.iter().any(|it| *it != broker && !answers(it));
         replica.leader_epoch == leads_in.0
+            && !may_elect_silent
             && isr.contains(&broker)
             && told_directory(partition, broker).is_some()
             && isr.iter().all(is_flowstone)

@@ -95,12 +95,14 @@ schema! {
         expired_topics: Vec<Uuid> [tag(10_000)],
         /// Deleted topics whose disk space the broker needs. Apache Kafka skips this field.
         released_topics: Vec<Uuid> [tag(10_001)],
-        /// The directories whose writes are slow. Apache Kafka skips this field and the next two.
+        /// The directories whose writes are slow. Apache Kafka skips this field and the next three.
         slow_directories: Vec<Uuid> [tag(10_002)],
         /// Replicas on slow disks, for which the broker asks whether they could leave their ISRs.
         may_leave: Vec<SlowReplica> [tag(10_003)],
         /// Replicas on slow disks that are to leave their ISRs.
         leave: Vec<SlowReplica> [tag(10_004)],
+        /// The other brokers that have just answered this one. Only their replicas count as healthy.
+        answering_brokers: Vec<i32> [tag(10_005)],
     }
 
     /// A replica on a slow disk.

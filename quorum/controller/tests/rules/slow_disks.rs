@@ -36,6 +36,7 @@ fn ask(
         broker_id,
         broker_epoch: cluster.epoch(broker_id),
         slow_directories: vec![Uuid(1000 + broker_id as u128)],
+        answering_brokers: vec![1, 2, 3],
         ..Default::default()
     };
     let list = if leaves { &mut request.leave } else { &mut request.may_leave };
@@ -76,6 +77,28 @@ fn the_floor_is_kept() {
 
     let (mut cluster, t) = three_with(|it| it.rack = Some((it.broker_id / 3).to_string()));
     assert_eq!([3, 2].map(|id| ask(&mut cluster, t, id, FOLLOWS, true)), [false, true]);
+}
+
+#[test]
+fn a_paused_broker_neither_counts_for_the_floor_nor_becomes_the_leader() {
+    let leaves = |replicas: &[i32], broker_id, leader_epoch, answering: &[i32]| {
+        let mut cluster = Cluster::of(common::cluster(replicas));
+        let topic_id = cluster.create(topic("t", &[replicas]));
+        let replica = SlowReplica { topic_id, leader_epoch, ..Default::default() };
+        let request = AssignReplicasToDirsRequest {
+            broker_id,
+            broker_epoch: cluster.epoch(broker_id),
+            may_leave: vec![replica.clone()],
+            leave: vec![replica],
+            answering_brokers: answering.to_vec(),
+            ..Default::default()
+        };
+        cluster.try_decide(|active| active.relieve_slow_disks(&request)).unwrap()
+    };
+    assert_eq!(leaves(&[1, 2, 3], 3, FOLLOWS, &[1]), [false; 2]);
+    assert_eq!(leaves(&[1, 2, 3, 4], 3, FOLLOWS, &[1, 4]), [true; 2]);
+    assert_eq!(leaves(&[1, 2, 3, 4], 1, 0, &[3, 4]), [false; 2]);
+    assert_eq!(leaves(&[1, 2, 3, 4], 1, 0, &[2, 3, 4]), [true; 2]);
 }
 
 #[test]

@@ -3,22 +3,17 @@
 //! Only partitions that wait for a follower are checked, and only a broker that is overdue gets requests. So a shard without traffic
 //! does nothing here.
 
+use super::probe::Probe;
 use super::timing::next_check;
 use flowstone_base::life::Stage;
-use flowstone_links::Link;
 use flowstone_partition::stalls::{Check, Hearing, Lateness, Silence};
 use flowstone_replicas::partition::Partition;
-use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::add;
-use flowstone_runtime::{now, spawn};
 use flowstone_shard::shard::Shard;
-use flowstone_types::{Instant, NodeId};
-use flowstone_wire::messages::ApiVersionsRequest;
+use flowstone_types::NodeId;
 use flowstone_wire::symptoms::Kind;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 use tracing::info;
 
 /// The brokers that follow this shard. A fenced broker is forgotten, so a restart is no reason for a back-off.
@@ -28,9 +23,7 @@ type Peers = BTreeMap<NodeId, Peer>;
 struct Peer {
     silence: Silence,
     is_awaited: bool,
-    link: Option<Link>,
-    /// When it last answered. The task of a request holds a clone while it runs.
-    answered: Rc<Cell<Instant>>,
+    probe: Probe,
 }
 
 /// Checks the followers until the node stops.
@@ -77,33 +70,12 @@ fn check_peers(shard: &Shard, peers: &mut Peers, check: Check) -> bool {
     let image = shard.view.image();
     peers.retain(|id, _| image.is_active(*id));
     for (id, peer) in &mut *peers {
-        peer.silence.heard(peer.answered.get());
+        peer.silence.heard(peer.probe.answered());
         if peer.silence.check(check, std::mem::take(&mut peer.is_awaited)) != Hearing::Fine {
-            ask(shard, *id, peer, 2 * check.patience);
+            peer.probe.send(shard, *id, 2 * check.patience);
         }
     }
     peers.values().any(|peer| matches!(peer.silence.hearing(), Hearing::Silent { .. }))
-}
-
-/// Sends ApiVersions, unless the last request is still under way. Any broker answers that without its disk.
-fn ask(shard: &Shard, id: NodeId, peer: &mut Peer, timeout: Duration) {
-    let address =
-        broker_address::address(&shard.view.image(), id, &shard.node.config.inter_broker_listener);
-    let Some(address) = address.filter(|_| Rc::strong_count(&peer.answered) == 1) else { return };
-    let link = peer.link.take().filter(|link| *link.address() == address).unwrap_or_else(|| {
-        Link::new(
-            address,
-            format!("broker-{}-probe", shard.node.id),
-            &shard.security.tls.to_brokers,
-        )
-    });
-    peer.link = Some(link.clone());
-    let answered = Rc::clone(&peer.answered);
-    spawn(async move {
-        if link.call_in(0..=2, &ApiVersionsRequest::default(), timeout).await.is_ok() {
-            answered.set(now());
-        }
-    });
 }
 
 fn remove_silent(shard: &Shard, peers: &Peers, partitions: &[Rc<Partition>], check: Check) {

@@ -3,6 +3,7 @@
 //! The first request reports the disks, and asks which replicas could leave. A controller that does not know the question grants
 //! nothing. Then the leaders among them prepare to step down, and the second request makes the change.
 
+use super::probe::Probe;
 use super::timing::in_force;
 use crate::cluster::controller_link;
 use flowstone_base::life::Stage;
@@ -16,7 +17,7 @@ use flowstone_runtime::{deadline, now, sleep};
 use flowstone_shard::shard::Shard;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId, Uuid};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
@@ -49,6 +50,33 @@ impl Speeds {
     }
 }
 
+/// The brokers that share partitions with a slow disk.
+#[derive(Default)]
+struct Peers {
+    probes: BTreeMap<NodeId, Probe>,
+    /// Those that have answered the last probe in time.
+    answering: Vec<i32>,
+}
+
+impl Peers {
+    async fn probe(&mut self, shard: &Shard, replicas: &[SlowReplica], timing: Timing) {
+        let (image, began) = (shard.view.image(), now());
+        let partitions = replicas.iter().filter_map(|it| image.topics.partition(it.id()));
+        let mut ids: BTreeSet<NodeId> =
+            partitions.flat_map(|it| it.replicas.iter().copied()).collect();
+        ids.retain(|id| *id != shard.node.id && image.is_active(*id));
+        self.probes.retain(|id, _| ids.contains(id));
+        for id in ids {
+            self.probes.entry(id).or_default().send(shard, id, 2 * timing.limit);
+        }
+        for probe in self.probes.values() {
+            deadline(began.after(timing.limit / 2), probe.ended()).await;
+        }
+        let answering = self.probes.iter().filter(|(_, probe)| probe.answered() >= began);
+        self.answering = answering.map(|(id, _)| id.0).collect();
+    }
+}
+
 /// Whether a replica has left its ISR because `directory` is slow, and the ISR keeps its floor without it.
 pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
     let (me, image) = (shard.node.id, shard.view.image());
@@ -73,14 +101,15 @@ pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
 pub(super) async fn report(shard: Rc<Shard>, speeds: Rc<Speeds>) {
     // Leaders whose request got no answer. They ask again even if the disk is quick by now: only a new epoch ends their step down.
     let mut unanswered = Vec::new();
+    let mut peers = Peers::default();
     while shard.life.stage() < Stage::Stopping {
         let worsened = speeds.worsened.notified();
-        unanswered = leave(&shard, unanswered).await;
+        unanswered = leave(&shard, &peers, unanswered).await;
         let has_doubts = !speeds.at_least(DiskSpeed::Doubtful).is_empty();
         if has_doubts && shard.view.image().metadata_version().has_directories() {
-            let granted = ask_who_may_leave(&shard, &speeds).await;
+            let granted = ask_who_may_leave(&shard, &mut peers, &speeds).await;
             if unanswered.is_empty() {
-                unanswered = leave(&shard, granted).await;
+                unanswered = leave(&shard, &peers, granted).await;
             }
         }
         let is_over = !has_doubts && unanswered.is_empty();
@@ -88,12 +117,17 @@ pub(super) async fn report(shard: Rc<Shard>, speeds: Rc<Speeds>) {
     }
 }
 
-async fn ask_who_may_leave(shard: &Rc<Shard>, speeds: &Speeds) -> Vec<SlowReplica> {
+async fn ask_who_may_leave(
+    shard: &Rc<Shard>,
+    peers: &mut Peers,
+    speeds: &Speeds,
+) -> Vec<SlowReplica> {
     let (slow, mut replicas) = (speeds.at_least(DiskSpeed::Slow), Vec::new());
-    if !slow.is_empty() {
+    if let Some(timing) = in_force(&shard.view).filter(|_| !slow.is_empty()) {
         let slow = slow.clone();
         replicas =
             shard.on_all(move |shard: Rc<Shard>| ready(in_sync_on(&shard, &slow))).await.concat();
+        peers.probe(shard, &replicas, timing).await;
     }
     let request = AssignReplicasToDirsRequest {
         slow_directories: speeds.at_least(DiskSpeed::Doubtful),
@@ -101,7 +135,7 @@ async fn ask_who_may_leave(shard: &Rc<Shard>, speeds: &Speeds) -> Vec<SlowReplic
         ..AssignReplicasToDirsRequest::default()
     };
     let (asked, interval) = (now(), in_force(&shard.view).map_or(Duration::ZERO, Timing::interval));
-    let results = ask(shard, request).await;
+    let results = ask(shard, peers, request).await;
     // A controller on the same storage answers when the stall is over. The next test write shows that.
     if now().since(asked) > interval && results.contains(&true) {
         sleep(3 * interval).await;
@@ -141,7 +175,7 @@ fn in_sync_on(shard: &Shard, directories: &[Uuid]) -> Vec<SlowReplica> {
 }
 
 /// Has replicas leave their ISRs. Returns the leaders for which the outcome is unknown.
-async fn leave(shard: &Rc<Shard>, replicas: Vec<SlowReplica>) -> Vec<SlowReplica> {
+async fn leave(shard: &Rc<Shard>, peers: &Peers, replicas: Vec<SlowReplica>) -> Vec<SlowReplica> {
     let leads = |replica: &SlowReplica| replica.leader_epoch != LeaderEpoch::NONE.0;
     let until = now().after(in_force(&shard.view).map_or(Duration::ZERO, Timing::interval));
     let prepare = move |owner: &Rc<Shard>, id, replica: SlowReplica| {
@@ -161,7 +195,7 @@ async fn leave(shard: &Rc<Shard>, replicas: Vec<SlowReplica>) -> Vec<SlowReplica
         leave: prepared.clone(),
         ..AssignReplicasToDirsRequest::default()
     };
-    let results = ask(shard, request).await;
+    let results = ask(shard, peers, request).await;
     if results.is_empty() {
         return prepared.into_iter().filter(leads).collect();
     }
@@ -190,7 +224,12 @@ async fn leave(shard: &Rc<Shard>, replicas: Vec<SlowReplica>) -> Vec<SlowReplica
 }
 
 /// There are no results if the request has failed.
-async fn ask(shard: &Rc<Shard>, mut request: AssignReplicasToDirsRequest) -> Vec<bool> {
+async fn ask(
+    shard: &Rc<Shard>,
+    peers: &Peers,
+    mut request: AssignReplicasToDirsRequest,
+) -> Vec<bool> {
     (request.broker_id, request.broker_epoch) = (shard.node.id.0, shard.node.broker_epoch());
+    request.answering_brokers.clone_from(&peers.answering);
     controller_link::ask(shard, request).await.map(|response| response.granted).unwrap_or_default()
 }

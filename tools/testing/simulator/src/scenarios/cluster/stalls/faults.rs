@@ -14,6 +14,8 @@ const SHORT: Duration = Duration::from_secs(6);
 const LONG: Duration = Duration::from_secs(16);
 /// What it adds if the active controller is lost too: `controller.quorum.fetch.timeout.ms`, and an election that may be repeated.
 const ELECTION: Duration = Duration::from_millis(3_500);
+/// A part of the `client.id` of followers.
+const FETCHERS: &str = "-fetcher-";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -27,6 +29,8 @@ pub enum Fault {
     LeaderDisk,
     /// The leader's disk is slow, and its followers lack records that it has acknowledged with `acks=1`.
     LeaderDiskAndLinks,
+    /// One follower is paused, and the disk of another replica is slow.
+    DiskAndFollower,
     /// One disk becomes slow, and then another.
     TwoDisks,
     /// All disks become slow together.
@@ -40,13 +44,14 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Follower,
         Self::NeededFollower,
         Self::BothFollowers,
         Self::FollowerDisk,
         Self::LeaderDisk,
         Self::LeaderDiskAndLinks,
+        Self::DiskAndFollower,
         Self::TwoDisks,
         Self::AllDisks,
         Self::Leader,
@@ -100,14 +105,35 @@ impl Fault {
                 slow(node, length);
                 length /= 2;
                 cluster.keeps_floor_for(length, self).await;
-                let has_left = cluster.partition().is_some_and(|(_, it)| !it.isr.contains(&node));
-                assert!(has_left, "a slow disk stays in the ISR: node {node} during {self:?}");
+                assert!(
+                    !cluster.is_in_sync(node),
+                    "a slow disk stays in the ISR: node {node} during {self:?}"
+                );
                 Some(Duration::from_secs(3))
             }
             Self::LeaderDiskAndLinks => {
-                cut(cluster, &[leader], &followers);
+                // The followers still answer the leader's probes.
+                for follower in &followers {
+                    control.delay(
+                        cluster.member(leader).machine,
+                        cluster.member(*follower).machine,
+                        FETCHERS,
+                    );
+                }
                 cluster.keeps_floor_for(Duration::from_millis(500), self).await;
                 slow(leader, length);
+                None
+            }
+            Self::DiskAndFollower => {
+                let node = some(vec![leader, followers[1]], 1)[0];
+                control.pause(cluster.member(followers[0]).machine, length);
+                slow(node, length);
+                length /= 2;
+                cluster.keeps_floor_for(length, self).await;
+                assert!(
+                    cluster.is_in_sync(node),
+                    "the ISR is below its floor: it counts a paused follower"
+                );
                 None
             }
             Self::TwoDisks => {
@@ -137,7 +163,10 @@ impl Fault {
         cluster.keeps_floor_for(length, self).await;
         for member in cluster.members.iter() {
             control.set_disk_faults(member.machine, DiskFaults::default());
-            cluster.members.iter().for_each(|other| control.heal(member.machine, other.machine));
+            for other in cluster.members.iter() {
+                control.heal(member.machine, other.machine);
+                control.release(member.machine, other.machine, FETCHERS);
+            }
         }
         gap_max
     }

@@ -58,6 +58,10 @@ impl Cluster {
         Some((PartitionId { topic: topic.id, index: 0 }, Partition::clone(topic.partition(0)?)))
     }
 
+    fn is_in_sync(&self, node: NodeId) -> bool {
+        self.partition().is_some_and(|(_, it)| it.isr.contains(&node))
+    }
+
     fn are_brokers_active(&self) -> bool {
         let (image, _) = self.witness().image();
         self.members.iter().all(|it| !it.is_broker() || image.is_active(NodeId(it.id)))
