@@ -209,6 +209,9 @@ impl Partition {
                     let end = appended.last_offset.plus(1);
                     self.shell.run(|replica, effects| {
                         replica.appended(replica.leader_epoch(), end, effects);
+                        if acks.is_none() {
+                            replica.took_acks_0(effects);
+                        }
                     });
                     if appended.base_offset == Offset::ZERO && !self.unheard().is_empty() {
                         self.shell.work.first_write(self.id);

@@ -52,6 +52,8 @@ pub struct Leader {
     pub(crate) cut_off: Option<CutOff>,
     /// Set while the controller may elect a successor at this leader's request: the durable end when that began.
     pub(crate) steps_down_after: Option<Offset>,
+    /// Whether it has taken a record with `acks=0` since this broker became the leader.
+    pub(crate) has_acks_0: bool,
 }
 
 /// A follower's fetch of this partition.
@@ -122,6 +124,7 @@ impl Leader {
             began: now,
             cut_off: None,
             steps_down_after: None,
+            has_acks_0: false,
         };
         leader.assign(told, me, brokers, rules, now);
         leader
@@ -545,7 +548,7 @@ impl<A, W> Replica<A, W> {
         effects: &mut Vec<Effect<A, W>>,
     ) {
         let leader = Leader::new(told, self.me, brokers, &self.log, &self.rules, self.now);
-        self.role = Role::Leader(leader);
+        self.role = Role::Leader(Leader { has_acks_0: self.must_keep_leading(), ..leader });
         effects.push(Effect::BeginEpoch(told.leader_epoch));
         self.acknowledge_durable(effects); // It may have tried to step down in the epoch before.
         self.raise_high_watermark(effects);

@@ -16,6 +16,7 @@ use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, sleep};
 use flowstone_shard::shard::Shard;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId, Uuid};
+use flowstone_wire::symptoms::Kind;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -25,6 +26,8 @@ use tracing::warn;
 
 /// How often the report of a slow disk is repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// What the operator is told of leaders that do not step down.
+const STAYS: &str = "leaders stay on a slow disk, because producers with acks=0 would lose records. To move them anyway, stop the broker";
 
 /// The speeds of the log directories.
 #[derive(Default)]
@@ -154,13 +157,27 @@ fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
         .collect()
 }
 
-/// The in-sync replicas of a shard in these directories.
+/// The in-sync replicas of a shard in these directories, without the leaders that must stay.
 fn in_sync_on(shard: &Shard, directories: &[Uuid]) -> Vec<SlowReplica> {
     let image = shard.view.image();
     let is_in_sync =
         |id| image.topics.partition(id).is_some_and(|it| it.isr.contains(&shard.node.id));
-    let all = shard.replicas.all().into_iter();
-    all.filter(|it| directories.contains(&it.log.directory_id()) && is_in_sync(it.id))
+    let (staying, others): (Vec<_>, Vec<_>) = shard
+        .replicas
+        .all()
+        .into_iter()
+        .filter(|it| directories.contains(&it.log.directory_id()) && is_in_sync(it.id))
+        .partition(|it| it.replica().must_keep_leading());
+    for topic in staying.iter().map(|it| &*it.topic).collect::<BTreeSet<_>>() {
+        let subject = format!("topic {topic} on broker {}", shard.node.id);
+        shard
+            .metrics
+            .symptoms
+            .borrow_mut()
+            .note(now(), Kind::SlowReplicas, subject, || STAYS.to_owned());
+    }
+    others
+        .iter()
         .map(|partition| SlowReplica {
             topic_id: partition.id.topic,
             partition_index: partition.id.index,

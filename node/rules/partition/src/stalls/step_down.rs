@@ -3,6 +3,9 @@
 //! Invariant: when the request is sent, the ISR has every acknowledged record, whatever its `acks`. The request may arrive at any
 //! later time. So `acks=1` waits for the high watermark from then on, until the leader epoch ends. The controller ends the epoch
 //! even if it refuses.
+//!
+//! A producer with `acks=0` learns of a new leader only by losing records, and sends none again. So a leader that has such a
+//! producer stays, as in Kafka.
 
 use crate::effect::{Effect, NotCommitted};
 use crate::metadata::EpochCache;
@@ -11,11 +14,26 @@ use alloc::vec::Vec;
 use flowstone_types::{LeaderEpoch, Offset};
 
 impl<A, W> Replica<A, W> {
+    /// The last append was for a producer with `acks=0`.
+    pub fn took_acks_0(&mut self, effects: &mut Vec<Effect<A, W>>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if !core::mem::replace(&mut leader.has_acks_0, true) {
+            self.cancel_step_down(effects);
+        }
+    }
+
+    /// Whether this replica leads, and another leader would cost a producer with `acks=0` records.
+    pub const fn must_keep_leading(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.has_acks_0)
+    }
+
     /// Begins to step down, if this replica leads in `epoch`. Returns whether the controller may be asked now. If not, ask again
     /// when the high watermark has moved.
     pub fn prepare_to_step_down(&mut self, epoch: LeaderEpoch) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
+        // A request that may have been sent cannot be withdrawn.
         epoch == self.leader_epoch
+            && (!leader.has_acks_0 || leader.steps_down_after.is_some())
             && *leader.steps_down_after.get_or_insert(self.log.durable) <= self.high_watermark
     }
 

@@ -221,6 +221,23 @@ fn a_leader_steps_down_only_when_the_isr_has_all_acknowledged_records() {
 }
 
 #[test]
+fn a_leader_that_has_taken_acks_0_stays_until_another_has_led() {
+    let (mut sut, mut effects) = (leading("---", 2), Vec::new());
+    assert!(!sut.replica.prepare_to_step_down(EPOCH));
+    sut.wait(Acks::Leader, 11, 7);
+    sut.replica.took_acks_0(&mut effects);
+    assert_eq!(acks(&effects), [(7, Ok(()))]);
+    sut.fetch(2, 11);
+    sut.fetch(3, 11);
+    assert!(!sut.replica.prepare_to_step_down(EPOCH), "its next records are on their way");
+    let steps_down = [(1, 6), (2, 7), (1, 8)].map(|(leader, epoch)| {
+        sut.apply(&told(leader, epoch, 20 + epoch, &[1, 2, 3], &[1, 2, 3]));
+        sut.replica.prepare_to_step_down(LeaderEpoch(epoch))
+    });
+    assert_eq!(steps_down, [false, false, true]);
+}
+
+#[test]
 fn a_leader_that_has_stepped_down_ignores_older_metadata() {
     let (mut sut, mut effects) = (leading("---", 2), Vec::new());
     sut.wait(Acks::All, 11, 7);

@@ -29,6 +29,8 @@ pub enum Fault {
     LeaderDisk,
     /// The leader's disk is slow, and its followers lack records that it has acknowledged with `acks=1`.
     LeaderDiskAndLinks,
+    /// The leader's disk is slow, and a producer writes with `acks=0`.
+    LeaderDiskAndAcks0,
     /// One follower is paused, and the disk of another replica is slow.
     DiskAndFollower,
     /// One disk becomes slow, and then another.
@@ -44,13 +46,14 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Follower,
         Self::NeededFollower,
         Self::BothFollowers,
         Self::FollowerDisk,
         Self::LeaderDisk,
         Self::LeaderDiskAndLinks,
+        Self::LeaderDiskAndAcks0,
         Self::DiskAndFollower,
         Self::TwoDisks,
         Self::AllDisks,
@@ -121,6 +124,10 @@ impl Fault {
                     );
                 }
                 cluster.keeps_floor_for(Duration::from_millis(500), self).await;
+                slow(leader, length);
+                None
+            }
+            Self::LeaderDiskAndAcks0 => {
                 slow(leader, length);
                 None
             }

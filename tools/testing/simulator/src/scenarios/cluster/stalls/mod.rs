@@ -4,10 +4,11 @@
 //!
 //! - A producer with `acks=all` waits no longer than the fault allows.
 //! - Until a broker is fenced, the ISR keeps its floor.
-//! - Unless the leader is fenced, no acknowledged record is lost, whatever its `acks`.
+//! - Unless the leader is fenced, no acknowledged record is lost, and none with `acks=0`.
 //! - Afterwards, all replicas are in sync again.
 
 mod faults;
+mod without_acks;
 mod writer;
 
 use std::rc::Rc;
@@ -26,6 +27,7 @@ use crate::seeds::Stats;
 use crate::workload::{TOPIC, pause};
 use faults::Fault;
 pub(super) use faults::slow_down;
+use without_acks::WithoutAcks;
 use writer::Writer;
 
 /// How often the ISR is looked at.
@@ -120,6 +122,11 @@ pub fn play(world: &World) -> Stats {
             control.spawn_on(desk, Rc::clone(writer).run());
             writer.next_gap().await;
         }
+        let without_acks = Rc::new(WithoutAcks::default());
+        if fault == Fault::LeaderDiskAndAcks0 {
+            let leader = cluster.member(cluster.partition().expect("it was created").1.leader);
+            control.spawn_on(desk, Rc::clone(&without_acks).run(leader.address(control)));
+        }
         sleep(Duration::from_secs(1)).await; // The reserve files for test writes exist now.
         pause(1_000).await;
         assert!(
@@ -128,6 +135,7 @@ pub fn play(world: &World) -> Stats {
         );
 
         let gap_max = fault.play(&cluster).await;
+        without_acks.stop();
         let gap = writers[0].next_gap().await;
         assert!(
             gap_max.is_none_or(|max| gap <= max),
@@ -144,6 +152,7 @@ pub fn play(world: &World) -> Stats {
         let log = settle::read(control, leader, &image, id, Offset::ZERO, end)
             .await
             .expect("the cluster has settled");
+        without_acks.check(&log);
         let mut stats = Stats::default();
         for writer in &writers[..if fault.fences() { 1 } else { 2 }] {
             stats += writer.check(&log);

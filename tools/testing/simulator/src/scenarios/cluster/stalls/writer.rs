@@ -20,7 +20,7 @@ use crate::workload::TOPIC;
 /// `request.timeout.ms`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two records.
-const PAUSE: Duration = Duration::from_millis(200);
+pub const PAUSE: Duration = Duration::from_millis(200);
 /// The pause before another broker is asked.
 const BACKOFF: Duration = Duration::from_millis(50);
 
