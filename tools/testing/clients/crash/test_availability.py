@@ -5,7 +5,6 @@ Each test prints its gaps, which `-s` shows. With BROKER=kafka, the limits do no
 
 import itertools
 import os
-import signal
 import subprocess
 import time
 from contextlib import ExitStack, closing, contextmanager
@@ -15,9 +14,9 @@ import pytest
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 from harness.disks import SlowDisk, frozen
-from harness.gaps import Clients
 from harness.hosts import IS_KAFKA, Hosts, Place
 from harness.namespaces import CLIENTS, Network
+from harness.steady import Clients
 from harness.until import until
 
 pytestmark = [
@@ -65,12 +64,12 @@ def scene_with_disk(folder):
 
 
 @contextmanager
-def paused(process):
-    process.send_signal(signal.SIGSTOP)
+def paused(node):
+    node.pause()
     try:
         yield
     finally:
-        process.send_signal(signal.SIGCONT)
+        node.go_on()
 
 
 def judge(title, gaps, limits):
@@ -81,7 +80,7 @@ def judge(title, gaps, limits):
 OF_A_DISK = {"follows": 3, "leads": 3, "beside": 1}
 # Each with the longest gap of the victim's topics, and a finding of doctor.
 FAULTS = {
-    "paused": (lambda it: paused(it.hosts.processes[VICTIM]), {"follows": 2}, "silent brokers"),
+    "paused": (lambda it: paused(it.hosts.nodes[VICTIM]), {"follows": 2}, "silent brokers"),
     "hears no broker": (lambda it: it.network.dropped([2, 3], [VICTIM]), {"follows": 2}, "silent brokers"),
     "is heard by no broker": (lambda it: it.network.dropped([VICTIM], [2, 3]), {"follows": 2}, "silent brokers"),
     "cut off from all nodes": (lambda it: it.network.cut([VICTIM], OTHERS), {"follows": 2, "leads": 12}, "cut-off brokers"),
@@ -106,15 +105,15 @@ class TestOneBroker:
         fault, limits, finding = FAULTS[title]
         limits = {scene.topics[name]: seconds for name, seconds in limits.items()}
         # Turning the key off ends the back-offs of the last fault.
-        for words in () if IS_KAFKA else (["set", "flowstone.silence.ms=0"], ["delete", "flowstone.silence.ms"]):
-            scene.hosts.flowstone("configs", *words, "--brokers").check_returncode()
+        for words in () if IS_KAFKA else ("set flowstone.silence.ms=0", "delete flowstone.silence.ms"):
+            scene.hosts.flowstone.run(f"configs {words} --brokers").check_returncode()
             scene.clients.wait_until_steady()
         scene.hosts.restore()
         gaps = scene.clients.gaps(fault(scene), list(limits))
         scene.clients.wait_until_steady()
         scene.clients.check_records()
         judge(title, gaps, limits)
-        assert IS_KAFKA or finding in scene.hosts.flowstone("doctor").stdout
+        assert IS_KAFKA or finding in scene.hosts.flowstone.run("doctor").stdout
 
 
 @only_flowstone
@@ -130,7 +129,7 @@ def test_saturated_cpus_and_disks_move_nothing(run_folder):
         clients.wait_until_steady()
         hogs = [":"] * 4 * os.cpu_count() + [f"dd if=/dev/zero of=hog-{number} bs=4M count=64 oflag=direct conv=fsync status=none" for number in range(4)]
         for work in () if os.environ.get("SATURATED") else hogs:
-            stack.callback(stack.enter_context(subprocess.Popen(["sh", "-c", f"while :; do {work}; done"], cwd=hosts.folder, start_new_session=True)).kill)
+            stack.callback(stack.enter_context(subprocess.Popen(["sh", "-c", f"while :; do {work}; done"], cwd=run_folder, start_new_session=True)).kill)
         time.sleep(LONG_SECONDS)
         clients.check_records()
         assert not [line for line in hosts.logged().splitlines() if "the ISR shrank" in line or "leaders were elected" in line]
@@ -170,10 +169,10 @@ def two_rooms(stack, folder, settings):
 
 @contextmanager
 def room_of_controller_is_lost(hosts):
-    room = min(hosts.active_controller(), 2)  # Apache Kafka's active controller may be at the third site.
+    room = min(hosts.quorum_leader(), 2)  # Apache Kafka's active controller may be at the third site.
     with hosts.network.cut([room], [3 - room, WITNESS, CLIENTS]):
         yield
-        until(lambda: IS_KAFKA or hosts.active_controller() == 3 - room, what="that the other room has the active controller")
+        until(lambda: IS_KAFKA or hosts.quorum_leader() == 3 - room, what="that the other room has the active controller")
 
 
 FAULTS_OF_ROOMS = {
@@ -181,7 +180,7 @@ FAULTS_OF_ROOMS = {
     "the other room is lost": room_of_controller_is_lost,
     "the link is cut": lambda hosts: hosts.network.cut([1], [2]),
     "the link has 1 Mbit/s": lambda hosts: hosts.network.throttled(1, 2, 1000),
-    "the witness stops": lambda hosts: paused(hosts.processes[WITNESS]),
+    "the witness stops": lambda hosts: paused(hosts.nodes[WITNESS]),
 }
 
 
@@ -204,8 +203,8 @@ class TestTwoRooms:
         hosts, clients = scene
         clients.wait_until_steady()
         hosts.restore()
-        until(lambda: IS_KAFKA or hosts.active_controller() in ROOMS, what="the resignation of the witness")
-        fault, controller = FAULTS_OF_ROOMS[title](hosts), hosts.active_controller()
+        until(lambda: IS_KAFKA or hosts.quorum_leader() in ROOMS, what="the resignation of the witness")
+        fault, controller = FAULTS_OF_ROOMS[title](hosts), hosts.quorum_leader()
         gaps = clients.gaps(fault, list(LED_IN_ROOMS))
         clients.wait_until_steady()
         clients.check_records()
@@ -217,7 +216,7 @@ def test_a_room_that_is_cut_off_does_not_keep_a_client_that_asks_for_leaders(run
     """The client's broker leads nothing, and names its neighbour as the leader."""
     with ExitStack() as stack:
         hosts = two_rooms(stack, run_folder / "neighbour", {})
-        clients = stack.enter_context(closing(Clients(hosts.brokers[2], has_short_timeouts=True)))
+        clients = stack.enter_context(closing(Clients(hosts.nodes[2].bootstrap, has_short_timeouts=True)))
         clients.start_librdkafka(["in-2"])
         for group in "ab":
             clients.start_commits("in-2", group)

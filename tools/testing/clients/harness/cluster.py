@@ -105,23 +105,25 @@ class Node(brokers.Broker):
     def configure(self, *, kafka: bool) -> None:
         """Writes its server.properties, for Apache Kafka or for Flowstone."""
         self.kafka, self.clean_exit = kafka, 143 if kafka else 0
-        listener = "CONTROLLER" if self.role == "controller" else "SASL_SSL" if self.security else "PLAINTEXT"
-        own = {} if kafka else FLOWSTONE_ALONE | {"flowstone.shards": SHARDS[self.role]}
-        keys = (
-            own
-            | self.settings
-            | {
-                "process.roles": self.role,
-                "node.id": str(self.number),
-                "controller.quorum.voters": self.voters,
-                "listeners": f"{listener}://127.0.0.1:{self.port}",
-                "controller.listener.names": "CONTROLLER",
-                "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
-                "log.dirs": str(self.data),
-            }
-            | (self.security.server if self.security else {})
-        )
+        keys = {
+            "process.roles": self.role,
+            "node.id": str(self.number),
+            "controller.quorum.voters": self.voters,
+            "listeners": self.listeners(),
+            "controller.listener.names": "CONTROLLER",
+            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+        }
+        keys = {"log.dirs": str(self.data)} | self.tuning() | keys | (self.security.server if self.security else {})
         self.properties.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+
+    def listeners(self) -> str:
+        name = "CONTROLLER" if self.role == "controller" else "SASL_SSL" if self.security else "PLAINTEXT"
+        return f"{name}://{self.bootstrap}"
+
+    def tuning(self) -> dict[str, str]:
+        """The keys in which it differs from the defaults."""
+        own = {} if self.kafka else FLOWSTONE_ALONE | {"flowstone.shards": SHARDS[self.role]}
+        return {**own, **self.settings}
 
     def wait_for_answer(self) -> "Node":
         """A listener with TLS does not answer the plaintext request of the base class, so the log tells."""
@@ -165,12 +167,17 @@ class Cluster:
         roles = ["controller"] * 3 + ["broker"] * 3
         ports = [free_port() for _ in roles]
         voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1))
-        self.nodes = {
+        nodes = {
             number: Node(folder / f"node-{number}", number, role, port, voters, settings or {}, kafka=kafka, daemon=daemon, security=security, libs=libs)
             for number, (role, port) in enumerate(zip(roles, ports, strict=True), 1)
         }
-        self.controllers = [node for node in self.nodes.values() if node.role == "controller"]
-        self.brokers = [node for node in self.nodes.values() if node.role == "broker"]
+        self.adopt(nodes, tools, security)
+
+    def adopt(self, nodes: dict[int, Node], tools: Tools | None = None, security: Security | None = None) -> None:
+        """Makes these nodes the cluster."""
+        self.nodes = nodes
+        self.controllers = [node for node in self.nodes.values() if "controller" in node.role]
+        self.brokers = [node for node in self.nodes.values() if "broker" in node.role]
         self.bootstrap = ",".join(node.bootstrap for node in self.brokers)
         self.tools = tools
         self.changes = itertools.count(1)

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, suppress
 
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition  # type: ignore[import-not-found]
 
+from harness.load import Gaps
 from harness.places import HERE, KAFKA_LIBS
 from harness.tools import LOGGING, QUICK_START
 from harness.until import until
@@ -24,11 +25,12 @@ SHORT_TIMEOUTS = {
 
 
 class Clients:
-    """Producers with acks=all. `acknowledged` has the time and the value of each record, by topic and kind of client."""
+    """Producers with acks=all. `acks` has their gaps by topic and kind of client, and `acknowledged` the topic and value of each record."""
 
     def __init__(self, bootstrap: str, *, has_short_timeouts: bool = False) -> None:
         self.settings = {kind: {"bootstrap.servers": bootstrap} | (short if has_short_timeouts else {}) for kind, short in SHORT_TIMEOUTS.items()}
-        self.acknowledged: dict[tuple[str, str], list[tuple[float, str]]] = {}
+        self.acks: dict[tuple[str, str], Gaps] = {}
+        self.acknowledged: list[tuple[str, str]] = []
         self.closed = threading.Event()
         self.java: subprocess.Popen[str] | None = None
 
@@ -38,9 +40,13 @@ class Clients:
             self.java.kill()
             self.java.wait()
 
-    def start_java(self, topics: list[str]) -> None:
-        self.acknowledged |= {(topic, "java"): [] for topic in topics}
-        words = [",".join(topics), str(round(PAUSE_SECONDS * 1000)), *(f"{key}={value}" for key, value in self.settings["java"].items())]
+    def note(self, topic: str, kind: str, value: str) -> None:
+        self.acks[topic, kind].event(0)
+        self.acknowledged.append((topic, value))
+
+    def start_java(self, topics: list[str], pause_seconds: float = PAUSE_SECONDS) -> None:
+        self.acks |= {(topic, "java"): Gaps(1) for topic in topics}
+        words = [",".join(topics), str(round(pause_seconds * 1000)), *(f"{key}={value}" for key, value in self.settings["java"].items())]
         command = ["java", *QUICK_START, LOGGING, "-cp", f"{KAFKA_LIBS}/*", str(HERE / "kafka" / "SteadyProducers.java"), *words]
         self.java = java = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
 
@@ -48,31 +54,31 @@ class Clients:
             for line in java.stdout or ():
                 if line.startswith("acknowledged "):
                     _, topic, value = line.split()
-                    self.acknowledged[topic, "java"].append((time.monotonic(), value))
+                    self.note(topic, "java", value)
 
         threading.Thread(target=read, daemon=True).start()
 
     def start_librdkafka(self, topics: list[str]) -> None:
         def delivered(error: object, message: Message) -> None:
             if error is None:
-                self.acknowledged[message.topic(), "librdkafka"].append((time.monotonic(), message.value().decode()))
+                self.note(message.topic(), "librdkafka", message.value().decode())
 
         def produce(producer: Producer, topic: str, number: int) -> None:
             producer.produce(topic, f"librdkafka-{number}", on_delivery=delivered)
             producer.poll(0)
 
         for topic in topics:
-            self.acknowledged[topic, "librdkafka"] = []
+            self.acks[topic, "librdkafka"] = Gaps(1)
             self.repeat(functools.partial(produce, Producer(self.settings["librdkafka"] | {"log_level": "0"}), topic))
 
     def start_commits(self, topic: str, group: str) -> None:
         """Commits offsets with librdkafka."""
-        consumer, done = self.consumer(group), self.acknowledged.setdefault((topic, f"commits of {group}"), [])
+        consumer, done = self.consumer(group), self.acks.setdefault((topic, f"commits of {group}"), Gaps(1))
 
         def commit(number: int) -> None:
             with suppress(KafkaException):
                 if consumer.commit(offsets=[TopicPartition(topic, 0, number)], asynchronous=False)[0].error is None:
-                    done.append((time.monotonic(), ""))
+                    done.event(0)
 
         self.repeat(commit)
 
@@ -87,7 +93,7 @@ class Clients:
         threading.Thread(target=run, daemon=True).start()
 
     def have_gone_on(self, since: float, topics: list[str] | None = None) -> bool:
-        return all(done and done[-1][0] > since for (topic, _), done in self.acknowledged.items() if topics is None or topic in topics)
+        return all(gaps.last[0] > since for (topic, _), gaps in self.acks.items() if topics is None or topic in topics)
 
     def wait_until_steady(self) -> None:
         until(functools.partial(self.have_gone_on, time.monotonic() + 3), what="acknowledgements for all clients")
@@ -96,16 +102,16 @@ class Clients:
         """The longest gap of each client of these topics during a fault, in seconds."""
         self.wait_until_steady()
         began = time.monotonic()
+        for gaps in self.acks.values():
+            gaps.mark()
         with fault:
             enough = time.monotonic() + FAULT_SECONDS_MIN
             until(lambda: self.have_gone_on(enough, topics) or time.monotonic() > began + FAULT_SECONDS_MAX)
-            ended = time.monotonic()
-        times = {key: [began, *(at for at, _ in done if began < at < ended), ended] for key, done in self.acknowledged.items() if key[0] in topics}
-        return {key: round(max(later - at for at, later in itertools.pairwise(each)), 1) for key, each in sorted(times.items())}
+            return {key: round(gaps.longest(), 2) for key, gaps in sorted(self.acks.items()) if key[0] in topics}
 
     def check_records(self) -> None:
         """Reads every acknowledged record."""
-        missing = {(topic, value) for (topic, _), done in self.acknowledged.items() for _, value in list(done) if value}
+        missing = set(self.acknowledged)
         consumer = self.consumer("check")
         consumer.assign([TopicPartition(topic, 0, 0) for topic in {topic for topic, _ in missing}])
 
