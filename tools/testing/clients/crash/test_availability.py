@@ -117,6 +117,17 @@ class TestOneBroker:
 
 
 @only_flowstone
+def test_a_hanging_disk_costs_a_producer_with_acks_0_no_record(run_folder):
+    with scene_with_disk(run_folder / "acks-0") as scene:
+        scene.clients.settings["librdkafka"]["acks"] = "0"
+        scene.clients.start_librdkafka([scene.topics["leads"]])
+        scene.clients.gaps(frozen(scene.disk.mount), [scene.topics["leads"]])
+        scene.clients.wait_until_steady()
+        scene.clients.check_records()
+        assert "acks=0 would lose records" in scene.hosts.flowstone.run("doctor").stdout
+
+
+@only_flowstone
 def test_saturated_cpus_and_disks_move_nothing(run_folder):
     """SATURATED=1 says that other programs saturate the machine already."""
     with ExitStack() as stack:
