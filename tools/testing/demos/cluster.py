@@ -1,7 +1,7 @@
 """`make cluster`: three controllers and three brokers on this machine lose one node after the other, while producers and a consumer never rest.
 
 For each loss it prints what was expected, what happened and how long it took. At the end every acknowledged record must be there, once and in order.
-The exit status is 0 if that holds, and if nothing took longer than Apache Kafka 4.3.1 with a margin. Our own goals stand beside it and decide nothing.
+The exit status is 0 if that holds, and if no gap exceeds its limit. Our goals and the gaps of Apache Kafka 4.3.1 are printed, and decide nothing.
 BROKER=kafka shows the same on Apache Kafka. KEEP=1 leaves the directories and logs of the nodes.
 """
 
@@ -48,7 +48,7 @@ class Gap:
     """The longest time between two acknowledgements of any partition, in seconds."""
 
     goal: float
-    kafka: float  # Apache Kafka 4.3.1, measured the same way.
+    kafka: float | None  # Apache Kafka 4.3.1, if it was measured the same way.
     most: float  # More is a failure.
     seen: float = 0.0
 
@@ -56,10 +56,10 @@ class Gap:
 CONTROLLER_LOST = Gap(goal=0.1, kafka=0.1, most=1.0)
 LEADER_KILLED = Gap(goal=1.5, kafka=8.0, most=10.0)
 LEADER_PAUSED = Gap(goal=9.2, kafka=9.2, most=11.0)
-# Apache Kafka waits until the disk answers.
-DISK_HANGS = Gap(goal=3.0, kafka=HANG_SECONDS, most=HANG_SECONDS + 4)
+DISK_HANGS = Gap(goal=3.0, kafka=None, most=HANG_SECONDS + 4)
 # A follower that asks a new leader too early waits replica.fetch.backoff.ms, 1 s.
 LEADER_STOPPED = Gap(goal=0.2, kafka=0.3, most=1.5)
+ROLLED = Gap(goal=0.2, kafka=None, most=1.5)
 
 
 class Show:
@@ -87,7 +87,7 @@ class Show:
             raise Wrong("\n".join(self.load.wrongs))
         self.hold(
             gap.seen <= gap.most,
-            f"{title}: acknowledgements of a partition paused for {gap.seen:.2f} s, more than {gap.most:.1f} s (Apache Kafka: {gap.kafka} s)",
+            f"{title}: acknowledgements of a partition paused for {gap.seen:.2f} s, more than {gap.most:.1f} s",
         )
 
     def hold(self, true: bool, otherwise: str) -> None:
@@ -181,7 +181,7 @@ class Show:
 
     def rolled(self) -> None:
         nodes = self.cluster.nodes
-        with self.loss("Roll the cluster", list(nodes.values()), "`flowstone cluster roll` restarts each node, and producing goes on", LEADER_STOPPED):
+        with self.loss("Roll the cluster", list(nodes.values()), "`flowstone cluster roll` restarts each node, and producing goes on", ROLLED):
             began = time.monotonic()
             status, order, _ = roll(Command(self.cluster.bootstrap), lambda number: restart(nodes[number]), "--wait 2m", say)
             self.whole_seconds = time.monotonic() - began
@@ -286,7 +286,7 @@ def show(cluster: Cluster, mounts: ExitStack) -> list[str]:
     step("Longest gap between two acknowledgements of any partition, and time until the cluster was whole again, in seconds")
     say(f"{'':32}{'gap':>6}{'goal':>8}{'Apache Kafka':>15}{'whole again':>14}")
     for title, gap, whole in losses.rows:
-        say(f"{title:32}{gap.seen:6.2f}{gap.goal:8.1f}{gap.kafka:15.1f}{whole:14.2f}")
+        say(f"{title:32}{gap.seen:6.2f}{gap.goal:8.1f}{gap.kafka or '-':>15}{whole:14.2f}")
     return losses.failures
 
 
