@@ -4,11 +4,12 @@ import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 from confluent_kafka import Consumer, Producer
 from harness import transactions
-from harness.broker import Kafka, chosen
+from harness.broker import Kafka, chosen, kafka_command
 from harness.certificates import Authority
 from harness.cluster import Node
 from harness.command import PATIENT, Command
@@ -16,9 +17,10 @@ from harness.load import Load
 from harness.places import FLOWSTONED, free_port
 from harness.roll import restart, roll
 from harness.site import Site
+from harness.steady import Clients
 from harness.until import HANG_SECONDS, until
 
-pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the tests choose their nodes")
+only_flowstone = pytest.mark.skipif(chosen() is Kafka, reason="the tests choose their nodes")
 COMBINED = "broker,controller"
 
 
@@ -33,6 +35,8 @@ def start(run_folder, name):
         for host in site.hosts.values():
             host.settings["flowstone.cpus"] = str(cpus[host.number % len(cpus)])
             host.configure(",".join(it.controller for it in site.controllers), settings(host))
+            if chosen() is Kafka:
+                host.command = partial(kafka_command, host.properties)
         site.set_up(list(site.hosts.values()))
         flowstone = Command(site.brokers[0].bootstrap, *PATIENT)
         until(lambda: len(flowstone("cluster brokers")) == len(site.brokers))
@@ -55,6 +59,7 @@ def notices_no_restart(bootstrap, node, options=""):
     until(attempt)
 
 
+@only_flowstone
 def test_a_roll_stops_at_a_failure_and_continues(start):
     # No heartbeat comes by its interval, so each handover and each return needs its wake-ups.
     slow = {"broker.heartbeat.interval.ms": "200000", "broker.session.timeout.ms": "600000", "auto.leader.rebalance.enable": "false"}
@@ -81,6 +86,7 @@ def test_a_roll_stops_at_a_failure_and_continues(start):
     assert not any("controlled shutdown failed" in host.log.read_text() for host in hosts.values())
 
 
+@only_flowstone
 def test_a_roll_must_see_all_topics(start):
     acls = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
     _, flowstone = start([COMBINED], lambda _: acls)
@@ -94,6 +100,7 @@ def test_a_roll_must_see_all_topics(start):
 
 @pytest.mark.jvm
 @pytest.mark.whole
+@only_flowstone
 def test_apache_kafka_is_rolled_and_migrated(tmp_path):
     ports = {number: free_port() for number in (1, 2, 3)}
     voters, roles = f"1@127.0.0.1:{ports[1]}", {1: "controller", 2: "broker", 3: "broker"}
@@ -147,8 +154,10 @@ def run_transactions(client, committed, stops):
 
 @pytest.mark.timing
 @pytest.mark.whole
-def test_clients_do_not_notice_a_roll(start, tmp_path):
-    """Three nodes with 1,000 partitions and TLS. The times need an optimised build."""
+@pytest.mark.jvm
+@pytest.mark.timeout(900)
+def test_clients_do_not_notice_a_roll(start, tmp_path, request):
+    """Three nodes with 1,000 partitions and TLS. The times need an optimised build. With BROKER=kafka, their limits do not apply."""
     authority, ports = Authority(tmp_path), {number: free_port() for number in (1, 2, 3)}
     settings = authority.sign("node", "/CN=node", "IP:127.0.0.1").keys() | {
         "ssl.truststore.type": "PEM",
@@ -163,29 +172,38 @@ def test_clients_do_not_notice_a_roll(start, tmp_path):
     hosts, flowstone = start(
         [COMBINED] * 3, lambda it: settings | {"listeners": f"PLAINTEXT://{it.bootstrap},SSL://127.0.0.1:{ports[it.number]},CONTROLLER://{it.controller}"}
     )
-    for topic, partitions in (("orders", 6), ("payments", 3), ("quiet", 991)):
+    for topic, partitions in (("orders", 6), ("payments", 3), ("quiet", 988)):
         flowstone(f"topics create {topic} -p {partitions}")
-    until(lambda: all(len(list(host.data.glob("quiet-*"))) == 991 for host in hosts.values()), pause=1)
+    of_java = {"java-1": "1:2:3", "java-2": "2:3:1", "java-3": "3:1:2"}
+    for topic, replicas in of_java.items():
+        flowstone(f"topics create {topic} --replica-assignment {replicas}")
+    until(lambda: all(len(list(host.data.glob("quiet-*"))) == 988 for host in hosts.values()), pause=1)
     flowstone("cluster health --wait")
     bootstrap = ",".join(f"127.0.0.1:{port}" for port in ports.values())
     load, committed, stops = Load(bootstrap, "orders", 6), [], threading.Event()
     # All timeouts are the defaults.
     load.client = {"bootstrap.servers": bootstrap, "security.protocol": "SSL", "ssl.ca.location": str(authority.certificate), "log_level": 0}
+    java = Clients(bootstrap)
+    request.addfinalizer(java.close)
+    java.settings["java"] |= {"security.protocol": "SSL"} | {key: value for key, value in settings.items() if key.startswith("ssl.truststore.")}
+    java.start_java(list(of_java), pause_seconds=0.02)
+    java.wait_until_steady()
     load.start()
     with ThreadPoolExecutor() as pool:
         application = pool.submit(run_transactions, load.client, committed, stops)
         try:
             until(lambda: committed or application.done())
-            load.acks.mark()
+            for acks in (load.acks, *java.acks.values()):
+                acks.mark()
             began = time.monotonic()
             status, order, _ = roll(flowstone, lambda node: restart(hosts[node]))
             seconds = time.monotonic() - began
             load.wait_for_acks()
-            gap = load.acks.longest()
+            gaps = [round(it, 2) for it in (load.acks.longest(), max(it.longest() for it in java.acks.values()))]
         finally:
             stops.set()
             load.stop()
     load.audit()
-    print(f"the roll took {seconds:.1f} s, the longest gap was {gap:.2f} s, and {len(committed)} transactions were committed")
+    print(f"the roll took {seconds:.1f} s, the longest gaps of librdkafka and Java were {gaps} s, and {len(committed)} transactions were committed")
     assert (status, sorted(order), load.wrongs, application.result()) == (0, [1, 2, 3], [], (sorted(committed * 3), 1))
-    assert (gap <= 0.3, seconds <= 15) == (True, True)
+    assert chosen() is Kafka or (max(gaps) <= 0.3, seconds <= 15) == (True, True)
