@@ -264,7 +264,7 @@ impl Node {
             incarnation: self.incarnation,
             end_points: listeners.map(ListenerPlan::to_record).collect(),
             features: features::with_version(
-                features::supported_by_broker(),
+                features::supported_with_store(self.config.tiered.is_some()),
                 crate::version::current(),
             ),
             rack: self.config.settings.broker_rack.clone(),

@@ -3,7 +3,7 @@
 use crate::memory_plan::MemoryPlan;
 use crate::refusal::Refusal;
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
-use flowstone_config::{self as config, Config, MirrorState, Settings, TopicConfig};
+use flowstone_config::{self as config, Config, MirrorState, Settings, TopicConfig, TopicTiering};
 use flowstone_log::{Compaction, Durability, LogConfig};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_partition::ThrottledReplicas;
@@ -23,8 +23,12 @@ pub struct TopicSettings {
     pub topic: Arc<str>,
     /// Whether it is an internal topic.
     pub is_internal: bool,
-    /// Whether Apache Kafka keeps older records of the topic in tiered storage.
+    /// Whether older records of the topic are in tiered storage.
     pub is_tiered: bool,
+    /// The settings of tiered storage, if the topic uses it.
+    pub tiering: Option<TopicTiering>,
+    /// `remote.log.delete.on.disable`.
+    pub deletes_on_disable: bool,
     /// The settings of its logs.
     pub log: Arc<LogConfig>,
     /// `min.insync.replicas`.
@@ -47,8 +51,13 @@ impl TopicSettings {
         let mut config = topic_config(config, image, topic);
         if is_repair_pending {
             (config.retention_ms, config.retention_bytes) = (-1, -1);
+            (config.local_retention_ms, config.local_retention_bytes) = (-1, -1);
         }
         let internal = is_internal_topic(topic);
+        // As in Kafka, the config has no effect on these topics.
+        let tiering = config.tiering().filter(|_| !internal && **topic != *"__remote_log_metadata");
+        // A broker's default policy can change after the topic was checked. Its remote records must stay readable.
+        config.cleanup_policy.compact &= tiering.is_none();
         let rules = Rules {
             max_message_bytes: config.max_message_bytes as usize,
             segment_bytes: config.segment_bytes as usize,
@@ -84,7 +93,9 @@ impl TopicSettings {
         Self {
             topic: Arc::clone(topic),
             is_internal: internal,
-            is_tiered: is_tiered(image, topic),
+            is_tiered: tiering.is_some(),
+            tiering,
+            deletes_on_disable: config.remote_delete_on_disable,
             log: Arc::new(log),
             min_insync_replicas: config.min_insync_replicas,
             leader_throttled: throttled(&config.leader_throttled),
@@ -157,13 +168,6 @@ fn throttled(replicas: &config::List) -> ThrottledReplicas {
 /// A topic's configs. They override those of this broker.
 pub fn topic_config(config: &Config, image: &Image, topic: &str) -> TopicConfig {
     config.topic(image.configs.get(&ConfigResource::topic(topic)).map(|set| &**set))
-}
-
-/// Only an Apache Kafka controller can have stored this config.
-fn is_tiered(image: &Image, topic: &str) -> bool {
-    let configs = image.configs.get(&ConfigResource::topic(topic));
-    let value = configs.and_then(|configs| configs.get("remote.storage.enable"));
-    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// This broker's configuration, overridden by the broker configs in the metadata log. The second value lists

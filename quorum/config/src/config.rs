@@ -15,6 +15,7 @@ use crate::listeners::{Endpoint, SecurityProtocol};
 use crate::providers::{Outside, PROVIDERS, Providers, References};
 use crate::rules::{self, Found};
 use crate::secrets::{hide, not_valid};
+use crate::tiered::{self, Tiered};
 
 /// The complete and checked configuration of one node.
 #[derive(Clone, PartialEq, Debug)]
@@ -45,6 +46,8 @@ pub struct Config {
     pub connections_per_ip: Vec<(String, i32)>,
     /// The address of `/metrics`, if it is enabled.
     pub metrics_address: Option<(String, u16)>,
+    /// The store, if this is a broker with tiered storage.
+    pub tiered: Option<Tiered>,
     pub(crate) layers: Layers,
     is_dev: bool,
     /// Where values of `config.providers` are read.
@@ -336,7 +339,9 @@ pub(crate) fn assemble(layers: Layers, is_dev: bool) -> Result<Config, Found> {
         Some(_) | None => settings.log_dir.0.clone(),
     };
     let metadata_dir = settings.metadata_log_dir.clone().filter(|dir| !dir.is_empty());
+    let has_store = settings.remote_storage_enable && parts.roles.broker;
     Ok(Config {
+        tiered: has_store.then(|| tiered::read(&settings, &layers)).transpose()?,
         roles: parts.roles,
         listeners: parts.listeners,
         controller_listeners: parts.controller_listeners,

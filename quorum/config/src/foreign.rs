@@ -3,7 +3,7 @@
 //! Separate because they are not in the table: they have no type, no default and no effect. A key that someone
 //! may rely on for security or durability must not be here.
 
-use crate::keys::{METRICS, TIERED_OFF};
+use crate::keys::{METRICS, REMOTE_METADATA};
 
 const CLIENTS: &str = "read by clients only";
 const VENDORS: &str = "read by another vendor's add-on only";
@@ -31,9 +31,9 @@ const PREFIXES: &[(&str, &str)] = &[
     ("metrics.jmx.", METRICS),
     ("metrics.context.", METRICS),
     ("kafka.csv.metrics.", METRICS),
-    ("rsm.config.", TIERED_OFF),
-    ("rlmm.config.", TIERED_OFF),
-    ("remote.log.metadata.", TIERED_OFF),
+    ("rsm.config.", "remote.log.storage.manager.impl.prefix names another prefix"),
+    ("rlmm.config.", REMOTE_METADATA),
+    ("remote.log.metadata.", REMOTE_METADATA),
     ("confluent.", VENDORS),
     ("cruise.control.", VENDORS),
     ("strimzi.", VENDORS),

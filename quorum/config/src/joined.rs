@@ -3,14 +3,16 @@
 //! A missing line end, or a backslash too many, joins two lines of a file. The value of the first key then has the
 //! second key and its secret.
 
-use crate::keys::server_keys;
+use crate::keys::{plugin_keys, server_keys};
 use crate::problem::{Place, Problem};
 use crate::properties::Property;
+use crate::tiered::PREFIX;
 use alloc::format;
 
-/// The keys whose values are secret. Keys of listeners end with one of them.
+/// The keys whose values are secret. Keys of listeners and of the tiered store end with one of them.
 pub fn secret_keys() -> impl Iterator<Item = &'static str> {
-    server_keys().filter(|key| key.is_sensitive()).map(|key| key.name)
+    let keys = server_keys().chain(plugin_keys()).filter(|key| key.is_sensitive());
+    keys.map(|key| key.name.trim_start_matches(PREFIX))
 }
 
 /// The joined lines of a file, each with a problem that does not show its value.

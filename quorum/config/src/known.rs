@@ -298,7 +298,6 @@ mod tests {
         check("ssl.engine.factory.class", "com.acme.Engines", "Java classes");
         check("sasl.oauthbearer.assertion.file", "/a", "with a client secret");
         check("create.topic.policy.class.name", "com.acme.Policy", "Java policies");
-        check("remote.log.storage.system.enable", "true", "tiered storage is not supported");
         check(
             "listener.name.external.ssl.engine.factory.class",
             "com.acme.Engines",

@@ -32,6 +32,7 @@ pub mod reference;
 mod rules;
 mod sasl;
 mod secrets;
+mod tiered;
 mod topic;
 mod value;
 
@@ -39,9 +40,9 @@ pub use config::{Config, Roles};
 pub use describe::{Described, Synonym, is_list};
 pub use jaas_file::JaasFile;
 pub use keys::{
-    Fallback, Key, Settings, TopicConfig, Treatment, Updates, client_metrics_key,
-    client_metrics_keys, group_key, group_keys, listener_key, server_key, server_keys, topic_key,
-    topic_keys,
+    Fallback, Key, PluginSettings, Settings, TopicConfig, Treatment, Updates, client_metrics_key,
+    client_metrics_keys, group_key, group_keys, listener_key, plugin_keys, server_key, server_keys,
+    topic_key, topic_keys,
 };
 pub use layers::{Overrides, Source};
 pub use listeners::{Endpoint, METRICS_LISTENER, SecurityProtocol};
@@ -51,6 +52,7 @@ pub use problem::{Place, Problem, Problems};
 pub use providers::{Outside, References, resolve_references};
 pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
+pub use tiered::{AccessKey, Backend, KeyPairFiles, Tiered, TopicTiering, is_tiering_key};
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,
     List, LogFormat, MirrorState, Range, ShardPlacement, TimestampType, Value, duration_ms,

@@ -14,7 +14,7 @@ use crate::problem::{Place, Problem, Problems};
 use crate::properties::Property;
 use crate::providers::{Outside, Providers};
 use crate::secrets::{hide, not_valid};
-use crate::{joined, known, properties, rules};
+use crate::{joined, known, properties, rules, tiered};
 
 /// The content of a configuration file.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +84,8 @@ struct Loading {
     providers: Providers,
     /// Whether a Java class is named that may have keys of its own.
     has_plugins: bool,
+    /// The prefix of the keys of the tiered store. They are checked together, and only if they are used.
+    store_prefix: String,
     jaas_is_optional: bool,
     hidden: BTreeSet<String>,
     fixed: Overrides,
@@ -133,6 +135,9 @@ impl Loading {
         let in_file = properties.iter().map(|it| (it.key.as_str(), it.value.as_str()));
         let in_set = set.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let mut both = in_file.clone().chain(in_set.clone());
+        let prefix =
+            both.clone().rfind(|(name, _)| *name == "remote.log.storage.manager.impl.prefix");
+        self.store_prefix = prefix.map_or(tiered::PREFIX, |(_, text)| text.trim()).into();
         self.has_plugins = both.any(|(name, text)| known::names_plugin(name, text));
         match Providers::new(&in_file.chain(in_set).collect(), outside) {
             Ok(providers) => self.providers = providers,
@@ -160,14 +165,6 @@ impl Loading {
             ..Layers::default()
         };
         self.warnings.extend(rules::warnings(&layers));
-        if !self.not_needed.is_empty() {
-            let groups: Vec<String> = self
-                .not_needed
-                .iter()
-                .map(|(why, names)| format!("{} ({why})", names.join(", ")))
-                .collect();
-            self.warnings.push(format!("accepted, but not needed: {}", groups.join("; ")));
-        }
         let of_hidden = layers.hidden.iter().filter_map(|key| layers.fixed.get(key));
         let secrets: Vec<String> = of_hidden.cloned().collect();
         let mut config = assemble(layers, is_dev).map_err(|problems| {
@@ -177,6 +174,19 @@ impl Loading {
             };
             Problems(problems.into_iter().map(problem).collect())
         })?;
+        for (name, why) in
+            tiered::not_needed(&config.settings, &config.layers, config.tiered.is_some())
+        {
+            self.not_needed.entry(why).or_default().push(name.clone());
+        }
+        if !self.not_needed.is_empty() {
+            let groups: Vec<String> = self
+                .not_needed
+                .iter()
+                .map(|(why, names)| format!("{} ({why})", names.join(", ")))
+                .collect();
+            self.warnings.push(format!("accepted, but not needed: {}", groups.join("; ")));
+        }
         self.warnings.extend(rules::warn_of_own_links(&config));
         self.warnings.extend(config.login_warnings());
         config.outside = outside;
@@ -289,7 +299,14 @@ impl Loading {
                 return self.problems.push(Problem { place, text, may_pass: true });
             }
         };
-        let judge = if self.has_plugins { known::judge_beside_plugins } else { known::judge };
+        let judge: fn(&str, &str) -> Result<known::Verdict, String> =
+            if name.starts_with(&self.store_prefix) && server_key(name).is_none() {
+                |_, _| Ok(known::Verdict::Used)
+            } else if self.has_plugins {
+                known::judge_beside_plugins
+            } else {
+                known::judge
+            };
         if let Some(text) = &resolved {
             self.hidden.insert(name.to_owned());
             if judge(name, text).is_err() {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::fmt::Write;
 
 use crate::keys::{
-    Key, Treatment, Updates, client_metrics_keys, group_keys, server_keys, topic_keys,
+    Key, Treatment, Updates, client_metrics_keys, group_keys, plugin_keys, server_keys, topic_keys,
 };
 
 /// For a terminal: two lines for each key, sorted by name.
@@ -70,7 +70,7 @@ fn sections() -> [(&'static str, Vec<&'static Key>); 4] {
         keys
     };
     [
-        ("Server keys", sorted(&mut server_keys())),
+        ("Server keys", sorted(&mut server_keys().chain(plugin_keys()))),
         ("Topic keys", sorted(&mut topic_keys())),
         ("Group keys", sorted(&mut group_keys())),
         ("Client metrics keys", sorted(&mut client_metrics_keys())),

@@ -8,6 +8,7 @@ use crate::keys::{
 };
 use crate::layers::Overrides;
 use crate::secrets::not_valid;
+use crate::tiered::{self, TopicTiering};
 use crate::value::Value;
 use alloc::format;
 use alloc::string::String;
@@ -31,6 +32,9 @@ impl Config {
                 "conflict topic config setting min.compaction.lag.ms ({min}) > \
                  max.compaction.lag.ms ({max})"
             ));
+        }
+        if TopicTiering::is_set(set) {
+            tiered::check_topic(&self.topic(Some(set)))?;
         }
         Ok(())
     }
@@ -268,10 +272,6 @@ mod tests {
             (
                 &[("cleanup.policy", "keep")],
                 "Invalid value keep for configuration cleanup.policy: String must be one of: compact, delete",
-            ),
-            (
-                &[("remote.storage.enable", "true")],
-                "remote.storage.enable cannot be set: tiered storage is not supported",
             ),
             (&[("remote.storage.enable", "false")], ""),
             (

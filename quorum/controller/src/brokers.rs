@@ -2,6 +2,7 @@
 
 use crate::Decision;
 use crate::error::{ApiError, ErrorKind};
+use crate::tiered::check_knows_tiering;
 use crate::transactions::in_transaction;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -154,6 +155,7 @@ pub fn register_broker(
     next_offset: i64,
 ) -> Result<Decision<i64>, ApiError> {
     check_features(image, kraft_version, &broker)?;
+    check_knows_tiering(image, &broker.features)?;
     check_directories(image, &broker)?;
     let version = image.metadata_version();
     let again = image.brokers.get(&broker.id).filter(|b| b.incarnation_id == broker.incarnation);

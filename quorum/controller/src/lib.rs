@@ -37,6 +37,7 @@ mod repaired;
 mod scram;
 mod sessions;
 mod slow_disks;
+mod tiered;
 mod topics;
 mod transactions;
 mod undelete;

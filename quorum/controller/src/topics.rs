@@ -121,7 +121,7 @@ fn create_topic(
 ) -> Result<CreatedTopic, ApiError> {
     check_name(image, &topic.name)?;
     let configs = creation_configs(topic)?;
-    check_topic_configs(&configs, config)?;
+    check_topic_configs(image, None, &configs, config)?;
     let resource = ConfigResource::topic(&topic.name);
     for (key, value) in &configs {
         check_compaction(image, &resource, key, Some(value))?;

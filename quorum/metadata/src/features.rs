@@ -263,6 +263,9 @@ pub const STREAMS_GROUPS: &str = "flowstone.streams.groups";
 /// Flowstone's brokers list this if they keep the logs of deleted topics for an undelete.
 pub const UNDELETE: &str = "flowstone.undelete";
 
+/// Flowstone's brokers list this if they know tiered topics. Level 1 means that the broker has a store.
+pub const TIERED: &str = "flowstone.tiered";
+
 /// What Flowstone's brokers list in their registration besides Kafka's features, each with its highest level. These
 /// names are never finalized, because brokers of Apache Kafka could then not register.
 const OWN_FEATURES: &[(&str, i16)] = &[
@@ -272,6 +275,7 @@ const OWN_FEATURES: &[(&str, i16)] = &[
     (MIRROR, 1),
     (SHARE_GROUPS, 1),
     (STREAMS_GROUPS, 1),
+    (TIERED, 0),
     (TRANSACTIONS, 1),
     (UNDELETE, 1),
 ];
@@ -285,6 +289,15 @@ pub fn supported_by_broker() -> Vec<BrokerFeature> {
         ..BrokerFeature::default()
     }));
     all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+/// The same for a broker that may have a store for tiered storage.
+pub fn supported_with_store(has_store: bool) -> Vec<BrokerFeature> {
+    let mut all = supported_by_broker();
+    for feature in all.iter_mut().filter(|feature| feature.name == TIERED) {
+        feature.max_supported_version = has_store.into();
+    }
     all
 }
 

@@ -76,14 +76,15 @@ pub fn configs(
     restores_credentials: bool,
 ) -> Overrides {
     let stays = |key: &str| match resource.kind {
-        // The mirror's keys say who has written the latest records, and the last key where the oldest ones are.
+        // The mirror's keys say who has written the latest records, and those of tiered storage where the oldest ones are.
         ResourceKind::Topic => {
             DELETING_KEYS.contains(&key)
                 || key.starts_with("flowstone.mirror.")
-                || key == "remote.storage.enable"
+                || flowstone_config::is_tiering_key(key)
         }
         ResourceKind::Broker => {
             DELETING_KEYS.map(default_key).contains(&key)
+                || key.starts_with("log.local.retention.")
                 || key.starts_with("flowstone.undelete.")
                 || [Image::DRAINED, "cordoned.log.dirs"].contains(&key)
                 || (!restores_credentials && is_credential(key))

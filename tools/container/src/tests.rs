@@ -248,3 +248,12 @@ fn no_new_metadata_log_replaces_that_of_the_data() {
     check(&format!("{KRAFT},2@b:9093,3@c:9093"), "/new,/old", "version=1", orders).unwrap();
     assert!(check(KRAFT, "/old", "version=0", orders).unwrap_err().contains("ZooKeeper"));
 }
+
+#[test]
+fn variables_name_a_tiered_store() {
+    let config = loaded(
+        "KAFKA_REMOTE_LOG_STORAGE_SYSTEM_ENABLE=true|KAFKA_RSM_CONFIG_STORAGE_ROOT=/mnt/a",
+        &[],
+    );
+    assert_eq!(config.unwrap().tiered.unwrap().plugin.root.as_deref(), Some("/mnt/a"));
+}

@@ -95,7 +95,9 @@ impl Variables {
         for name in names {
             let Some(key) = key_of(&name, settings) else { continue };
             let is_known = server_key(&key).or_else(|| listener_key(&key)).is_some();
-            if is_known || key.starts_with("config.providers.") || key == "zookeeper.connect" {
+            let is_of_plugin =
+                ["config.providers.", "rsm.config."].iter().any(|it| key.starts_with(it));
+            if is_known || is_of_plugin || key == "zookeeper.connect" {
                 let value = self.0.remove(&name).expect("the name is from this map");
                 settings.set(&key, &unescaped(value), &name);
             }

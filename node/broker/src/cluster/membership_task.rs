@@ -301,7 +301,7 @@ fn registration(shard: &Shard) -> BrokerRegistrationRequest {
         incarnation_id: node.incarnation,
         listeners: listeners(node.listeners.iter().filter(|plan| !plan.for_controllers)),
         features: supported(features::with_version(
-            features::supported_by_broker(),
+            features::supported_with_store(node.config.tiered.is_some()),
             flowstone_base::version::current(),
         )),
         rack: node.config.settings.broker_rack.clone(),

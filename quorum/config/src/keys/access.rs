@@ -1,15 +1,17 @@
-//! The keys of permissions and of `/metrics` that have no field.
+//! The keys of permissions, of `/metrics` and of proxies that have no field.
 
 use super::{ANY, Fallback, Key, Kind, Treatment, Updates, at_least, fallback, other_keys};
 
 other_keys! {
-    /// The keys of permissions and of `/metrics` that have no field.
+    /// The keys of permissions, of `/metrics` and of proxies that have no field.
     ACCESS;
     Treatment::Used => {
         "opa.authorizer.truststore.password" Password = none, ANY, ReadOnly,
             "Password of opa.authorizer.truststore.path; changeit where not set.";
         "flowstone.metrics.password" Password = none, ANY, ReadOnly,
             "Password that /metrics asks for, by HTTP basic authentication.";
+        "flowstone.tiered.s3.proxy" Password = none, ANY, ReadOnly,
+            "Address of an HTTP proxy to the S3 server of tiered storage.";
     }
     Treatment::NotNeeded("the type of a store is found by its content") => {
         "opa.authorizer.truststore.type" String = "PKCS12", ANY, ReadOnly,

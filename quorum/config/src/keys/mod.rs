@@ -8,6 +8,7 @@ mod access;
 mod by_name;
 mod logins;
 mod not_needed;
+mod plugin;
 mod refused;
 mod release_4_4;
 mod server;
@@ -16,6 +17,7 @@ mod topic_and_group;
 
 use alloc::format;
 use alloc::string::String;
+pub use plugin::PluginSettings;
 pub use server::Settings;
 pub(crate) use server::{OPA_AUTHORIZER, RACK_AWARE_SELECTOR, STANDARD_AUTHORIZER};
 pub use topic_and_group::TopicConfig;
@@ -110,6 +112,11 @@ pub fn server_keys() -> impl Iterator<Item = &'static Key> {
     SERVER.into_iter().flatten()
 }
 
+/// The keys of the built-in plugin for tiered storage.
+pub fn plugin_keys() -> impl Iterator<Item = &'static Key> {
+    plugin::SETTINGS.iter().chain(plugin::OTHERS)
+}
+
 /// The topic keys.
 pub fn topic_keys() -> impl Iterator<Item = &'static Key> {
     [topic_and_group::TOPIC_SETTINGS, topic_and_group::TOPIC_OTHERS, release_4_4::TOPIC]
@@ -186,7 +193,9 @@ impl Key {
     /// Whether `DescribeConfigs` lists this key of a topic or a group.
     pub(crate) fn is_described(&self, is_set: bool) -> bool {
         let mut newest = release_4_4::TOPIC.iter().chain(release_4_4::GROUP);
-        self.treatment != Treatment::Internal && (is_set || newest.all(|key| key.name != self.name))
+        let is_new = newest.any(|key| key.name == self.name)
+            || release_4_4::TOPIC_SETTINGS.contains(&self.name);
+        self.treatment != Treatment::Internal && (is_set || !is_new)
     }
 
     /// Whether a listener can have a value of its own: `listener.name.<listener>.<key>`.
@@ -227,7 +236,7 @@ const LINKS: &str = "calls between nodes have fixed limits";
 const AT_ONCE: &str = "metadata records are written at once";
 const REPLICATION_WINDOW: &str = "replication quotas look back on 11 seconds";
 const POOLS: &str = "each shard is one thread; there are no pools to size";
-const MEMORY: &str = "flowstone.memory.bytes bounds what waits and what is cached";
+pub(crate) const MEMORY: &str = "flowstone.memory.bytes bounds what waits and what is cached";
 const METADATA_FIXED: &str = "snapshots keep the metadata log short";
 const ONE_CHECKPOINT: &str =
     "all checkpoints are written together, see log.flush.offset.checkpoint.interval.ms";
@@ -242,7 +251,7 @@ const SHARE: &str =
 const TRANSACTIONS: &str = "each transaction has its own deadline, writes are always verified, and buffers and pauses are fixed";
 pub(crate) const METRICS: &str =
     "metrics are served as Prometheus text, see flowstone.metrics.listener";
-pub(crate) const TIERED_OFF: &str = "remote storage is off";
+pub(crate) const REMOTE_METADATA: &str = "the metadata of remote segments is in the store";
 const PREALLOCATE: &str = "flowstone.durability decides how segments are laid out";
 const POLICY: &str = "Java policies cannot be loaded";
 const PRINCIPALS: &str =
@@ -250,7 +259,6 @@ const PRINCIPALS: &str =
 const CLASSES: &str = "Java classes cannot be loaded";
 const BUILT_IN: &str = "TLS does not use Java";
 const ASSERTIONS: &str = "nodes get OAuth tokens with a client secret or from a file only";
-const TIERED: &str = "tiered storage is not supported";
 const TWO_PHASE: &str = "two-phase commit (KIP-939) is not supported";
 
 macro_rules! fallback {
@@ -333,7 +341,7 @@ mod tests {
     #[test]
     fn every_row_is_whole() {
         let of_resources = topic_keys().chain(group_keys()).chain(client_metrics_keys());
-        for key in server_keys().chain(of_resources) {
+        for key in server_keys().chain(plugin_keys()).chain(of_resources) {
             let name = key.name;
             assert!(key.doc.ends_with('.') && key.doc.len() > 12, "{name} needs a sentence");
             if let Some(default) = key.default.text() {

@@ -3,8 +3,8 @@
 use super::{
     ANY, AT_ONCE, CLASSES, COMPACTION, COORDINATOR, Fallback, Key, Kind, LINKS, MEMORY,
     METADATA_FIXED, METRICS, NON_EMPTY, ONE_CHECKPOINT, ONE_DIR, OWN_SESSION, PLAIN_OFFSETS, POOLS,
-    REPLICATION_WINDOW, SHARE, TIERED_OFF, TRANSACTIONS, Treatment, Updates, at_least, fallback,
-    other_keys, real,
+    REMOTE_METADATA, REPLICATION_WINDOW, SHARE, TRANSACTIONS, Treatment, Updates, at_least,
+    fallback, other_keys, real,
 };
 
 other_keys! {
@@ -49,6 +49,16 @@ other_keys! {
             "Age that closes a segment of the metadata log.";
     }
     Treatment::NotNeeded(POOLS) => {
+        "remote.log.manager.thread.pool.size" Int = "2", at_least(1), ReadOnly,
+            "Threads for remote work.";
+        "remote.log.manager.copier.thread.pool.size" Int = "10", at_least(-1), ClusterWide,
+            "Threads that copy segments out.";
+        "remote.log.manager.expiration.thread.pool.size" Int = "10", at_least(-1), ClusterWide,
+            "Threads that delete remote segments.";
+        "remote.log.manager.follower.thread.pool.size" Int = "2", at_least(1), ClusterWide,
+            "Threads for remote work of followers.";
+        "remote.log.reader.threads" Int = "10", at_least(1), ClusterWide,
+            "Threads that read from remote storage.";
         "num.network.threads" Int = "3", at_least(1), ClusterWide,
             "Threads that read requests and write responses.";
         "num.io.threads" Int = "8", at_least(1), ClusterWide,
@@ -67,6 +77,11 @@ other_keys! {
             "Threads of the share coordinator.";
     }
     Treatment::NotNeeded(MEMORY) => {
+        "remote.log.reader.max.pending.tasks" Int = "100", at_least(1), ReadOnly,
+            "Most reads from remote storage that may wait.";
+        "remote.log.index.file.cache.total.size.bytes" Long =
+            "1073741824", at_least(1), ClusterWide,
+            "Size of the cache of remote indexes.";
         "queued.max.requests" Int = "500", at_least(1), ReadOnly,
             "Requests that may wait before reading from connections pauses.";
         "queued.max.request.bytes" Long = "-1", ANY, ReadOnly,
@@ -137,6 +152,8 @@ other_keys! {
             "Longest pause before a partition is added to a transaction again.";
     }
     Treatment::NotNeeded(CLASSES) => {
+        "remote.log.storage.manager.class.path" String = none, ANY, ReadOnly,
+            "Where the Java class of the remote storage is.";
         "client.quota.callback.class" Class = none, ANY, ReadOnly,
             "Java class that decides quotas.";
     }
@@ -156,13 +173,7 @@ other_keys! {
         "telemetry.max.bytes" Int = "1048576", at_least(1), ReadOnly,
             "Largest push of client metrics.";
     }
-    Treatment::NotNeeded(TIERED_OFF) => {
-        "remote.log.storage.manager.class.name" String = none, NON_EMPTY, ReadOnly,
-            "Java class of the remote storage.";
-        "remote.log.storage.manager.class.path" String = none, ANY, ReadOnly,
-            "Where the Java class of the remote storage is.";
-        "remote.log.storage.manager.impl.prefix" String = "rsm.config.", NON_EMPTY, ReadOnly,
-            "Prefix of the keys of the remote storage's Java class.";
+    Treatment::NotNeeded(REMOTE_METADATA) => {
         "remote.log.metadata.manager.class.name" String =
             "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager",
             NON_EMPTY, ReadOnly,
@@ -175,43 +186,16 @@ other_keys! {
             "Listener that the Java class which keeps remote metadata connects to.";
         "remote.log.metadata.custom.metadata.max.bytes" Int = "128", at_least(0), ReadOnly,
             "Largest custom metadata of a remote segment.";
-        "remote.log.manager.thread.pool.size" Int = "2", at_least(1), ReadOnly,
-            "Threads for remote work.";
-        "remote.log.manager.copier.thread.pool.size" Int = "10", at_least(-1), ClusterWide,
-            "Threads that copy segments out.";
-        "remote.log.manager.expiration.thread.pool.size" Int = "10", at_least(-1), ClusterWide,
-            "Threads that delete remote segments.";
-        "remote.log.manager.follower.thread.pool.size" Int = "2", at_least(1), ClusterWide,
-            "Threads for remote work of followers.";
-        "remote.log.manager.task.interval.ms" Long = "30000", at_least(1), ReadOnly,
-            "How often remote work is looked for.";
-        "remote.log.manager.copy.max.bytes.per.second" Long =
-            "9223372036854775807", at_least(1), ClusterWide,
-            "Most bytes a second that are copied out.";
+    }
+    Treatment::NotNeeded("the quotas of tiered storage look back on 11 seconds") => {
         "remote.log.manager.copy.quota.window.num" Int = "11", at_least(1), ReadOnly,
             "Samples that the quota of copies to remote storage looks back on.";
         "remote.log.manager.copy.quota.window.size.seconds" Int = "1", at_least(1), ReadOnly,
             "Length of a sample of the quota of copies to remote storage.";
-        "remote.log.manager.fetch.max.bytes.per.second" Long =
-            "9223372036854775807", at_least(1), ClusterWide,
-            "Most bytes a second that are read from remote storage.";
         "remote.log.manager.fetch.quota.window.num" Int = "11", at_least(1), ReadOnly,
             "Samples that the quota of reads from remote storage looks back on.";
         "remote.log.manager.fetch.quota.window.size.seconds" Int = "1", at_least(1), ReadOnly,
             "Length of a sample of the quota of reads from remote storage.";
-        "remote.log.reader.threads" Int = "10", at_least(1), ClusterWide,
-            "Threads that read from remote storage.";
-        "remote.log.reader.max.pending.tasks" Int = "100", at_least(1), ReadOnly,
-            "Most reads from remote storage that may wait.";
-        "remote.log.index.file.cache.total.size.bytes" Long =
-            "1073741824", at_least(1), ClusterWide,
-            "Size of the cache of remote indexes.";
-        "remote.fetch.max.wait.ms" Int = "500", at_least(1), ClusterWide,
-            "How long a read from remote storage may take.";
-        "remote.list.offsets.request.timeout.ms" Long = "30000", at_least(1), ClusterWide,
-            "How long a search for offsets in remote storage may take.";
-        "follower.fetch.last.tiered.offset.enable" Boolean = "false", ANY, ClusterWide,
-            "Whether a new follower starts after what is remote.";
     }
     Treatment::Internal => {
         "internal.metadata.delete.delay.millis" Long = "60000", ANY, ReadOnly,

@@ -2,8 +2,8 @@
 //! must not start without encryption if encryption is configured.
 
 use super::{
-    ANY, ASSERTIONS, CLASSES, Fallback, Key, Kind, POLICY, PRINCIPALS, Range, TIERED, TWO_PHASE,
-    Treatment, Updates, between, fallback, other_keys,
+    ANY, ASSERTIONS, CLASSES, Fallback, Key, Kind, POLICY, PRINCIPALS, Range, TWO_PHASE, Treatment,
+    Updates, between, fallback, other_keys,
 };
 
 /// The classes in `org.apache.kafka.common.security` that Kafka uses when a key is not set.
@@ -79,9 +79,5 @@ other_keys! {
             "Passphrase of the key that signs client assertions.";
         "sasl.oauthbearer.assertion.template.file" String = none, ANY, ReadOnly,
             "File with a template of client assertions.";
-    }
-    Treatment::Refused(TIERED) => {
-        "remote.log.storage.system.enable" Boolean = "false", ANY, ReadOnly,
-            "Whether old segments go to remote storage.";
     }
 }

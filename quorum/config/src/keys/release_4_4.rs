@@ -4,8 +4,7 @@
 //! clusters, and older nodes refuse these keys.
 
 use super::{
-    ANY, CLASSES, Fallback, Key, Kind, POOLS, TIERED_OFF, Treatment, Updates, at_least, fallback,
-    other_keys,
+    ANY, CLASSES, Fallback, Key, Kind, POOLS, Treatment, Updates, at_least, fallback, other_keys,
 };
 
 const STREAMS: &str = "streams groups use the sticky assignor, without warm-up tasks and rack tags";
@@ -43,12 +42,6 @@ other_keys! {
         "group.streams.topology.description.plugin.class" Class = none, ANY, ReadOnly,
             "Java class that keeps the descriptions of topologies.";
     }
-    Treatment::NotNeeded(TIERED_OFF) => {
-        "log.remote.copy.lag.ms" Long = "0", at_least(-1), ClusterWide,
-            "Age at which a segment is copied to remote storage.";
-        "log.remote.copy.lag.bytes" Long = "-1", at_least(-1), ClusterWide,
-            "Newer bytes at which a segment is copied to remote storage.";
-    }
     Treatment::NotNeeded(DECOMPRESSED) => {
         "max.decompressed.message.bytes" Int = "2147483639", at_least(1), ClusterWide,
             "Largest record after decompression.";
@@ -66,18 +59,15 @@ other_keys! {
     }
 }
 
+/// The topic keys that are fields of `TopicConfig`.
+pub(super) const TOPIC_SETTINGS: [&str; 2] = ["remote.copy.lag.ms", "remote.copy.lag.bytes"];
+
 other_keys! {
-    /// The topic keys.
+    /// The other topic keys.
     TOPIC;
     Treatment::Used => {
         "errors.deadletterqueue.group.enable" Boolean = "false", ANY, ClusterWide,
             "Whether share groups may use the topic as a dead-letter topic.";
-    }
-    Treatment::NotNeeded(TIERED_OFF) => {
-        "remote.copy.lag.ms" Long = "0", at_least(-1), ClusterWide,
-            "Age at which a segment is copied to remote storage.";
-        "remote.copy.lag.bytes" Long = "-1", at_least(-1), ClusterWide,
-            "Newer bytes at which a segment is copied to remote storage.";
     }
     Treatment::NotNeeded(DECOMPRESSED) => {
         "max.decompressed.message.bytes" Int = "2147483639", at_least(1), ClusterWide,

@@ -510,6 +510,32 @@ typed_keys! {
         "How the daemon logs: human, json, or auto, which is human on a terminal.";
     "flowstone.log.filter" log_filter: LogFilter = "info", LOG_FILTER, ClusterWide,
         "What the daemon logs: a level, or levels by module, such as info,flowstone_store=debug.";
+    "remote.log.storage.system.enable" remote_storage_enable: bool = "false", ANY, ReadOnly,
+        "Whether topics can use tiered storage. The rsm.config keys name the store.";
+    "remote.log.storage.manager.class.name" remote_plugin_class: Option<String> = none, NON_EMPTY, ReadOnly,
+        "Not needed; io.aiven.kafka.tieredstorage.RemoteStorageManager is built in, and other classes are refused.";
+    "remote.log.storage.manager.impl.prefix" remote_plugin_prefix: String = "rsm.config.", NON_EMPTY, ReadOnly,
+        "Prefix of the keys of the store.";
+    "remote.log.manager.task.interval.ms" remote_task_interval_ms: i64 = "30000", at_least(1), ReadOnly,
+        "How often a tiered replica checks the store and its retention.";
+    "remote.log.manager.copy.max.bytes.per.second" remote_copy_bytes_per_second: i64 =
+        "9223372036854775807", at_least(1), ClusterWide,
+        "Most bytes a second that a broker uploads to tiered storage.";
+    "remote.log.manager.fetch.max.bytes.per.second" remote_fetch_bytes_per_second: i64 =
+        "9223372036854775807", at_least(1), ClusterWide,
+        "Most bytes a second that a broker reads from tiered storage.";
+    "remote.fetch.max.wait.ms" remote_fetch_wait_ms_max: i32 = "500", at_least(1), ClusterWide,
+        "How long a fetch without other records waits for tiered storage.";
+    "remote.list.offsets.request.timeout.ms" remote_list_offsets_timeout_ms: i64 =
+        "30000", at_least(1), ClusterWide,
+        "How long a search for offsets in tiered storage may take, if the request has no timeout.";
+    "follower.fetch.last.tiered.offset.enable" follower_fetch_last_tiered_offset: bool =
+        "false", ANY, ClusterWide,
+        "Whether an empty follower copies only the records that are not yet in tiered storage.";
+    "flowstone.tiered.s3.ca.location" tiered_ca_location: Option<String> = none, ANY, ReadOnly,
+        "PEM file with the CAs of the S3 server; the system's CAs where not set.";
+    "flowstone.tiered.s3.sse" tiered_sse: Option<String> = none, Range::OneOf(&["AES256", "aws:kms"]), ReadOnly,
+        "Server-side encryption that uploads ask for.";
     "flowstone.audit.dir" audit_dir: String = "", ANY, ReadOnly,
         "Directory of the audit log; empty is off.";
     "flowstone.audit.topic" audit_topic: Option<String> = none, ANY, ReadOnly,
@@ -609,6 +635,10 @@ other_keys! {
             "Time that records stay here when they are remote too; -2 is the retention time.";
         "log.local.retention.bytes" Long = "-2", at_least(-2), ClusterWide,
             "Bytes that stay here when they are remote too; -2 is the retention size.";
+        "log.remote.copy.lag.ms" Long = "0", at_least(-1), ClusterWide,
+            "Age at which a closed segment is uploaded; -1 is the local retention time.";
+        "log.remote.copy.lag.bytes" Long = "-1", at_least(-1), ClusterWide,
+            "Newer bytes at which a closed segment is uploaded, whatever its age; -1 is the local retention size.";
         "flowstone.durability" String = "flushed", Range::OneOf(Durability::NAMES), ClusterWide,
             "When a write is acknowledged: flushed to stable storage, written to the disk, or in memory.";
         "flowstone.compressed.check" String =

@@ -5,8 +5,8 @@ use alloc::string::String;
 use super::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, Durability, Fallback,
     GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range, THROTTLED,
-    TIERED, TIERED_OFF, TimestampType, Treatment, Updates, Value, at_least, between, fallback,
-    other_keys, real, typed_keys,
+    TimestampType, Treatment, Updates, Value, at_least, between, fallback, other_keys, real,
+    typed_keys,
 };
 
 typed_keys! {
@@ -90,6 +90,24 @@ typed_keys! {
     "min.cleanable.dirty.ratio" min_cleanable_dirty_ratio: f64 =
         "0.5", real(0.0, 1.0), ClusterWide by ["log.cleaner.min.cleanable.ratio"],
         "Share of uncompacted bytes from which the log is compacted.";
+    "remote.storage.enable" remote_storage_enable: bool = "false", ANY, ClusterWide by [],
+        "Whether closed segments are uploaded to tiered storage.";
+    "remote.log.copy.disable" remote_copy_disable: bool = "false", ANY, ClusterWide by [],
+        "Whether uploads stop. Remote records can still be read.";
+    "remote.log.delete.on.disable" remote_delete_on_disable: bool = "false", ANY, ClusterWide by [],
+        "Whether remote.storage.enable may be turned off, which deletes the remote records.";
+    "local.retention.ms" local_retention_ms: i64 =
+        "-2", at_least(-2), ClusterWide by ["log.local.retention.ms"],
+        "Time that records stay here when they are remote too; -2 is the retention time.";
+    "local.retention.bytes" local_retention_bytes: i64 =
+        "-2", at_least(-2), ClusterWide by ["log.local.retention.bytes"],
+        "Bytes that stay here when they are remote too; -2 is the retention size.";
+    "remote.copy.lag.ms" remote_copy_lag_ms: i64 =
+        "0", at_least(-1), ClusterWide by ["log.remote.copy.lag.ms"],
+        "Age at which a closed segment is uploaded; -1 is the local retention time.";
+    "remote.copy.lag.bytes" remote_copy_lag_bytes: i64 =
+        "-1", at_least(-1), ClusterWide by ["log.remote.copy.lag.bytes"],
+        "Newer bytes at which a closed segment is uploaded, whatever its age; -1 is the local retention size.";
     "flowstone.durability" durability: Durability =
         "flushed", Range::OneOf(Durability::NAMES), ClusterWide by ["flowstone.durability"],
         "When a write is acknowledged: flushed to stable storage, written to the disk, or in memory.";
@@ -112,26 +130,11 @@ typed_keys! {
 }
 
 other_keys! {
-    /// The topic configs that have no effect here, or are refused.
+    /// The topic configs that have no effect here.
     TOPIC_OTHERS;
     Treatment::NotNeeded(PREALLOCATE) => {
         "preallocate" Boolean = "false", ANY, ClusterWide by ["log.preallocate"],
             "Whether a segment's file has its full size from the start.";
-    }
-    Treatment::Refused(TIERED) => {
-        "remote.storage.enable" Boolean = "false", ANY, ClusterWide by [],
-            "Whether old segments go to remote storage.";
-    }
-    Treatment::NotNeeded(TIERED_OFF) => {
-        "remote.log.copy.disable" Boolean = "false", ANY, ClusterWide by [],
-            "Whether nothing more goes to remote storage.";
-        "remote.log.delete.on.disable" Boolean = "false", ANY, ClusterWide by [],
-            "Whether turning remote storage off deletes what is there.";
-        "local.retention.ms" Long = "-2", at_least(-2), ClusterWide by ["log.local.retention.ms"],
-            "Time that records stay here when they are remote too; -2 is the retention time.";
-        "local.retention.bytes" Long =
-            "-2", at_least(-2), ClusterWide by ["log.local.retention.bytes"],
-            "Bytes that stay here when they are remote too; -2 is the retention size.";
     }
     Treatment::Internal => {
         "internal.segment.bytes" Int = none, ANY, ClusterWide by [],

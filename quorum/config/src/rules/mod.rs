@@ -55,6 +55,9 @@ pub(crate) fn check(settings: &Settings, layers: &Layers, is_dev: bool) -> Resul
     advertise_wildcards(settings, &controller_listeners, &static_voters, &mut advertised);
     let connections_per_ip = connections(settings, layers, &mut found);
     logs(settings, layers, &mut found);
+    if settings.remote_storage_enable {
+        crate::tiered::check_defaults(layers, &mut found);
+    }
     replication(layers, &mut found);
     access(settings, &protocols, &mut found);
     audit_topic(settings, &mut found);

@@ -3,9 +3,10 @@
 use crate::common::{after, apply, broker_without_compaction, cluster, config};
 use flowstone_controller::ErrorKind::{self, *};
 use flowstone_controller::{
-    ApiError, ConfigChange, ConfigOp, Decision, Sender, alter_configs, replace_configs,
+    ApiError, BrokerRegistration, ConfigChange, ConfigOp, Decision, Sender, alter_configs,
+    register_broker, replace_configs,
 };
-use flowstone_metadata::features::ELR_VERSION;
+use flowstone_metadata::features::{ELR_VERSION, TIERED, supported_with_store};
 use flowstone_metadata::records::{
     ConfigRecord, FeatureLevelRecord, RegisterBrokerRecord, TopicRecord,
 };
@@ -506,4 +507,60 @@ fn a_dead_letter_topic_needs_the_feature_level_and_new_brokers() {
     apply(&mut image, [broker_without_compaction(9)]);
     assert_eq!(alter(&image, group(), &topic("dlq.t")).records, []);
     assert_eq!(alter(&image, group(), &topic("")).records.len(), 1);
+}
+
+/// A cluster whose broker has a store, and whose topic is tiered.
+fn tiered_image() -> Image {
+    let (mut image, features) = (image(), supported_with_store(true));
+    apply(
+        &mut image,
+        [RegisterBrokerRecord { broker_id: 1, features, ..Default::default() }.into()],
+    );
+    after(&image, &alter(&image, t(), &[set("remote.storage.enable", "true")]))
+}
+
+/// KIP-950.
+#[test]
+fn tiering_needs_a_store_on_each_broker_and_ends_only_with_a_deletion() {
+    let key = "remote.storage.enable";
+    refused(t(), &[set(key, "true")], InvalidConfig, "Start broker 1 with");
+    let tiered = tiered_image();
+    let error = |answer: Answer| answer.response[0].1.clone().err().map(|error| error.kind);
+    for wrong in
+        [set(key, "false"), change(ConfigOp::Delete, key, ""), set("cleanup.policy", "compact")]
+    {
+        assert_eq!(error(alter(&tiered, t(), &[wrong])), Some(InvalidConfig));
+    }
+    let replaced = replace_configs(&tiered, &[(t(), vec![])], false, &config(), Sender::OwnClient);
+    assert_eq!(error(replaced), Some(InvalidConfig));
+    assert_eq!(
+        error(alter(
+            &tiered,
+            t(),
+            &[set(key, "false"), set("remote.log.delete.on.disable", "true")]
+        )),
+        None
+    );
+}
+
+#[test]
+fn a_release_without_tiering_cannot_join_a_cluster_that_tiers() {
+    let joins = |image: &Image, unknown: &str| {
+        let mut features = supported_with_store(false);
+        features.retain(|feature| !feature.name.starts_with(unknown));
+        let broker = BrokerRegistration {
+            id: NodeId(2),
+            incarnation: Uuid(2),
+            end_points: vec![],
+            features,
+            rack: None,
+            log_dirs: vec![Uuid(2000)],
+        };
+        register_broker(image, 0, broker, 100).is_ok()
+    };
+    assert!(joins(&image(), TIERED));
+    assert_eq!(
+        [TIERED, "flowstone.", "nothing"].map(|it| joins(&tiered_image(), it)),
+        [false, true, true]
+    );
 }

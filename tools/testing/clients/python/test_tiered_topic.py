@@ -36,5 +36,5 @@ def test_a_tiered_replica_stays_offline_until_tiering_is_turned_off(new_broker):
     assert Command(broker.bootstrap, "--timeout", "2s").run("produce tiered", "b\n").returncode != 0
     until(lambda: "partition is offline: the topic has remote.storage.enable=true" in broker.log_tail(200))
 
-    flowstone("configs set --topic tiered remote.storage.enable=false")
+    flowstone("configs set --topic tiered remote.storage.enable=false remote.log.delete.on.disable=true")
     assert flowstone.run("consume tiered --from beginning --exit").stdout == "a\n"
