@@ -4,6 +4,7 @@
 
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Configs, TopicConfigs};
+use flowstone_config::{TopicTiering, is_tiering_key};
 
 use crate::config::{FlowConfig, Mode};
 
@@ -50,8 +51,11 @@ pub fn decide(
     follows: bool,
     refused: Refused,
 ) -> Decision {
+    // Turning tiered storage off would delete the target's older records.
+    let tiers_alone = TopicTiering::is_set(&target.own) && !TopicTiering::is_set(&source.own);
     // Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
-    let is_copied = |key: &str| !key.starts_with("flowstone.") && flow.configs.selects(key);
+    let stays = |key: &str| key.starts_with("flowstone.") || (tiers_alone && is_tiering_key(key));
+    let is_copied = |key: &str| !stays(key) && flow.configs.selects(key);
     let (mut wanted, mut decision) = (target.own.clone(), Decision::default());
     if follows {
         let mut copied = source.effective.clone();
@@ -180,6 +184,8 @@ mod tests {
                 1,
             ),
             ("mode=exact", append, "", append, 0),
+            ("mode=exact", "", "remote.storage.enable=true local.retention.ms=1", "", 0),
+            ("mode=exact", "remote.storage.enable=true", "", "", 1),
             ("mode=copy", append, "", "", 1),
             ("mode=copy", inherited, "", "", 2),
             ("mode=copy", "message.format.version=2.8", "", "", 1),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flowstone_client::mirror::marking;
 use flowstone_client::{Cluster, Configs, Error, Network, NewTopic, Topic, TopicConfigs};
+use flowstone_config::TopicTiering;
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
@@ -193,6 +194,10 @@ impl<N: Network + Clone> Flow<N> {
         target.create_topic(&new).await?;
         let created = format!("created topic {} with {} partitions", new.name, new.partitions);
         self.log([vec![created], decision.changes].concat().join("; "));
+        // `assign` logs the other differences, but does not ask the target for its store.
+        for left_out in decision.differences.iter().filter(|it| it.starts_with(TopicTiering::KEY)) {
+            self.log(format_args!("warning: {}: {left_out}", new.name));
+        }
         Ok(())
     }
 

@@ -22,8 +22,9 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
-use crate::topic_configs::unlisted;
+use crate::topic_configs::{tiering_probe, unlisted};
 use crate::{Cluster, Error, Network, check};
+use flowstone_config::TopicTiering;
 
 /// Kafka's resource type of a topic, for configs and for ACLs.
 const TOPIC: i8 = 2;
@@ -111,6 +112,7 @@ impl<N: Network> Cluster<N> {
 
     /// The effective configs that a new topic of this name would have. Empty if the cluster does not tell them: before
     /// Kafka 2.4, or without the permission DescribeConfigs. They include the `wanted` keys that the cluster takes without listing them.
+    /// A wanted `remote.storage.enable` is left out if the cluster has no tiered storage.
     pub async fn topic_defaults(
         &mut self,
         topic: &NewTopic,
@@ -120,12 +122,18 @@ impl<N: Network> Cluster<N> {
         let mut defaults = self.ask_for_topic(&topic, true).await?;
         topic.configs = unlisted(wanted, &defaults);
         if !topic.configs.is_empty() && is_accepted(self.validate_topic(&topic).await)? {
-            defaults.extend(topic.configs);
+            defaults.append(&mut topic.configs);
+        }
+        if let Some(configs) = tiering_probe(wanted, &defaults)
+            && !is_accepted(self.validate_topic(&NewTopic { configs, ..topic }).await)?
+        {
+            defaults.remove(TopicTiering::KEY);
         }
         Ok(defaults)
     }
 
     /// Adds to the `effective` configs of a topic the defaults of the `wanted` keys that the cluster takes without listing them.
+    /// A wanted `remote.storage.enable` is left out if the cluster has no tiered storage.
     pub async fn add_unlisted_defaults(
         &mut self,
         topic: &str,
@@ -137,6 +145,11 @@ impl<N: Network> Cluster<N> {
             && is_accepted(self.ask_for_configs(topic, &defaults, &[], true).await)?
         {
             effective.extend(defaults);
+        }
+        if let Some(probe) = tiering_probe(wanted, effective)
+            && !is_accepted(self.ask_for_configs(topic, &probe, &[], true).await)?
+        {
+            effective.remove(TopicTiering::KEY);
         }
         Ok(())
     }

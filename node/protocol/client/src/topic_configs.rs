@@ -1,6 +1,6 @@
 //! Fits the configs of a topic to a cluster of another Kafka version, for the mirror and for a restore. Pure.
 
-use flowstone_config::{Range, Treatment, topic_key};
+use flowstone_config::{Range, TopicTiering, Treatment, topic_key};
 
 use crate::Configs;
 
@@ -26,21 +26,22 @@ pub struct Fitted {
 /// If it is empty, the target is taken to be Kafka 4, and judges unknown keys itself.
 pub fn fit(wanted: &Configs, target: &Configs) -> Fitted {
     let is_kafka_3 = REMOVED.iter().any(|key| target.contains_key(*key));
-    let is_flowstone = is_flowstone(target);
     let mut fitted = Fitted::default();
     for (name, value) in wanted {
         let key = topic_key(name);
-        let is_supported = match key.map(|key| (key.treatment, key.default.text())) {
+        let is_supported = match key.map(|key| key.treatment) {
             // No broker lists its internal keys.
-            Some((Treatment::Internal, _)) => !is_kafka_3,
-            Some((Treatment::Refused(_), default)) if is_flowstone => default == Some(value.trim()),
+            Some(Treatment::Internal) => !is_kafka_3,
             _ if target.is_empty() => !REMOVED.contains(&name.as_str()),
             _ => target.contains_key(name),
         };
         if !is_supported {
-            fitted
-                .warnings
-                .push(format!("{name}={value} is left out: the target does not support it"));
+            let why = if name == TopicTiering::KEY {
+                "has no tiered storage, so its disks must hold all records"
+            } else {
+                "does not support it"
+            };
+            fitted.warnings.push(format!("{name}={value} is left out: the target {why}"));
             continue;
         }
         let value = match (key.map(|key| &key.range), value.trim().parse::<i64>()) {
@@ -66,6 +67,20 @@ pub(crate) fn unlisted(wanted: &Configs, target: &Configs) -> Configs {
         .filter(|key| key.treatment == Treatment::Used && !key.name.starts_with("flowstone."))
         .filter_map(|key| Some((key.name.to_owned(), key.default.text()?.to_owned())))
         .collect()
+}
+
+/// Configs that only a target with tiered storage takes, if that must be found out. Every cluster lists the key.
+pub(crate) fn tiering_probe(wanted: &Configs, target: &Configs) -> Option<Configs> {
+    let probe = [
+        (TopicTiering::KEY, "true"),
+        ("cleanup.policy", "delete"),
+        ("retention.ms", "-1"),
+        ("retention.bytes", "-1"),
+    ];
+    let is_open = TopicTiering::is_set(wanted)
+        && target.contains_key(TopicTiering::KEY)
+        && !TopicTiering::is_set(target);
+    is_open.then(|| probe.map(|(key, value)| (key.to_owned(), value.to_owned())).into())
 }
 
 fn is_flowstone(target: &Configs) -> bool {
@@ -95,7 +110,7 @@ mod tests {
             (newer, kafka_4, "", 1),
             (newer, "", newer, 0),
             (tiered, kafka_4, tiered, 0),
-            (tiered, "remote.storage.enable flowstone.durability", "", 1),
+            (tiered, "flowstone.durability", "", 1),
             ("internal.segment.bytes=100", kafka_4, "internal.segment.bytes=100", 0),
         ] {
             let fitted = fit(&configs(wanted), &configs(target));
