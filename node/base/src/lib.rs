@@ -13,6 +13,7 @@ pub mod peer_log;
 pub mod per_minute;
 pub mod references;
 pub mod refusal;
+pub mod remote_counters;
 pub mod session_room;
 pub mod settings;
 pub mod throttles;

@@ -1,8 +1,8 @@
-//! How much throttled replicas of this broker have sent and received (KIP-73), over all shards.
+//! How much throttled replicas of this broker have sent and received (KIP-73), and its traffic with tiered storage (KIP-956), over all shards.
 //!
 //! Separate because a rate is for the whole broker. A mutex is held for one sum, and only for replicas that are throttled.
 
-use flowstone_config::Settings;
+use flowstone_config::Config;
 use flowstone_partition::ReplicationQuota;
 use flowstone_runtime::now;
 use flowstone_store::MoveThrottle;
@@ -15,6 +15,10 @@ pub struct Throttles {
     pub leader: Throttle,
     /// What its followers receive: `follower.replication.throttled.rate`.
     pub follower: Throttle,
+    /// What it uploads: `remote.log.manager.copy.max.bytes.per.second`.
+    pub remote_copy: Throttle,
+    /// What it reads from tiered storage: `remote.log.manager.fetch.max.bytes.per.second`.
+    pub remote_fetch: Throttle,
     /// What moves between its log directories copy: `replica.alter.log.dirs.io.max.bytes.per.second`.
     log_dirs: Throttle,
 }
@@ -40,7 +44,13 @@ impl Default for Throttle {
 
 impl Throttles {
     /// Puts the configured rates in force.
-    pub fn configure(&self, settings: &Settings) {
+    pub fn configure(&self, config: &Config) {
+        let settings = &config.settings;
+        let of_plugin = config.tiered.as_ref().and_then(|it| it.plugin.upload_bytes_per_second);
+        self.remote_copy.set_rate(
+            settings.remote_copy_bytes_per_second.min(of_plugin.map_or(i64::MAX, i64::from)),
+        );
+        self.remote_fetch.set_rate(settings.remote_fetch_bytes_per_second);
         self.leader.set_rate(settings.leader_throttled_rate);
         self.follower.set_rate(settings.follower_throttled_rate);
         self.log_dirs.set_rate(settings.log_dirs_throttled_rate);

@@ -378,7 +378,7 @@ fn reconfigure(shard: &Shard, image: &Image) {
             (true, false) => info!("the repair of the metadata is confirmed"),
             _ => {}
         }
-        shard.node.status.throttles.configure(&shard.view.config().settings);
+        shard.node.status.throttles.configure(&shard.view.config());
         let cleaner = settings::cleaner(&shard.view.config().settings, &shard.node.memory);
         shard.node.status.cleaner.reconfigure(cleaner);
         log_filter::change(&shard.view.config().settings.log_filter);

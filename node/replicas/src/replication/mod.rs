@@ -51,7 +51,7 @@ pub fn start<E: Display + 'static>(
 ) {
     let base = &context.base;
     if base.index == CONTROLLER_SHARD {
-        base.node.status.throttles.configure(&base.view.config().settings);
+        base.node.status.throttles.configure(&base.view.config());
     }
     let context = Rc::new(context);
     spawn(keep_time(Rc::clone(&context), follow_leaderships));
