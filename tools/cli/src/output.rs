@@ -28,6 +28,12 @@ impl Table {
         self.rows.push(row.into());
     }
 
+    /// Adds a row without the values beyond the last column.
+    pub fn push_first<const N: usize>(&mut self, row: [Value; N]) {
+        assert!(N >= self.columns.len(), "a value for each column");
+        self.rows.push(row.into_iter().take(self.columns.len()).collect());
+    }
+
     /// Number of rows.
     pub const fn len(&self) -> usize {
         self.rows.len()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{BrokerId, DescribeLogDirsRequest, ListOffsetsRequest};
+use flowstone_wire::tiered::{TieredPartition, TieredStatus};
 use flowstone_wire::topic_name;
 
 use crate::client::Cluster;
@@ -15,6 +16,10 @@ const PARTITIONS_AT_ONCE: usize = 10_000;
 
 /// The timestamp in ListOffsets that asks for the log start offset.
 pub const START: i64 = -2;
+/// The one that asks for the first offset on the leader's disk.
+pub const LOCAL_START: i64 = -4;
+/// Brokers without this version of ListOffsets have no tiered storage.
+const LOCAL_START_SINCE: i16 = 8;
 /// The one that asks for the high watermark.
 pub const END: i64 = -1;
 
@@ -50,6 +55,23 @@ pub fn stored(cluster: &mut Cluster, broker: i32) -> Result<Stored, Failure> {
     Ok(stored)
 }
 
+/// Asks one broker for its tiered storage. `None` if it has no store, or runs Apache Kafka.
+pub fn tiered(cluster: &mut Cluster, broker: i32) -> Result<Option<TieredStatus>, Failure> {
+    let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
+    let response = cluster.call(broker, |_| TieredStatus::ask(request))?;
+    check(|| format!("tiered storage of broker {broker}"), response.error_code, None)?;
+    Ok(TieredStatus::of(&response))
+}
+
+/// The tiered partitions that these brokers lead. A partition is left out if its leader refuses or does not answer.
+pub fn tiered_partitions(
+    cluster: &mut Cluster,
+    brokers: &[i32],
+) -> BTreeMap<Place, TieredPartition> {
+    let all = brokers.iter().filter_map(|id| tiered(cluster, *id).ok()?);
+    all.flat_map(|status| status.partitions).map(|it| ((it.topic.clone(), it.index), it)).collect()
+}
+
 /// The size of each partition: that of its largest replica.
 pub fn sizes<'a>(brokers: impl IntoIterator<Item = &'a Stored>) -> BTreeMap<Place, u64> {
     let mut sizes = BTreeMap::new();
@@ -60,7 +82,7 @@ pub fn sizes<'a>(brokers: impl IntoIterator<Item = &'a Stored>) -> BTreeMap<Plac
     sizes
 }
 
-/// The offsets at [`START`] or [`END`] of all partitions that these brokers lead, in the topics that `is_wanted`.
+/// The offsets at [`START`], [`LOCAL_START`] or [`END`] of all partitions that these brokers lead, in the topics that `is_wanted`.
 /// A partition is left out if its leader refuses or does not answer.
 pub fn offsets(
     cluster: &mut Cluster,
@@ -77,7 +99,9 @@ pub fn offsets(
     let mut offsets = BTreeMap::new();
     for (leader, places) in led {
         for some in places.chunks(PARTITIONS_AT_ONCE) {
-            let Ok(response) = cluster.call(leader, |_| request(some, at)) else { break };
+            let Ok(response) = cluster.call(leader, |version| request(some, at, version)) else {
+                break;
+            };
             for topic in response.topics {
                 let known = topic.partitions.iter().filter(|it| it.error_code == 0);
                 offsets.extend(
@@ -89,7 +113,8 @@ pub fn offsets(
     offsets
 }
 
-fn request(places: &[Place], at: i64) -> ListOffsetsRequest {
+fn request(places: &[Place], at: i64, version: i16) -> ListOffsetsRequest {
+    let at = if at == LOCAL_START && version < LOCAL_START_SINCE { START } else { at };
     let partition = ListOffsetsPartition::default().with_timestamp(at);
     let partitions = places.iter().map(|it| (it, partition.clone().with_partition_index(it.1)));
     let topics = by_topic(partitions).into_iter().map(|(name, partitions)| {

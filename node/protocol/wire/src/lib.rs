@@ -22,6 +22,7 @@ pub mod symptoms;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod tiered;
 pub mod tombstones;
 pub mod undelete;
 pub mod usage;

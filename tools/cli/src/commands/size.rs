@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::Common;
+use crate::failure::Failure;
 use crate::output::{Table, bytes_text, print_json, say};
 use crate::size::{Hardware, Workload, assumptions, size};
 use crate::units;
@@ -13,6 +14,7 @@ use crate::units;
 const EXAMPLES: &str = "\
 Examples:
   flowstone size --write 100MB --retention 7d
+  flowstone size --write 100MB --retention 180d --local-retention 1d
   flowstone size --write 20MB --retention 30d --readers 5 --partitions 2000 --disks 2 --disk-bytes 3.84TB";
 
 /// Estimate the nodes, cores and disks that a workload needs.
@@ -25,6 +27,9 @@ pub struct Size {
     /// How long records are kept, such as 7d
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     retention: Duration,
+    /// With tiered storage: how long records stay on the brokers' disks
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    local_retention: Option<Duration>,
     /// How many consumer groups read each record
     #[arg(long, value_name = "N", default_value_t = 2)]
     readers: u32,
@@ -60,10 +65,19 @@ fn positive_bytes(text: &str) -> Result<u64, String> {
 impl Size {
     /// Prints the answer.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
+        if self.local_retention > Some(self.retention) {
+            return Err(Failure::Usage(
+                "--local-retention must not be longer than --retention".to_owned(),
+            )
+            .into());
+        }
+        let remote_bytes =
+            self.local_retention.map(|_| self.write as f64 * self.retention.as_secs_f64());
         let workload = Workload {
             write_rate: self.write as f64,
-            readers: f64::from(self.readers),
-            retention: self.retention.as_secs_f64(),
+            // The upload reads each record once more.
+            readers: f64::from(self.readers) + f64::from(remote_bytes.is_some()),
+            retention: self.local_retention.unwrap_or(self.retention).as_secs_f64(),
             replicas: self.replicas,
             partitions: self.partitions,
             batch_bytes: self.batch_bytes as f64,
@@ -92,8 +106,11 @@ impl Size {
             ]);
         }
         if common.json {
-            let all =
+            let mut all =
                 json!({"nodes": nodes, "needs": table.to_json(), "assumptions": assumptions()});
+            if let Some(bytes) = remote_bytes {
+                all["remote_bytes"] = json!(bytes as u64);
+            }
             return Ok(print_json(&all)?);
         }
         let s = if nodes == 1 { "" } else { "s" };
@@ -106,6 +123,12 @@ impl Size {
             "for {write}/s, kept for {hours:.1} hours, replication factor {replicas}, {readers} readers and {partitions} partitions\n"
         ))?;
         table.print(false)?;
+        if let Some(bytes) = remote_bytes {
+            say(format!(
+                "\nTiered storage holds {}. While it is down, the disks must take all new records.",
+                bytes_text(bytes)
+            ))?;
+        }
         Ok(say(format!("\nAssumed:\n  {}", assumptions().join("\n  ")))?)
     }
 }

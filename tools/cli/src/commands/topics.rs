@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use flowstone_config::TopicTiering;
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
@@ -12,6 +13,7 @@ use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::{
     BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
 };
+use flowstone_wire::tiered::TieredPartition;
 use flowstone_wire::{ErrorCode, string, topic_name};
 use serde_json::json;
 
@@ -295,6 +297,20 @@ fn list(
     Ok(table.print(common.json)?)
 }
 
+/// The columns of `describe`. Only a tiered topic has the last three.
+const COLUMNS: &[&str] = &[
+    "partition",
+    "leader",
+    "epoch",
+    "replicas",
+    "isr",
+    "start",
+    "end",
+    "local_start",
+    "local_bytes",
+    "remote_bytes",
+];
+
 fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow::Result<()> {
     cluster.refresh((!names.is_empty()).then_some(names))?;
     let wanted = |topic: &&Topic| {
@@ -302,15 +318,21 @@ fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow:
     };
     let topics: Vec<Topic> = cluster.topics().values().filter(wanted).cloned().collect();
     let (mut all, mut offsets) = (Vec::new(), KnownOffsets::default());
+    let (brokers, mut all_tiered) = (cluster.brokers.keys().copied().collect::<Vec<_>>(), None);
     for (at, topic) in topics.iter().enumerate() {
         let indices = topic.indices();
         let starts = offsets.ask(cluster, &topic.name, &indices, -2)?;
         let ends = offsets.ask(cluster, &topic.name, &indices, -1)?;
         let set = configs::set_values(cluster, ResourceKind::Topic, &topic.name)?;
-        let mut table =
-            Table::new(&["partition", "leader", "epoch", "replicas", "isr", "start", "end"]);
+        let is_tiered = set.iter().any(|(key, value)| key == TopicTiering::KEY && value == "true");
+        if is_tiered && all_tiered.is_none() {
+            all_tiered = Some(crate::survey::tiered_partitions(cluster, &brokers));
+        }
+        let mut table = Table::new(if is_tiered { COLUMNS } else { &COLUMNS[..COLUMNS.len() - 3] });
         for partition in &topic.partitions {
-            table.push([
+            let tiered =
+                all_tiered.as_ref().and_then(|all| all.get(&(topic.name.clone(), partition.index)));
+            table.push_first([
                 json!(partition.index),
                 json!(partition.leader),
                 json!(partition.epoch),
@@ -318,6 +340,9 @@ fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow:
                 json!(partition.isr),
                 json!(starts.get(&partition.index)),
                 json!(ends.get(&partition.index)),
+                json!(tiered.map(|it| it.local_start)),
+                json!(tiered.map(|it| it.local_bytes)),
+                json!(tiered.and_then(TieredPartition::known_remote_bytes)),
             ]);
         }
         let id = topic.id.to_string();

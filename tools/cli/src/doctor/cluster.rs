@@ -27,6 +27,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(io_choice(cluster));
     findings.extend(old_clients(cluster));
+    findings.extend(super::tiered::check(cluster));
     findings.extend(super::racks::check(cluster));
     findings.extend(super::nodes::check(cluster, State::Warning));
     findings.extend(controllers(cluster, CONTROLLER_SILENCE_MS_MAX));

@@ -33,10 +33,13 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long to look at consumer groups, of which there may be thousands.
 const GROUPS_TIME_MAX: Duration = Duration::from_secs(15);
 /// The keys of topics that the rules look at.
-const TOPIC_KEYS: [&str; 7] = [
+const TOPIC_KEYS: [&str; 10] = [
     "cleanup.policy",
     "flowstone.durability",
+    "local.retention.bytes",
+    "local.retention.ms",
     "min.insync.replicas",
+    "remote.storage.enable",
     "retention.bytes",
     "retention.ms",
     "segment.bytes",
@@ -256,6 +259,12 @@ pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts,
         match settings(cluster, broker.id) {
             Ok(settings) => broker.settings = settings,
             Err(failure) => note(&format!("configs of broker {}", broker.id), &failure),
+        }
+        if broker.setting("remote.log.storage.system.enable") == "true" {
+            match crate::survey::tiered(cluster, broker.id) {
+                Ok(status) => facts.tiered.extend(status.map(|it| (broker.id, it))),
+                Err(failure) => note("tiered storage", &failure),
+            }
         }
         match disks(cluster, broker.id) {
             Ok((disks, symptoms)) => {

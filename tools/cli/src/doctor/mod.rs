@@ -19,6 +19,7 @@ mod room;
 mod secrets;
 mod security;
 mod target;
+mod tiered;
 
 pub use bundle::write as write_bundle;
 pub use collect::{Sources, ask, ask_availability, ask_quorum, collect};
@@ -33,6 +34,7 @@ use certificates::Certificate;
 use flowstone_config::Source;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::symptoms::Symptom;
+use flowstone_wire::tiered::TieredStatus;
 
 use crate::client::Partition;
 use crate::finding::{Finding, State};
@@ -144,6 +146,8 @@ pub struct ClusterFacts {
     pub disks: Vec<Disk>,
     /// The recent trouble that Flowstone brokers report.
     pub symptoms: Vec<Symptom>,
+    /// The state of each broker that has a store for tiered storage.
+    pub tiered: BTreeMap<i32, TieredStatus>,
     /// Consumer groups with committed offsets.
     pub groups: Vec<Group>,
     /// The ACLs that allow something. `None` without an authorizer, and if they cannot be read.

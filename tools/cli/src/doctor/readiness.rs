@@ -1,6 +1,7 @@
 //! The review before production: each point with what was found, and why it matters.
 
 use super::room::{self, Room};
+use super::tiered::local_setting;
 use super::{
     Broker, ClusterFacts, Facts, NodeFile, Topic, certificates, host_of, is_loopback, judge,
     placement, security, some_of,
@@ -125,7 +126,7 @@ fn unclean_elections(cluster: &ClusterFacts) -> Finding {
 /// The most bytes that retention leaves of a topic on one broker; `None` if no size limits it.
 fn bytes_kept(topic: &Topic, broker: i32) -> Option<u64> {
     let partitions = topic.partitions.iter().filter(|it| it.replicas.contains(&broker)).count();
-    let number = |key| topic.settings.get(key).and_then(|text| text.parse::<u64>().ok());
+    let number = |key| local_setting(topic, key).and_then(|text| text.parse::<u64>().ok());
     // The active segment is not deleted.
     let of_partition = number("retention.bytes")? + number("segment.bytes").unwrap_or(0);
     Some(of_partition.saturating_mul(partitions as u64))
@@ -137,13 +138,13 @@ fn retention(cluster: &ClusterFacts, node: Option<&NodeFile>) -> Finding {
         topic.settings.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"))
     };
     let is = |topic: &Topic, key: &str, value: &str| {
-        topic.settings.get(key).is_some_and(|it| it == value)
+        local_setting(topic, key).is_some_and(|it| it == value)
     };
     let forever = topics(cluster, |topic| {
         is_deleted(topic) && is(topic, "retention.bytes", "-1") && is(topic, "retention.ms", "-1")
     });
     if !forever.is_empty() {
-        let advice = "These topics are kept forever, and fill the disk some day. Set retention.ms or retention.bytes.";
+        let advice = "These topics are kept forever, and fill the disk some day. Set retention.ms or retention.bytes, or local.retention.bytes for a tiered topic.";
         return Finding::new(CHECK, State::Warning, some_of(&forever), advice);
     }
     let overfull = cluster.brokers.iter().filter_map(|broker| {
@@ -170,7 +171,7 @@ fn retention(cluster: &ClusterFacts, node: Option<&NodeFile>) -> Finding {
     if by_time.is_empty() {
         return Finding::good(CHECK, "the retained data fits on the disks");
     }
-    let advice = "Only time limits these topics: producers that send more than usual fill the disk. Set retention.bytes as well.";
+    let advice = "Only time limits these topics: producers that send more than usual fill the disk. Set retention.bytes as well, or local.retention.bytes for a tiered topic.";
     Finding::new(CHECK, State::Warning, some_of(&by_time), advice)
 }
 

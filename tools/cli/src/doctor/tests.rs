@@ -95,6 +95,7 @@ fn healthy() -> Facts {
             grants: Some(vec![grant("User:shop", "*"), grant("User:*", "10.0.0.2")]),
             nodes: BTreeMap::new(),
             symptoms: Vec::new(),
+            tiered: BTreeMap::new(),
             unanswered: Vec::new(),
         }),
         file: Some(Ok(NodeFile {
@@ -727,4 +728,43 @@ fn a_cluster_in_two_racks_must_survive_the_loss_of_one() {
         .settings
         .insert("flowstone.two.racks".to_owned(), setting("true"));
     assert_eq!(failed(&mut facts), ["in sync in one rack", "two racks", "loss of a rack"]);
+}
+
+#[test]
+fn a_failing_store_late_uploads_and_uploads_in_clear_are_named() {
+    use flowstone_wire::tiered::TieredPartition;
+    fn of(facts: &mut Facts, broker: i32) -> &mut TieredStatus {
+        cluster(facts).tiered.entry(broker).or_default()
+    }
+    let cases: &[Case] = &[
+        (
+            |it| of(it, 1).problem = "no\nbucket".into(),
+            "tiered store",
+            Wrong,
+            "broker 1: no bucket",
+        ),
+        (
+            |it| {
+                of(it, 1)
+                    .partitions
+                    .push(TieredPartition { copy_lag_segments: 3, ..TieredPartition::default() });
+            },
+            "tiered uploads",
+            Warning,
+            "3 segments",
+        ),
+        (
+            |it| of(it, 1).has_encrypted_disks = true,
+            "tiered encryption",
+            Warning,
+            "its disks are encrypted",
+        ),
+        (
+            |it| (1..=2).for_each(|id| of(it, id).is_encrypted = id == 1),
+            "tiered encryption",
+            Warning,
+            "broker 2",
+        ),
+    ];
+    check_cases(diagnose, &[], cases);
 }

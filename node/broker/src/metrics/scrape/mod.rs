@@ -64,7 +64,7 @@ pub struct Scrape {
     stage: Stage,
     min_isr: i32,
     /// The configuration in force.
-    config: Config,
+    config: Box<Config>,
     cluster: OnceCell<Cluster>,
     by_topic: OnceCell<BTreeMap<Arc<str>, Totals>>,
     /// The ends of partitions that other brokers lead, as far as groups of this one have committed offsets there.
@@ -331,7 +331,7 @@ impl Scrape {
             dirs,
             stage: shard.life.stage(),
             min_isr: shard.view.config().topic(None).min_insync_replicas,
-            config: (*shard.view.config()).clone(),
+            config: Box::new((*shard.view.config()).clone()),
             cluster: OnceCell::new(),
             by_topic: OnceCell::new(),
             ends_elsewhere: ReadableEnds::new(),

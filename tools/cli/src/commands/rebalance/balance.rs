@@ -165,7 +165,7 @@ fn measured(cluster: &mut Cluster, time: Duration) -> Result<State, Failure> {
     // A broker closes connections that are idle for long. The next call then opens another.
     let mut state = crate::client::until(cluster.timeout, || State::read(cluster))?;
     let (seconds, ends) = (began.elapsed().as_secs_f64(), offsets(cluster, survey::END));
-    let starts = offsets(cluster, survey::START);
+    let starts = offsets(cluster, survey::LOCAL_START);
     for (place, partition) in state.places.iter().zip(&mut state.partitions) {
         if let [Some(start), Some(before), Some(end)] =
             [&starts, &before, &ends].map(|it| it.get(place))

@@ -48,6 +48,17 @@ fn sizes(view: &mut View<'_>) -> BTreeMap<Place, u64> {
     survey::sizes(&stored.collect::<Vec<_>>())
 }
 
+/// The sizes in tiered storage of the partitions whose topic `is_wanted`.
+fn remote_sizes(view: &mut View<'_>, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<Place, u64> {
+    let all = survey::tiered_partitions(&mut view.cluster, &view.serving).into_iter();
+    let wanted = all.filter(|(_, it)| is_wanted(&it.topic));
+    wanted.filter_map(|(place, it)| Some((place, it.known_remote_bytes()?))).collect()
+}
+
+fn size_headers(remote: &BTreeMap<Place, u64>) -> Markup {
+    html! { @if remote.is_empty() { th.n { "Size" } } @else { th.n { "Local size" } th.n { "Remote size" } } }
+}
+
 fn size_of(sizes: &BTreeMap<Place, u64>, topic: &Topic) -> String {
     let own = sizes.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
     known(own.map(|(_, bytes)| *bytes).reduce(|sum, more| sum + more), bytes)
@@ -57,6 +68,7 @@ fn size_of(sizes: &BTreeMap<Place, u64>, topic: &Topic) -> String {
 #[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
 pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
     view.history.sample(&mut view.cluster, &view.serving, |_| true);
+    let remote = remote_sizes(view, |_| true);
     let (sizes, wanted) = (sizes(view), view.asked("filter").trim());
     let mut topics: Vec<&Topic> =
         view.cluster.topics().values().filter(|it| it.name.contains(wanted)).collect();
@@ -69,7 +81,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
     Ok(html! {
         div.title { h1 { "Topics" @if let Some(id) = broker { " on broker " (id) } } (filter(view)) }
         table {
-            tr { th { "Topic" } th { "State" } th.n { "Partitions" } th.n { "Replicas" } th.n { "Size" } th.n { "Records a second" } th {} }
+            tr { th { "Topic" } th { "State" } th.n { "Partitions" } th.n { "Replicas" } (size_headers(&remote)) th.n { "Records a second" } th {} }
             @for topic in shown {
                 @let rates = view.history.of_topics([*topic]);
                 tr {
@@ -78,6 +90,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
                     td.n { (count(topic.partitions.len())) }
                     td.n { (known(topic.partitions.first(), |it| count(it.replicas.len()))) }
                     td.n { (size_of(&sizes, topic)) }
+                    @if !remote.is_empty() { td.n { (size_of(&remote, topic)) } }
                     td.n { (chart::latest(&rates)) }
                     td { (chart::line(&rates)) }
                 }
@@ -94,6 +107,7 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
     let is_it = |name: &str| name == topic.name;
     let ends = view.history.sample(&mut view.cluster, &view.serving, is_it);
     let starts = survey::offsets(&mut view.cluster, &view.serving, is_it, survey::START);
+    let remote = remote_sizes(view, is_it);
     let (sizes, rates) = (sizes(view), view.history.of_topics([&topic]));
     let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
     partitions.sort_by_key(|it| Reverse(Health::of(it)));
@@ -103,12 +117,13 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
         div.tiles {
             (tile("Partitions", &count(partitions.len()), ""))
             (tile("Size of one replica", &size_of(&sizes, &topic), ""))
+            @if !remote.is_empty() { (tile("Size in tiered storage", &size_of(&remote, &topic), "")) }
             (tile("Records a second", &chart::latest(&rates), ""))
         }
         (chart::large(&rates))
         h2 { "Partitions" }
         table {
-            tr { th { "Partition" } th { "State" } th { "Leader" } th { "Replicas" } th.n { "Start" } th.n { "End" } th.n { "Size" } th.n { "Records a second" } th {} th {} }
+            tr { th { "Partition" } th { "State" } th { "Leader" } th { "Replicas" } th.n { "Start" } th.n { "End" } (size_headers(&remote)) th.n { "Records a second" } th {} th {} }
             @for it in shown {
                 @let place = (topic.name.clone(), it.index);
                 @let rates = view.history.of_partition(&topic, it.index);
@@ -120,6 +135,7 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
                     td.n { (known(starts.get(&place).copied(), count)) }
                     td.n { (known(ends.get(&place).copied(), count)) }
                     td.n { (known(sizes.get(&place).copied(), bytes)) }
+                    @if !remote.is_empty() { td.n { (known(remote.get(&place).copied(), bytes)) } }
                     td.n { (chart::latest(&rates)) }
                     td { (chart::line(&rates)) }
                     td { a href=(link("records", &[("topic", &topic.name), ("partition", &it.index.to_string())])) { "Records" } }

@@ -1,0 +1,83 @@
+//! The state of a broker's tiered storage. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it needs
+//! Describe on the cluster. A broker without a store answers without the field.
+
+use flowstone_schema::{Message, schema};
+
+use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+
+const TAG: u32 = 0x4661;
+
+schema! {
+    /// What one broker knows of the store.
+    message TieredStatus = 0, versions 0..=0, flexible 0 {
+        /// Why the store counts as down. Empty if it does not.
+        problem: String,
+        /// Whether the broker uploads and deletes nothing, because an Apache Kafka broker is registered.
+        is_read_only: bool,
+        /// Whether the broker encrypts its uploads, or asks the store to encrypt them.
+        is_encrypted: bool,
+        /// Whether a log directory of the broker is on encrypted disks.
+        has_encrypted_disks: bool,
+        /// The tiered partitions that the broker leads.
+        partitions: Vec<TieredPartition>,
+    }
+
+    /// A tiered partition on its leader.
+    struct TieredPartition {
+        /// The topic's name.
+        topic: String,
+        /// The partition's number.
+        index: i32,
+        /// The log start offset.
+        start: i64,
+        /// The first offset on the leader's disk.
+        local_start: i64,
+        /// The offset after the last one in the store, or -1.
+        tiered_end: i64,
+        /// The size of the leader's files.
+        local_bytes: i64,
+        /// The size of the segments in the store.
+        remote_bytes: i64,
+        /// Their number.
+        remote_segments: i64,
+        /// Whether the leader has counted all of them.
+        is_complete: bool,
+        /// The size of the segments that wait for their upload.
+        copy_lag_bytes: i64,
+        /// Their number.
+        copy_lag_segments: i64,
+        /// The size of the remote segments that wait for their deletion.
+        delete_lag_bytes: i64,
+        /// Their number.
+        delete_lag_segments: i64,
+    }
+}
+
+impl TieredStatus {
+    /// Adds the field to a request.
+    pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
+        request.with_tag(TAG, bytes::Bytes::new())
+    }
+
+    /// Whether a request has the field.
+    pub fn is_asked(request: &DescribeLogDirsRequest) -> bool {
+        request.unknown_tags.get(TAG).is_some()
+    }
+
+    /// Adds the field to a response.
+    pub fn answer(&self, response: DescribeLogDirsResponse) -> DescribeLogDirsResponse {
+        response.with_tag(TAG, self.to_vec(0).expect("its texts are short").into())
+    }
+
+    /// `None` if the broker has no store, or runs Apache Kafka.
+    pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
+        Self::decode(0, &response.unknown_tags.get(TAG)?[..]).ok()
+    }
+}
+
+impl TieredPartition {
+    /// The size in the store, once the leader knows it.
+    pub fn known_remote_bytes(&self) -> Option<u64> {
+        u64::try_from(self.remote_bytes).ok().filter(|_| self.is_complete)
+    }
+}
