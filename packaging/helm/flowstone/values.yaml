@@ -39,6 +39,13 @@ scram:
   # Further users that need no ACLs.
   superUsers: [admin]
 
+# For tiered storage, whose keys go into config. Only brokers get these.
+tiered:
+  # A Secret with credentials, key pairs or a CA. Its files are in /etc/kafka/tiered.
+  secret: ""
+  # A ReadWriteMany claim for rsm.config.storage.root. It is mounted at /mnt/tiered.
+  claim: ""
+
 # Whether two pods of one role must be on different Kubernetes nodes: required or preferred.
 antiAffinity: required
 # The pod label that becomes broker.rack. Kubernetes 1.35 and later copy this one from the pod's node.

@@ -4,6 +4,8 @@
 {{- $labels := set (include "flowstone.labels" $ | fromYaml) "app.kubernetes.io/component" $role | toJson }}
 {{- $roles := ternary (list $role) (list "broker" "controller") (gt (int $.Values.controllers.replicas) 0) }}
 {{- $ports := dict "broker" 9092 "controller" 9093 }}
+{{- $tiered := ternary ($.Values.tiered | default dict) dict (eq $role "broker") }}
+{{- $secrets := set (pick $.Values "tls" "scram") "tiered" $tiered }}
 {{- $listeners := list }}
 {{- range $roles }}{{ $listeners = append $listeners (printf "%s://:%d" (upper .) (get $ports .)) }}{{ end }}
 ---
@@ -101,18 +103,25 @@ spec:
             - {name: data, mountPath: /var/lib/kafka/data}
             - {name: config, mountPath: /etc/flowstone, readOnly: true}
             - {name: run, mountPath: /run/flowstone}
-            {{- range $kind, $it := pick $.Values "tls" "scram" }}{{ if $it.secret }}
+            {{- range $kind, $it := $secrets }}{{ if $it.secret }}
             - {name: {{ $kind }}, mountPath: /etc/kafka/{{ $kind }}, readOnly: true}
             {{- end }}{{ end }}
+            {{- if $tiered.claim }}
+            - {name: store, mountPath: /mnt/tiered}
+            {{- end }}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 8Mi}
-        {{- range $kind, $it := pick $.Values "tls" "scram" }}{{ if $it.secret }}
+        {{- range $kind, $it := $secrets }}{{ if $it.secret }}
         - name: {{ $kind }}
           secret: {secretName: {{ quote $it.secret }}}
         {{- end }}{{ end }}
+        {{- with $tiered.claim }}
+        - name: store
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -14,6 +14,7 @@ SETTINGS = {
     "combined": "antiAffinity=preferred",
     "dedicated": "controllers.replicas=3",
     "secured": "tls.secret=tls,scram.secret=users,serviceMonitor.enabled=true",
+    "tiered": "tiered.secret=keys,tiered.claim=history",
 }
 # The Prometheus operator's type, without its schema.
 SERVICE_MONITOR = """
