@@ -1,4 +1,4 @@
-//! Authenticated encryption of fields and of backups.
+//! Authenticated encryption of fields, backups and tiered segments.
 
 use super::{back_end, random};
 
@@ -27,8 +27,21 @@ impl AesGcm {
 
     /// The data that was sealed. `None` if the key or the context is another, or if a byte has changed.
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let mut data = Vec::new();
+        self.open_into(context, sealed, &mut data).map(|()| data)
+    }
+
+    /// Appends the data that was sealed to `out`. If that fails, `out` is as before.
+    pub fn open_into(&self, context: &[u8], sealed: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let (nonce, tagged) = sealed.split_first_chunk()?;
-        self.0.open(*nonce, context, tagged)
+        let (data, tag) = tagged.split_last_chunk()?;
+        let start = out.len();
+        out.extend_from_slice(data);
+        let is_authentic = self.0.open(*nonce, context, &mut out[start..], *tag);
+        if !is_authentic {
+            out.truncate(start);
+        }
+        is_authentic.then_some(())
     }
 }
 

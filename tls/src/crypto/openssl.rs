@@ -146,11 +146,17 @@ impl GcmKey {
         tag
     }
 
-    /// Decrypts data that ends with its tag.
-    pub fn open(&self, nonce: [u8; NONCE_LEN], context: &[u8], tagged: &[u8]) -> Option<Vec<u8>> {
-        let (data, tag) = tagged.split_last_chunk::<TAG_LEN>()?;
-        symm::decrypt_aead(symm::Cipher::aes_256_gcm(), &self.0, Some(&nonce), context, data, tag)
-            .ok()
+    /// Decrypts `data` in place. Returns whether it is authentic.
+    pub fn open(
+        &self,
+        nonce: [u8; NONCE_LEN],
+        context: &[u8],
+        data: &mut [u8],
+        tag: [u8; TAG_LEN],
+    ) -> bool {
+        let cipher = symm::Cipher::aes_256_gcm();
+        let opened = symm::decrypt_aead(cipher, &self.0, Some(&nonce), context, data, &tag);
+        opened.map(|opened| data.copy_from_slice(&opened)).is_ok()
     }
 }
 

@@ -125,14 +125,17 @@ impl GcmKey {
         seal(&self.0, nonce, context, data)
     }
 
-    /// Decrypts data that ends with its tag.
-    pub fn open(&self, nonce: [u8; NONCE_LEN], context: &[u8], tagged: &[u8]) -> Option<Vec<u8>> {
+    /// Decrypts `data` in place. Returns whether it is authentic.
+    pub fn open(
+        &self,
+        nonce: [u8; NONCE_LEN],
+        context: &[u8],
+        data: &mut [u8],
+        tag: [u8; TAG_LEN],
+    ) -> bool {
         let (nonce, context) =
             (aead::Nonce::assume_unique_for_key(nonce), aead::Aad::from(context));
-        let mut data = tagged.to_vec();
-        let bytes = self.0.open_in_place(nonce, context, &mut data).ok()?.len();
-        data.truncate(bytes);
-        Some(data)
+        self.0.open_in_place_separate_tag(nonce, context, tag.into(), data, 0..).is_ok()
     }
 }
 
