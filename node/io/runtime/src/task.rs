@@ -129,6 +129,12 @@ pub async fn offload_costly<T: Send + 'static>(work: impl FnOnce() -> T + Send +
     world!(ring::offload_costly(work).await, crate::sim::offload(work).await)
 }
 
+/// As [`offload`], for calls to a file server. They have threads of their own, so a hung mount delays only its like. The
+/// end of the process does not wait for them.
+pub async fn offload_remote<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    world!(ring::offload_remote(work).await, crate::sim::offload(work).await)
+}
+
 /// Returns once the process was asked to stop by SIGTERM or SIGINT. In a simulation, the test decides when. Any
 /// number of tasks on any shard may wait. Cancel-safe.
 pub async fn termination() {

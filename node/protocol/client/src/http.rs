@@ -20,6 +20,25 @@ pub struct Response {
     pub body: Vec<u8>,
 }
 
+/// The status and the headers of a response.
+#[derive(Clone, Default)]
+pub struct Head {
+    /// The status code.
+    pub status: u16,
+    /// The name and the value of each header.
+    pub headers: Vec<(String, String)>,
+}
+
+impl Head {
+    /// The value of a header.
+    pub fn value(&self, name: &str) -> Option<&str> {
+        self.headers
+            .iter()
+            .find(|(it, _)| it.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim())
+    }
+}
+
 /// Why a call got no response.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HttpError {
@@ -49,7 +68,7 @@ pub struct Parser {
     /// What has arrived and is not read yet.
     unread: Vec<u8>,
     next: Next,
-    status: u16,
+    head: Head,
     body: Vec<u8>,
     has_begun: bool,
     closes: bool,
@@ -77,7 +96,7 @@ impl Parser {
             body_bytes_max,
             unread: Vec::new(),
             next: Next::Head,
-            status: 0,
+            head: Head::default(),
             body: Vec::new(),
             has_begun: false,
             closes: false,
@@ -96,6 +115,12 @@ impl Parser {
 
     /// Takes bytes that have arrived. Returns the response once it is complete.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Option<Response>, HttpError> {
+        self.feed(bytes)?;
+        Ok(self.is_complete().then(|| self.response()))
+    }
+
+    /// Takes bytes that have arrived, for a caller that reads the head and the body as they come.
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), HttpError> {
         self.has_begun = true;
         let mut unread = mem::take(&mut self.unread);
         unread.extend_from_slice(bytes);
@@ -108,19 +133,46 @@ impl Parser {
         if self.unread.len() > HEAD_BYTES_MAX {
             return Err(malformed(format!("its head has more than {HEAD_BYTES_MAX} bytes")));
         }
-        Ok((self.next == Next::Nothing).then(|| self.response()))
+        Ok(())
+    }
+
+    /// Whether the whole response has arrived.
+    pub fn is_complete(&self) -> bool {
+        self.next == Next::Nothing
+    }
+
+    /// The head, once it has arrived.
+    pub fn head(&self) -> Option<&Head> {
+        (self.next != Next::Head).then_some(&self.head)
+    }
+
+    /// The body so far. The caller may remove bytes.
+    pub fn body(&mut self) -> &mut Vec<u8> {
+        &mut self.body
+    }
+
+    /// How many bytes of a body with a `Content-Length` are still to come. The caller may receive them elsewhere.
+    pub fn bytes_left(&self) -> usize {
+        if let Next::Body(left) = self.next { left } else { 0 }
+    }
+
+    /// So many of [`Self::bytes_left`] were received elsewhere.
+    pub fn pass_over(&mut self, bytes: usize) {
+        let left = self.bytes_left().checked_sub(bytes).expect("so many are left");
+        self.next = if left == 0 { Next::Nothing } else { Next::Body(left) };
     }
 
     /// The connection has ended.
     pub fn end(&mut self) -> Result<Response, HttpError> {
         if self.next == Next::BodyToEnd {
+            (self.next, self.closes) = (Next::Nothing, true);
             return Ok(self.response());
         }
         Err(HttpError::Lost("the server closed it before the end of its response".to_owned()))
     }
 
     fn response(&mut self) -> Response {
-        Response { status: self.status, body: mem::take(&mut self.body) }
+        Response { status: self.head.status, body: mem::take(&mut self.body) }
     }
 
     /// Reads one part. Returns its length, or `None` if it needs more bytes.
@@ -129,7 +181,7 @@ impl Parser {
             Next::Body(0) => (0, Next::Nothing),
             Next::Nothing => return Ok(None),
             _ if bytes.is_empty() => return Ok(None),
-            Next::Head => return self.head(bytes),
+            Next::Head => return self.read_head(bytes),
             Next::Body(left) => {
                 let read = self.append(bytes, left)?;
                 (read, Next::Body(left - read))
@@ -159,18 +211,19 @@ impl Parser {
         Ok(Some(read))
     }
 
-    fn head(&mut self, bytes: &[u8]) -> Result<Option<usize>, HttpError> {
+    fn read_head(&mut self, bytes: &[u8]) -> Result<Option<usize>, HttpError> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
         let Status::Complete(read) = head.parse(bytes).map_err(malformed)? else { return Ok(None) };
-        let value = |name: &str| {
-            let found = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
-            found.map(|header| String::from_utf8_lossy(header.value).trim().to_ascii_lowercase())
-        };
-        self.status = head.code.unwrap_or_default();
+        let headers = head
+            .headers
+            .iter()
+            .map(|it| (it.name.to_owned(), String::from_utf8_lossy(it.value).into_owned()));
+        self.head = Head { status: head.code.unwrap_or_default(), headers: headers.collect() };
+        let value = |name: &str| self.head.value(name).map(str::to_ascii_lowercase);
         self.closes =
             head.version == Some(0) || value("connection").is_some_and(|it| it.contains("close"));
-        self.next = match (self.status, value("transfer-encoding"), value("content-length")) {
+        self.next = match (self.head.status, value("transfer-encoding"), value("content-length")) {
             (100..200, ..) => Next::Head,
             (204 | 304, ..) => Next::Nothing,
             (_, Some(coding), _) if coding == "chunked" => Next::ChunkSize,
@@ -208,6 +261,19 @@ pub fn escaped(text: &str) -> String {
         }
         escaped
     })
+}
+
+/// Reverses [`escaped`]. Only a percent sign with two hexadecimal digits has a meaning.
+pub fn unescaped(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let digits = part.get(..2).filter(|digits| !digits.starts_with('+'));
+        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        bytes.push(byte.unwrap_or(b'%'));
+        bytes.extend(part.bytes().skip(if byte.is_some() { 2 } else { 0 }));
+    }
+    bytes
 }
 
 fn malformed(why: impl std::fmt::Display) -> HttpError {

@@ -1,9 +1,12 @@
 //! URLs, responses however they are cut, and calls to a small server in the simulated world.
 
 use super::*;
+use flowstone_client::http::Parser;
 use flowstone_runtime::sim::World;
-use flowstone_runtime::{Listener, sleep};
+use flowstone_runtime::{Buffer, Listener, local, sleep, spawn};
+use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::rc::Rc;
 
 const LIMITS: Limits = Limits { body_bytes: 10, time: Duration::from_secs(2) };
 const CHUNKED: &str = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\ntransfer-encoding: Chunked\r\n\r\n\
@@ -29,6 +32,27 @@ fn urls_are_read_and_shown_without_their_query() {
         ("http://opa/a\r\nb", InvalidUrl::Character),
     ] {
         assert_eq!(text.parse::<Url>(), Err(why), "{text}");
+    }
+}
+
+#[test]
+fn no_proxy_has_domains_addresses_and_networks() {
+    let list = "example.org, .lan,*.corp:9000 10.0.0.0/8,::1,fd00::/8,1.2.3.4/99";
+    let is_direct =
+        |host: &str| Proxy::is_bypassed(list, &format!("http://{host}").parse().unwrap());
+    for host in [
+        "example.org",
+        "s3.Example.org:1",
+        "a.lan",
+        "a.corp:9000",
+        "10.9.8.7",
+        "[::1]",
+        "[fd01::2]",
+    ] {
+        assert!(is_direct(host), "{host}");
+    }
+    for host in ["anexample.org", "a.corp", "11.0.0.1", "[::2]", "1.2.3.4"] {
+        assert!(!is_direct(host), "{host}");
     }
 }
 

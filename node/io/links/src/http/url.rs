@@ -47,11 +47,13 @@ impl Url {
         &self.address
     }
 
-    pub(super) fn authority(&self) -> &str {
+    /// Its host and port, as they were written.
+    pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    pub(super) fn target(&self) -> &str {
+    /// Its path and query.
+    pub fn target(&self) -> &str {
         &self.target
     }
 }

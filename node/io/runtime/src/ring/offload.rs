@@ -16,6 +16,9 @@ const COMPUTING_MAX: usize = 8;
 /// Maximum number of threads for computations whose cost a client chooses.
 const COSTLY_MAX: usize = 2;
 
+/// Maximum number of threads that wait for a file server.
+const REMOTE_MAX: usize = 64;
+
 /// An idle thread ends after this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
@@ -23,6 +26,7 @@ type Work = Box<dyn FnOnce() + Send>;
 
 static COMPUTING: Pool = Pool::new(COMPUTING_MAX);
 static COSTLY: Pool = Pool::new(COSTLY_MAX);
+static REMOTE: Pool = Pool::new(REMOTE_MAX);
 
 /// Threads that are started when there is work.
 pub(super) struct Pool {
@@ -50,6 +54,13 @@ pub(crate) async fn offload_costly<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     COSTLY.ask(work).await
+}
+
+/// Runs calls to a file server, which may never return.
+pub(crate) async fn offload_remote<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    REMOTE.ask(work).await
 }
 
 fn start_thread(pool: &'static Pool) -> io::Result<()> {

@@ -1,0 +1,86 @@
+//! Sends and receives on one connection. Each step is a task of its own, so that the caller may give up at any time.
+
+use bytes::Bytes;
+use flowstone_client::http::{Head, HttpError, Parser};
+use flowstone_runtime::{Buffer, PAGE_BYTES, deadline, local, now, spawn};
+use flowstone_transport::Stream;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+/// A connection. Dropping it ends what still waits on it.
+pub struct Open {
+    pub stream: Stream,
+    /// A step fails if no byte moves for this long.
+    pub silence: Duration,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.stream.shutdown();
+    }
+}
+
+impl Open {
+    pub async fn send(&self, parts: Vec<Bytes>) -> Result<(), HttpError> {
+        let stream = self.stream.clone();
+        self.step(async move { stream.send_records(parts).await.map(drop) }).await
+    }
+
+    /// Receives little beyond the head, because those bytes are copied.
+    pub async fn head(&self, parser: &mut Parser) -> Result<Head, HttpError> {
+        loop {
+            if let Some(head) = parser.head() {
+                return Ok(head.clone());
+            }
+            self.receive(parser, PAGE_BYTES).await?;
+        }
+    }
+
+    /// Receives once, for the parser.
+    pub async fn receive(&self, parser: &mut Parser, bytes_max: usize) -> Result<(), HttpError> {
+        let stream = self.stream.clone();
+        let receive = async move {
+            let (received, buffer) = stream.recv(Buffer::with_capacity(bytes_max)).await;
+            received.map(|_| buffer)
+        };
+        let buffer = self.step(receive).await?;
+        if buffer.is_empty() {
+            *parser.body() = parser.end()?.body;
+            return Ok(());
+        }
+        parser.feed(&buffer)
+    }
+
+    /// Receives until the buffer has `bytes` in all.
+    pub async fn fill(&self, buffer: Buffer, bytes: usize) -> Result<Buffer, HttpError> {
+        let stream = self.stream.clone();
+        let receive = async move {
+            let (received, buffer) = stream.recv_exact(buffer, bytes).await;
+            received.map(|()| buffer)
+        };
+        self.step(receive).await
+    }
+
+    async fn step<T: 'static>(
+        &self,
+        task: impl Future<Output = io::Result<T>> + 'static,
+    ) -> Result<T, HttpError> {
+        let (mut task, mut left) = (pin!(apart(task)), self.silence);
+        while !left.is_zero() {
+            if let Some(outcome) = deadline(now().after(left), &mut task).await {
+                return outcome.map_err(|error| HttpError::Lost(error.to_string()));
+            }
+            let traffic = self.stream.traffic();
+            left = self.silence.saturating_sub(traffic.received.min(traffic.sent));
+        }
+        Err(HttpError::TimedOut(self.silence))
+    }
+}
+
+/// Does I/O in a task of its own.
+pub async fn apart<T: 'static>(task: impl Future<Output = T> + 'static) -> T {
+    let (done, outcome) = local::oneshot();
+    spawn(async move { drop(done.send(task.await)) });
+    outcome.await.expect("a task is never cancelled")
+}
