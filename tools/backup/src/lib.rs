@@ -16,7 +16,6 @@ mod manifest;
 mod merge;
 pub mod restore;
 pub mod run;
-pub mod s3;
 mod segments;
 mod store;
 mod tombstones;

@@ -125,7 +125,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("storage", &["storage"]),
     ("quorum", &["storage", "quorum"]),
     ("tls", &["storage/types", "tls"]),
-    ("node/protocol", &["storage", "quorum", "node/protocol"]),
+    ("node/protocol", &["storage", "quorum", "tls", "node/protocol"]),
     ("node/rules", &["storage", "quorum", "tls", "node/protocol", "node/rules"]),
     ("node/io", &["storage", "tls", "node/protocol", "node/io"]),
     ("node", &["storage", "quorum", "tls", "node"]),

@@ -6,6 +6,5 @@ mod history;
 mod merge;
 mod restore;
 mod run;
-mod s3;
 mod selection;
 mod tombstones;

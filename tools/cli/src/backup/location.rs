@@ -1,14 +1,11 @@
 //! The options that say where a backup is.
 
-use std::path::PathBuf;
-
 use clap::Args;
 use flowstone_backup::{Archive, Manifest};
 
-use super::directory::Directory;
 use super::failure;
-use super::s3::{Bucket, S3Options};
-use super::workers::Workers;
+use super::s3::S3Options;
+use super::store::Objects;
 use crate::Common;
 use crate::client::block_on;
 use crate::failure::Failure;
@@ -32,16 +29,22 @@ pub struct Location {
 impl Location {
     /// It does not contact the store.
     pub fn archive(&self, common: &Common) -> Result<Archive, Failure> {
-        let store = match self.url.split_once("://") {
-            None => Workers::new(Directory(PathBuf::from(&self.url))),
-            Some(("s3", rest)) => {
-                Workers::new(Bucket::new(rest, &self.s3, common.timeout).map_err(Failure::Usage)?)
+        let location = match self.url.split_once("://") {
+            None => {
+                // The directory is created by the first write, as those of a prefix are.
+                let root = if self.url.starts_with('/') { "/" } else { "." };
+                flowstone_objects::Location::directory(
+                    root,
+                    &format!("{}/", self.url.trim_end_matches('/')),
+                )
             }
+            Some(("s3", place)) => self.s3.location(place).map_err(Failure::Usage)?,
             Some(_) => {
                 let why = "the location must be a directory or s3://BUCKET/PREFIX. The URL of a server belongs to --s3-endpoint";
                 return Err(Failure::Usage(why.to_owned()));
             }
         };
+        let store = Objects::new(location, common.timeout);
         Ok(Archive::new(Box::new(store), self.key_file.as_deref().map(read_keys).transpose()?))
     }
 

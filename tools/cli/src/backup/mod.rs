@@ -1,13 +1,12 @@
 //! `flowstone backup`: the options and the output of `flowstone_backup`, and its directory or bucket.
 
-mod directory;
 mod inspect;
 mod location;
 mod process;
 mod restore;
 mod run;
 mod s3;
-mod workers;
+mod store;
 
 use clap::Subcommand;
 use flowstone_backup::{CommandError, Error};

@@ -1,18 +1,15 @@
-//! A backup in a bucket of S3. It contacts only the endpoint or proxy that the operator has named, and follows no redirect.
-
-use std::io::{Write, stderr};
-use std::sync::Once;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+//! The options for a backup in a bucket of S3.
 
 use clap::Args;
-use flowstone_backup::s3::{self, Credentials, Exchange, Next, Signed};
-use flowstone_backup::{Action, OBJECT_BYTES_MAX, Outcome, StoreError};
-use flowstone_client::http::Response;
+use flowstone_objects::{BucketSettings, CredentialSource, Location, SettingNames};
 
-use super::workers::BlockingStore;
-use crate::client::http::{Call, Client, Endpoint, Proxy, escaped};
-use crate::client::{clock, describe};
+const NAMES: SettingNames = SettingNames {
+    endpoint: "--s3-endpoint",
+    region: "--s3-region",
+    credentials: "--s3-credentials",
+    proxy: "--s3-proxy",
+    sse: "--s3-sse",
+};
 
 #[derive(Args, Debug)]
 pub struct S3Options {
@@ -49,107 +46,37 @@ pub struct S3Options {
     sse_kms_key_id: Option<String>,
 }
 
-pub struct Bucket {
-    protocol: s3::Bucket,
-    client: Client,
-    credentials_file: Option<String>,
-    timeout: Duration,
-    warned: Once,
-}
-
-impl Bucket {
-    /// `location` is BUCKET/PREFIX.
-    pub fn new(location: &str, options: &S3Options, timeout: Duration) -> Result<Self, String> {
-        let url = options
-            .endpoint
-            .as_deref()
-            .ok_or("set the S3 server with --s3-endpoint or AWS_ENDPOINT_URL")?;
-        let mut endpoint = Endpoint::parse(url.trim_end_matches('/'))
-            .map_err(|why| format!("--s3-endpoint: {why}"))?;
-        let mut parts = location.split('/').filter(|part| !part.is_empty());
-        let name = parts.next().ok_or("the location must be s3://BUCKET/PREFIX")?;
-        let is_fips = endpoint.authority.starts_with("s3-fips.")
-            && endpoint.authority.contains(".amazonaws.com");
-        if options.virtual_host || is_fips {
-            if escaped(name) != name {
-                return Err(format!("the bucket {name:?} cannot be a part of a host name"));
-            }
-            endpoint.authority = format!("{name}.{}", endpoint.authority);
-        } else {
-            endpoint.path = format!("{}/{}", endpoint.path, escaped(name));
-        }
+impl S3Options {
+    /// `place` is BUCKET/PREFIX.
+    pub fn location(&self, place: &str) -> Result<Location, String> {
+        let variable = |name: &str| std::env::var(name).ok();
+        let profile = variable("AWS_PROFILE").unwrap_or("default".to_owned());
+        let mut parts = place.split('/').filter(|part| !part.is_empty());
         let encryption = [
-            ("x-amz-server-side-encryption", &options.sse),
-            ("x-amz-server-side-encryption-aws-kms-key-id", &options.sse_kms_key_id),
+            ("x-amz-server-side-encryption", &self.sse),
+            ("x-amz-server-side-encryption-aws-kms-key-id", &self.sse_kms_key_id),
         ];
-        let protocol = s3::Bucket {
-            host: endpoint.authority.clone(),
-            path: endpoint.path.clone(),
-            name: name.to_owned(),
+        let settings = BucketSettings {
+            endpoint: self
+                .endpoint
+                .clone()
+                .ok_or("set the S3 server with --s3-endpoint or AWS_ENDPOINT_URL")?,
+            name: parts.next().ok_or("the location must be s3://BUCKET/PREFIX")?.to_owned(),
             prefix: parts.flat_map(|part| [part, "/"]).collect(),
-            region: options.region.clone(),
+            region: self.region.clone(),
+            virtual_host: self.virtual_host,
+            credentials: self
+                .credentials
+                .clone()
+                .map(|path| CredentialSource::File { path, profile }),
+            proxy: self.proxy.clone(),
             write_headers: encryption
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value.clone()?)))
                 .collect(),
-            ..s3::Bucket::default()
+            names: NAMES,
+            ..BucketSettings::default()
         };
-        let proxy = options.proxy.as_deref().filter(|url| !url.is_empty()).map(Proxy::parse);
-        let proxy = proxy.transpose().map_err(|why| format!("--s3-proxy: {why}"))?;
-        let tls = endpoint.tls(&|_| None)?;
-        let bucket = Self {
-            protocol,
-            client: Client::new(endpoint, tls, proxy),
-            warned: Once::new(),
-            credentials_file: options.credentials.clone(),
-            timeout,
-        };
-        bucket.credentials()?;
-        Ok(bucket)
-    }
-
-    /// The file is read for each request, so that another program can renew temporary credentials.
-    fn credentials(&self) -> Result<Credentials, String> {
-        let variable = |name: &str| std::env::var(name).ok();
-        let Some(path) = &self.credentials_file else {
-            let why = "S3 needs credentials. Set --s3-credentials, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-            return Credentials::from_variables(variable).ok_or(why.to_owned());
-        };
-        let file = flowstone_host::read_secrets(path).map_err(|why| format!("{path}: {why}"))?;
-        let profile = variable("AWS_PROFILE").unwrap_or("default".to_owned());
-        Credentials::parse(&flowstone_config::properties::decode(&file), &profile).ok_or(format!(
-            "{path}: the profile {profile} lacks aws_access_key_id or aws_secret_access_key"
-        ))
-    }
-
-    fn send(&self, exchange: &Exchange<'_>) -> Result<Response, String> {
-        let Signed { method, target, headers, body } =
-            exchange.request(&self.credentials()?, clock());
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
-        let call = Call {
-            method,
-            target: &target,
-            headers: &headers,
-            body,
-            response_bytes_max: OBJECT_BYTES_MAX,
-            timeout: self.timeout,
-        };
-        self.client.call(&call).map_err(|why| describe(&why))
-    }
-}
-
-impl BlockingStore for Bucket {
-    fn perform(&self, name: &str, action: &Action) -> Result<Outcome, StoreError> {
-        let mut exchange = Exchange::new(&self.protocol, name, action);
-        loop {
-            match exchange.take(self.send(&exchange)) {
-                Next::End(outcome) => return outcome,
-                Next::Request(pause) => std::thread::sleep(pause),
-            }
-            if self.protocol.lacks_conditions.load(Ordering::Relaxed) {
-                let text = "the S3 server does not support If-None-Match, so a second backup process for this location may be noticed late";
-                self.warned.call_once(|| drop(writeln!(stderr(), "flowstone: {text}")));
-            }
-        }
+        Location::bucket(settings, &variable)
     }
 }

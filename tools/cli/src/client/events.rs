@@ -178,21 +178,20 @@ impl Events {
         }
     }
 
-    /// Returns a job for another thread, and the future of its result.
-    pub fn job<T: Send, W: FnOnce() -> T + Send>(
+    /// Returns the function by which another thread hands over a result, and the future of that result.
+    pub fn reply<T: Send>(
         &self,
-        work: W,
-    ) -> (impl FnOnce() + Send + use<T, W>, impl Future<Output = T> + use<T, W>) {
+    ) -> (impl FnOnce(T) + Send + use<T>, impl Future<Output = T> + use<T>) {
         let ((sender, receiver), doorbell) = (mpsc::channel(), Arc::clone(&self.doorbell));
-        let job = move || {
-            drop(sender.send(work()));
+        let reply = move |result: T| {
+            drop(sender.send(result));
             let _ = rustix::io::write(&doorbell, &1_u64.to_ne_bytes());
         };
         let result = poll_fn(move |_| match receiver.try_recv() {
             Err(mpsc::TryRecvError::Empty) => Poll::Pending,
             result => Poll::Ready(result.expect("no job panics")),
         });
-        (job, result)
+        (reply, result)
     }
 
     /// Runs work that blocks on a thread of its own.
@@ -200,8 +199,8 @@ impl Events {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let (job, result) = self.job(work);
-        std::thread::Builder::new().spawn(job)?;
+        let (reply, result) = self.reply();
+        std::thread::Builder::new().spawn(move || reply(work()))?;
         Ok(result.await)
     }
 

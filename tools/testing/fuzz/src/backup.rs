@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use flowstone_backup::restore::{cut, restored_configs};
-use flowstone_backup::s3::{Credentials, error_code, listing};
 use flowstone_backup::{
     Action, Archive, Manifest, Outcome, Segments, Sizes, Started, Store, Topic, Writer,
 };
 use flowstone_client::at_once;
 use flowstone_protect::Keys;
+use flowstone_s3::{Credentials, Lease, error_code, listing};
 use flowstone_tls::{hex, sha256};
 
 use crate::bytes_in::with_right_crcs;
@@ -130,7 +130,11 @@ pub(crate) fn s3(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     assert!(listing(data, "b/").is_none() || text.contains("ListBucketResult"));
     assert!(error_code(data).is_none_or(|code| code.bytes().all(|byte| byte.is_ascii_graphic())));
-    if let Some(credentials) = Credentials::parse(&text, "default") {
+    assert!(
+        Lease::parse(data, flowstone_types::Timestamp(NOW))
+            .is_none_or(|lease| !lease.length.is_zero())
+    );
+    if let Some(credentials) = Credentials::parse(data, "default") {
         assert!(!credentials.id.is_empty() && !credentials.id.contains(['\r', '\n']));
     }
 }

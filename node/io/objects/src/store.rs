@@ -1,0 +1,140 @@
+//! The calls that both kinds of store have.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use flowstone_s3::{Action, Object, ObjectError, Outcome, Page};
+
+use crate::bucket::Bucket;
+use crate::directory::Directory;
+use crate::location::{Location, Place};
+
+/// A store, as one shard uses it. Clones share their connections and threads. Keys lack the prefix of the [`Location`].
+#[derive(Clone)]
+pub struct ObjectStore(Kind);
+
+#[derive(Clone)]
+enum Kind {
+    Bucket(Rc<Bucket>),
+    Directory(Rc<Directory>),
+}
+
+impl ObjectStore {
+    /// It does not contact the store, and starts no task.
+    pub fn new(location: &Location) -> Self {
+        Self(match location.place.clone() {
+            Place::Bucket(access) => Kind::Bucket(Rc::new(Bucket::new(access, location.limits))),
+            Place::Directory { root, prefix } => {
+                Kind::Directory(Rc::new(Directory::new(root, prefix, location.limits)))
+            }
+        })
+    }
+
+    /// The same store, but a directory is unavailable without this object. An empty mount point is then not taken for the store.
+    #[must_use]
+    pub fn guarded_by(&self, key: &str) -> Self {
+        match &self.0 {
+            Kind::Bucket(_) => self.clone(),
+            Kind::Directory(directory) => Self(Kind::Directory(Rc::new(directory.guarded_by(key)))),
+        }
+    }
+
+    /// Reads an object, or exactly this range of it. The memory of a range is allocated at once, so the caller limits it.
+    pub async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, ObjectError> {
+        match &self.0 {
+            _ if range.as_ref().is_some_and(Range::is_empty) => Ok(Bytes::new()),
+            Kind::Bucket(bucket) => {
+                match bucket.perform(key, Action::Get(range.as_ref()), Bytes::new()).await? {
+                    Outcome::Object(bytes) => Ok(bytes),
+                    _ => unreachable!("a read ends with an object"),
+                }
+            }
+            Kind::Directory(directory) => directory.get(key, range).await,
+        }
+    }
+
+    /// Writes an object, also over an existing one.
+    pub async fn put(&self, key: &str, body: Bytes) -> Result<(), ObjectError> {
+        self.write(key, body, true).await.map(drop)
+    }
+
+    /// Writes an object, or returns false if it exists. After a lost response, it may be this call's own.
+    pub async fn create(&self, key: &str, body: Bytes) -> Result<bool, ObjectError> {
+        self.write(key, body, false).await
+    }
+
+    /// Whether the store has turned out to lack conditional writes. Two creations at the same time may then both succeed.
+    pub fn lacks_conditions(&self) -> bool {
+        matches!(&self.0, Kind::Bucket(bucket) if bucket.learned.lacks_conditions.get())
+    }
+
+    /// Writes an object of `length` bytes, which `next` returns piece by piece. It is not retried. Amazon takes up to 5 GB.
+    pub async fn put_stream<E: From<ObjectError>>(
+        &self,
+        key: &str,
+        length: u64,
+        next: impl AsyncFnMut() -> Result<Bytes, E>,
+    ) -> Result<(), E> {
+        match &self.0 {
+            _ if length == 0 => Ok(self.put(key, Bytes::new()).await?),
+            Kind::Bucket(bucket) => Box::pin(bucket.put_stream(key, length, next)).await,
+            Kind::Directory(directory) => Box::pin(directory.put_stream(key, length, next)).await,
+        }
+    }
+
+    /// One page of the objects whose keys begin with `prefix` and follow `after`. `token` is that of the previous page.
+    pub async fn list(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        token: Option<&str>,
+    ) -> Result<Page, ObjectError> {
+        match &self.0 {
+            Kind::Bucket(bucket) => {
+                match bucket.perform(prefix, Action::List { after, token }, Bytes::new()).await? {
+                    Outcome::Page(page) => Ok(page),
+                    _ => unreachable!("a listing ends with a page"),
+                }
+            }
+            Kind::Directory(directory) => directory.list(prefix, token.or(after)).await,
+        }
+    }
+
+    /// All pages of [`Self::list`], in the order of the keys.
+    pub async fn list_all(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<Object>, ObjectError> {
+        let Page { mut objects, mut next } = self.list(prefix, after, None).await?;
+        while let Some(token) = next {
+            let page = self.list(prefix, after, Some(&token)).await?;
+            objects.extend(page.objects);
+            next = page.next;
+        }
+        objects.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(objects)
+    }
+
+    /// Deletes those of the objects that exist, in this order, until one fails. S3's DeleteObjects keeps no order, and needs
+    /// MD5 on many servers.
+    pub async fn delete(&self, keys: &[impl AsRef<str>]) -> Result<(), ObjectError> {
+        for key in keys {
+            match &self.0 {
+                Kind::Bucket(bucket) => {
+                    drop(bucket.perform(key.as_ref(), Action::Delete, Bytes::new()).await?);
+                }
+                Kind::Directory(directory) => directory.delete(key.as_ref()).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&self, key: &str, body: Bytes, replaces: bool) -> Result<bool, ObjectError> {
+        match &self.0 {
+            Kind::Bucket(bucket) => bucket.put(key, body, replaces).await,
+            Kind::Directory(directory) => directory.put(key, body, replaces).await,
+        }
+    }
+}

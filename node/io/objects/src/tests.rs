@@ -1,0 +1,260 @@
+//! Both kinds of store. All servers are in the simulated world, and no test reads the environment of the process.
+
+use std::cell::Cell;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_bucket::{Bucket, Fault};
+use flowstone_runtime::sim::World;
+use flowstone_runtime::{deadline, local, now, sleep, spawn};
+use rustix::fs::{CWD, Mode, mkfifoat};
+
+use crate::ObjectError::{Damaged, NotFound, Refused, Unavailable};
+use crate::{BucketSettings, Location, ObjectError, ObjectStore};
+
+const URL: &str = "http://127.0.0.1:9000";
+const KEYS: &[(&str, &str)] = &[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+const SECOND: Duration = Duration::from_secs(1);
+
+fn with_bucket(
+    variables: &[(&str, &str)],
+    test: impl AsyncFnOnce(ObjectStore, Rc<Bucket>) + 'static,
+) {
+    let settings = BucketSettings {
+        endpoint: URL.into(),
+        name: "bucket".into(),
+        prefix: "p q/r".into(),
+        ..BucketSettings::default()
+    };
+    let location = Location::bucket(settings, &|name| {
+        Some(variables.iter().find(|it| it.0 == name)?.1.to_owned())
+    })
+    .unwrap();
+    let (world, bucket, (done, ended)) = (World::new(7), Bucket::new(), local::oneshot());
+    world.spawn_on(world.machine("host"), async move {
+        spawn(Rc::clone(&bucket).serve(SocketAddr::from(([127, 0, 0, 1], 9000))));
+        sleep(SECOND).await;
+        test(ObjectStore::new(&location), bucket).await;
+        done.send(()).unwrap();
+    });
+    world.run(ended).unwrap();
+}
+
+struct Folder(PathBuf);
+
+impl Folder {
+    fn new(name: &str) -> Self {
+        let path =
+            std::env::temp_dir().join(format!("flowstone-objects-{}-{name}", std::process::id()));
+        fs::create_dir(&path).unwrap();
+        Self(path)
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        drop(fs::remove_dir_all(&self.0));
+    }
+}
+
+fn content() -> Bytes {
+    (0..100_000_u32).map(|at| (at % 251) as u8).collect()
+}
+
+/// The source fails after `pieces` of the ten.
+async fn stream(store: &ObjectStore, key: &str, pieces: usize) -> Result<(), ObjectError> {
+    let all = content();
+    let mut pieces = all.chunks(10_000).take(pieces).map(Bytes::copy_from_slice);
+    store.put_stream(key, 100_000, async || pieces.next().ok_or(Damaged(String::new()))).await
+}
+
+async fn check_all_calls(store: ObjectStore) {
+    assert!(matches!(store.get("t/0/a", None).await, Err(NotFound(_))));
+    stream(&store, "t/0/a", 10).await.unwrap();
+    assert_eq!(stream(&store, "t/0/failed", 9).await, Err(Damaged(String::new())));
+    for (key, is_new) in [("t/0/a", false), ("t/0/b+", true), ("t-1/a", true), ("u", true)] {
+        assert_eq!(store.create(key, Bytes::new()).await, Ok(is_new));
+    }
+    store.put("u", "new".into()).await.unwrap();
+    assert_eq!(store.get("u", None).await, Ok("new".into()));
+    assert_eq!(store.get("t/0/a", Some(7..100_000)).await, Ok(content().slice(7..)));
+    for range in [7..100_001, 100_000..100_001] {
+        assert!(matches!(store.get("t/0/a", Some(range)).await, Err(Damaged(_))));
+    }
+    sleep(SECOND).await;
+    let listed = async |prefix: &str, after: Option<&str>| {
+        let objects = store.list_all(prefix, after).await.unwrap();
+        objects.iter().map(|it| format!("{}={}", it.key, it.bytes)).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(listed("t", None).await, "t-1/a=0 t/0/a=100000 t/0/b+=0");
+    assert_eq!(listed("", Some("t/0/a")).await, "t/0/b+=0 u=3");
+    store.delete(&["t/0/a", "absent", "t/0/b+"]).await.unwrap();
+    assert_eq!(listed("t/0/", None).await, "");
+}
+
+#[test]
+fn a_bucket_and_a_directory_answer_alike() {
+    with_bucket(KEYS, async |store, bucket| {
+        bucket.page_keys.set(1);
+        check_all_calls(store).await;
+        let folder = Folder::new("alike");
+        check_all_calls(ObjectStore::new(&Location::directory(&folder.0, "p q/r"))).await;
+    });
+}
+
+#[test]
+fn a_read_gets_its_bytes_despite_each_fault() {
+    with_bucket(KEYS, async |store, bucket| {
+        store.put("a", content()).await.unwrap();
+        for (fault, new_connections) in [
+            (Fault::error(503, "SlowDown"), 0),
+            (Fault::Close, 1),
+            (Fault::Cut, 1),
+            (Fault::LoseResponse, 1),
+            (Fault::Delay(1000 * SECOND), 1),
+            (Fault::IgnoreRange, 0),
+            (Fault::Chunked, 0),
+        ] {
+            let mut once = Some(fault.clone());
+            bucket.on_request(move |_| once.take());
+            bucket.connections.set(0);
+            for _ in 0..3 {
+                assert_eq!(
+                    store.get("a", Some(20_001..100_000)).await,
+                    Ok(content().slice(20_001..))
+                );
+            }
+            assert_eq!(bucket.connections.get(), new_connections, "{fault:?}");
+        }
+    });
+}
+
+#[test]
+fn a_failing_bucket_is_neither_empty_nor_waited_for() {
+    with_bucket(KEYS, async |store, bucket| {
+        bucket.on_request(|_| Some(Fault::Delay(1000 * SECOND)));
+        assert_eq!(deadline(now().after(SECOND), stream(&store, "a", 10)).await, None);
+        assert!(matches!(
+            deadline(now().after(31 * SECOND), store.get("a", None)).await,
+            Some(Err(Unavailable(_)))
+        ));
+        bucket.on_request(|_| Some(Fault::Answer(200, "<html/>".into())));
+        assert!(matches!(store.list_all("", None).await, Err(Unavailable(_))));
+        bucket.on_request(|_| Some(Fault::error(404, "NoSuchBucket")));
+        assert!(
+            matches!(stream(&store, "a", 10).await, Err(Refused(why)) if why.contains("Create the bucket"))
+        );
+    });
+}
+
+/// The bucket takes only the newest key. Each issuer requires the token that it is documented to get.
+#[test]
+fn credentials_of_each_source_are_renewed() {
+    let folder = Folder::new("credentials");
+    let [file, token] = ["file", "token"].map(|name| folder.0.join(name).display().to_string());
+    let (sts, agent) = (format!("{URL}/sts"), format!("{URL}/agent"));
+    fs::write(&token, "to+ken\n").unwrap();
+    let sources: [&[(&str, &str)]; 4] = [
+        &[("AWS_SHARED_CREDENTIALS_FILE", &file)],
+        &[
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", &token),
+            ("AWS_ROLE_ARN", "r"),
+            ("AWS_ENDPOINT_URL_STS", &sts),
+        ],
+        &[
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &agent),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &token),
+        ],
+        &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", URL)],
+    ];
+    for variables in sources {
+        let (newest, is_down, refusals) =
+            (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)), Rc::new(Cell::new(0)));
+        let (file, seen) =
+            (file.clone(), (Rc::clone(&newest), Rc::clone(&is_down), Rc::clone(&refusals)));
+        let issue = move |key: u32, works: bool| {
+            let text =
+                format!("aws_access_key_id=i\naws_secret_access_key=s\naws_session_token={key}");
+            fs::write(&file, if works { &*text } else { "" }).unwrap();
+            newest.set(key);
+            is_down.set(!works);
+        };
+        issue(1, true);
+        with_bucket(variables, async move |store, bucket| {
+            bucket.on_request(move |request| {
+                let (key, has) = (seen.0.get().to_string(), |name: &str, value: &str| request.values.get(name).is_some_and(|it| it == value));
+                let json = format!(r#"{{"AccessKeyId":"i","SecretAccessKey":"s","Token":"{key}"}}"#);
+                let body = match (&*request.method, request.key.trim_start_matches("/latest/meta-data/iam")) {
+                    ("DELETE", _) if has("x-amz-security-token", &key) => return None,
+                    ("DELETE", _) => {
+                        seen.2.update(|count| count + 1);
+                        return Some(Fault::error(400, "ExpiredToken"));
+                    }
+                    _ if seen.1.get() => return Some(Fault::Delay(1000 * SECOND)),
+                    ("POST", "/sts") if request.body.ends_with(b"&WebIdentityToken=to%2Bken") => format!(
+                        "<R><Credentials><AccessKeyId>i</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>{key}</SessionToken></Credentials></R>"
+                    ),
+                    ("PUT", "/latest/api/token") => "session".to_owned(),
+                    ("GET", "/security-credentials/") => "role\n".to_owned(),
+                    ("GET", "/security-credentials/role") if has("x-aws-ec2-metadata-token", "session") => json,
+                    ("GET", "/agent") if has("authorization", "to+ken") => json,
+                    _ => panic!("{request:?}"),
+                };
+                Some(Fault::Answer(200, body))
+            });
+            for (key, works, seconds, refused) in [
+                (1, true, 0, 0),
+                (2, true, 0, 1),
+                (3, true, 3600, 0),
+                (3, false, 3600, 0),
+                (3, false, 9, 0),
+            ] {
+                issue(key, works);
+                sleep(SECOND * seconds).await;
+                store.delete(&["a"]).await.unwrap();
+                assert_eq!(refusals.take(), refused, "key {key}");
+            }
+        });
+    }
+}
+
+#[test]
+fn nothing_is_written_below_an_empty_mount_point_or_outside_the_store() {
+    with_bucket(KEYS, async |_, _| {
+        let folder = Folder::new("unmounted");
+        let store = ObjectStore::new(&Location::directory(&folder.0, "p/"));
+        for store in [
+            store.guarded_by("cluster"),
+            ObjectStore::new(&Location::directory(folder.0.join("absent"), "")),
+        ] {
+            assert!(
+                matches!(stream(&store, "t/a", 10).await, Err(Unavailable(why)) if why.contains("is mounted"))
+            );
+            assert!(matches!(store.get("t/a", None).await, Err(Unavailable(_))));
+            assert!(matches!(store.list_all("", None).await, Err(Unavailable(_))));
+        }
+        assert!(matches!(store.put("../a", content()).await, Err(Refused(_))));
+        assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 0);
+    });
+}
+
+/// A pipe without a writer blocks its reader as a hung mount does.
+#[test]
+fn a_hung_directory_takes_only_its_own_threads_and_does_not_delay_the_end() {
+    let folder = Folder::new("hung");
+    mkfifoat(CWD, folder.0.join("pipe"), Mode::RWXU).unwrap();
+    let (mut hung, other) =
+        (Location::directory(&folder.0, ""), Location::directory(&folder.0, ""));
+    hung.limits.call = Duration::from_millis(1);
+    let test = async move |store: ObjectStore| {
+        for _ in 0..100 {
+            assert!(matches!(store.get("pipe", None).await, Err(Unavailable(_))));
+        }
+        ObjectStore::new(&other).put("a", content()).await
+    };
+    assert_eq!(crate::run(hung, test).unwrap(), Ok(()));
+}

@@ -1,0 +1,346 @@
+//! The requests for one [`Action`] on a bucket, and what their responses mean. The caller sends them, and waits.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use flowstone_client::http::{Head, escaped};
+use flowstone_types::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+
+use crate::retries::{Attempts, Failure};
+use crate::signature::{Request, sign};
+use crate::{Bucket, Credentials, ObjectError, Page, Retries, error_code, listing};
+
+/// If a refusal's date is further from that of the request, our clock may be the cause. Amazon allows 15 minutes.
+const SKEW_MS_MAX: u64 = 4 * 60_000;
+
+/// What the responses of a server have shown.
+#[derive(Default)]
+pub struct Learned {
+    /// It has refused `If-None-Match`. A creation then looks for the object first.
+    pub lacks_conditions: Cell<bool>,
+    /// It has sent a whole object in place of a range.
+    pub ignores_ranges: Cell<bool>,
+    /// How far its clock is ahead. Requests are signed with its time.
+    pub skew_ms: Cell<i64>,
+    /// It has refused `x-amz-checksum-sha256`. The signature covers the body too.
+    lacks_checksums: Cell<bool>,
+    retry_tokens_spent: Cell<u32>,
+}
+
+/// What is done with a key.
+#[derive(Clone, Copy)]
+pub enum Action<'a> {
+    /// Reads the object, or a range that is not empty.
+    Get(Option<&'a Range<u64>>),
+    /// Writes a body with this SHA-256.
+    Put([u8; 32]),
+    /// The same, unless the object exists.
+    Create([u8; 32]),
+    /// Writes a body that is sent as it is read. There is only one request.
+    Stream,
+    /// Deletes the object, if it exists.
+    Delete,
+    /// Lists the keys that begin with this one.
+    List {
+        /// Keys up to this one are left out.
+        after: Option<&'a str>,
+        /// The token of the previous page.
+        token: Option<&'a str>,
+    },
+}
+
+/// The result of an [`Action`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The change is durable.
+    Done,
+    /// The object exists, and was not written.
+    Exists,
+    /// The bytes that were read.
+    Object(Bytes),
+    /// A part of the listing.
+    Page(Page),
+}
+
+/// A signed request. A PUT has the body of the action.
+pub struct Signed {
+    /// Its method.
+    pub method: &'static str,
+    /// Its path and query.
+    pub target: String,
+    /// Its headers but `Host` and `Content-Length`.
+    pub headers: BTreeMap<&'static str, String>,
+}
+
+/// How much of a response's body is read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    /// All of it. It is an object.
+    Object,
+    /// All of it. It is a listing or an error.
+    Document,
+    /// Exactly these bytes.
+    Part(Range<u64>),
+    /// Nothing.
+    Nothing,
+}
+
+/// What follows a response.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// The action has ended.
+    End(Result<Outcome, ObjectError>),
+    /// The next request, after a random part of this time.
+    Request(Duration),
+    /// The next request, if there are newer credentials. Otherwise the action ends with this error.
+    Renew(ObjectError),
+}
+
+/// One action on its way.
+pub struct Exchange<'a> {
+    bucket: &'a Bucket,
+    learned: &'a Learned,
+    key: &'a str,
+    action: Action<'a>,
+    attempts: Attempts<'a>,
+    method: &'static str,
+    is_conditional: bool,
+    has_checksum: bool,
+    /// The skew with which the last request was signed.
+    skew_ms: i64,
+    has_renewed: bool,
+}
+
+impl<'a> Exchange<'a> {
+    /// Begins an action.
+    pub fn new(
+        bucket: &'a Bucket,
+        learned: &'a Learned,
+        mut retries: Retries,
+        key: &'a str,
+        action: Action<'a>,
+    ) -> Self {
+        let (method, is_conditional) = match action {
+            Action::Create(_) if !learned.lacks_conditions.get() => ("PUT", true),
+            Action::Get(_) | Action::List { .. } | Action::Create(_) => ("GET", false),
+            Action::Put(_) | Action::Stream => ("PUT", false),
+            Action::Delete => ("DELETE", false),
+        };
+        let mut has_checksum = !learned.lacks_checksums.get();
+        if matches!(action, Action::Stream) {
+            (retries.attempts, has_checksum) = (1, false);
+        }
+        let attempts = Attempts::new(retries, &learned.retry_tokens_spent);
+        Self {
+            bucket,
+            learned,
+            key,
+            action,
+            attempts,
+            method,
+            is_conditional,
+            has_checksum,
+            skew_ms: 0,
+            has_renewed: false,
+        }
+    }
+
+    /// The next request.
+    pub fn request(&mut self, credentials: &Credentials, now: Timestamp) -> Signed {
+        let Bucket { host, path, prefix, region, write_headers, .. } = self.bucket;
+        let whole = |key: &str| escaped(&format!("{prefix}{key}"));
+        let (method, key) = (self.method, whole(self.key));
+        let query = match self.action {
+            Action::List { token: Some(token), .. } => {
+                format!("continuation-token={}&list-type=2&prefix={key}", escaped(token))
+            }
+            Action::List { after: Some(after), .. } => {
+                format!("list-type=2&prefix={key}&start-after={}", whole(after))
+            }
+            Action::List { .. } => format!("list-type=2&prefix={key}"),
+            _ => String::new(),
+        };
+        let path = match (&**path, &*query) {
+            (_, "") => format!("{path}/{}", key.replace("%2F", "/")),
+            ("", _) => "/".to_owned(),
+            _ => path.clone(),
+        };
+        let body_sha256 = match self.action {
+            Action::Put(sha256) | Action::Create(sha256) if method == "PUT" => Some(sha256),
+            Action::Stream => None,
+            _ => Some(flowstone_tls::sha256(&[])),
+        };
+        let mut headers = Vec::new();
+        if method == "PUT" {
+            headers.clone_from(write_headers);
+            // A bucket with Object Lock refuses a write without a checksum.
+            let checksum = body_sha256.filter(|_| self.has_checksum);
+            headers
+                .extend(checksum.map(|it| ("x-amz-checksum-sha256", BASE64_STANDARD.encode(it))));
+            headers.extend(self.is_conditional.then(|| ("if-none-match", "*".to_owned())));
+        } else if let Action::Get(Some(range)) = self.action {
+            headers.push(("range", format!("bytes={}-{}", range.start, range.end - 1)));
+        }
+        self.skew_ms = self.learned.skew_ms.get();
+        let request =
+            Request { method, host, path: &path, query: &query, headers: &headers, body_sha256 };
+        let headers = sign(&request, credentials, region, Timestamp(now.0 + self.skew_ms));
+        Signed {
+            method,
+            target: if query.is_empty() { path } else { format!("{path}?{query}") },
+            headers,
+        }
+    }
+
+    /// How much of the body that follows this head is needed.
+    pub fn wanted(&self, head: &Head) -> Wanted {
+        match (head.status, self.action) {
+            (200..300, Action::Get(Some(range))) => match extent(head) {
+                Some((sent, _)) if sent.start <= range.start && range.end <= sent.end => {
+                    Wanted::Part(range.start - sent.start..range.end - sent.start)
+                }
+                _ => Wanted::Nothing,
+            },
+            (200, _) if self.method == "GET" && !matches!(self.action, Action::List { .. }) => {
+                Wanted::Object
+            }
+            _ => Wanted::Document,
+        }
+    }
+
+    /// Takes the reason why there is no response.
+    pub fn lost(&mut self, why: &str) -> Next {
+        self.failed(why, Failure::Transient)
+    }
+
+    /// Takes a response, with as much of its body as was [`Self::wanted`].
+    pub fn take(&mut self, head: &Head, body: Bytes, now: Timestamp) -> Next {
+        let status = head.status;
+        if status < 300 {
+            return self.accepted(head, body);
+        }
+        let code = error_code(&body).unwrap_or_default();
+        let is_unsupported = self.method == "PUT" && (status == 501 || code == "NotImplemented");
+        match (self.action, &*code) {
+            (Action::Get(_), "NoSuchKey") => {
+                return Next::End(Err(ObjectError::NotFound(
+                    self.describe("there is no such object"),
+                )));
+            }
+            (Action::Get(Some(range)), _) if status == 416 => return self.too_short(range),
+            (Action::Delete, "NoSuchKey") => return Next::End(Ok(Outcome::Done)),
+            (Action::Create(_), "NoSuchKey") if self.method == "GET" => self.method = "PUT",
+            _ if self.is_conditional && status == 412 => return Next::End(Ok(Outcome::Exists)),
+            _ if is_unsupported && self.is_conditional => {
+                self.learned.lacks_conditions.set(true);
+                (self.method, self.is_conditional) = ("GET", false);
+            }
+            _ if is_unsupported && self.has_checksum => {
+                self.learned.lacks_checksums.set(true);
+                self.has_checksum = false;
+            }
+            _ => return self.refused(head, &code, now),
+        }
+        Next::Request(Duration::ZERO)
+    }
+
+    /// The text of an error of this action.
+    pub fn describe(&self, why: &str) -> String {
+        let Bucket { host, name, prefix, .. } = self.bucket;
+        format!("{} of s3://{name}/{prefix}{} at {host}: {why}", self.method, self.key)
+    }
+
+    fn accepted(&mut self, head: &Head, body: Bytes) -> Next {
+        let Bucket { host, prefix, names, .. } = self.bucket;
+        let outcome = match (self.action, self.wanted(head)) {
+            (Action::Get(_), Wanted::Object) => Outcome::Object(body),
+            (Action::Get(_), Wanted::Part(part)) => {
+                self.learned.ignores_ranges.update(|before| before || part.start > 0);
+                Outcome::Object(body)
+            }
+            (Action::Get(Some(range)), _)
+                if extent(head).is_some_and(|(_, all)| all < range.end) =>
+            {
+                return self.too_short(range);
+            }
+            (Action::Get(_), _) => {
+                return self.lost("the response has other bytes than were requested");
+            }
+            (Action::Create(_), _) if self.method == "GET" => Outcome::Exists,
+            (Action::List { after, token }, _) => {
+                // A server that repeats its token would be asked without end.
+                let page = listing(&body, prefix)
+                    .filter(|page| token.is_none() || page.next.as_deref() != token);
+                let Some(mut page) = page else {
+                    return self.lost(&format!(
+                        "{host} has not answered with a listing of S3. Check {}",
+                        names.endpoint
+                    ));
+                };
+                page.objects.retain(|it| it.key.starts_with(self.key) && Some(&*it.key) > after);
+                Outcome::Page(page)
+            }
+            _ => Outcome::Done,
+        };
+        self.attempts.succeeded();
+        Next::End(Ok(outcome))
+    }
+
+    fn refused(&mut self, head: &Head, code: &str, now: Timestamp) -> Next {
+        let status = head.status;
+        let why = format!("HTTP status {status} {code}{}", self.bucket.names.advice(status, code));
+        if let Some(failure) = Failure::of(status, code) {
+            return self.failed(&why, failure);
+        }
+        let error = ObjectError::Refused(self.describe(&why));
+        if !matches!(
+            (status, code),
+            (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired")
+        ) {
+            return Next::End(Err(error));
+        }
+        let date = head.value("date").and_then(|it| DateTimeParser::new().parse_timestamp(it).ok());
+        let skew_ms = date.map_or(self.skew_ms, |date| date.as_millisecond() - now.0);
+        if skew_ms.abs_diff(self.skew_ms) > SKEW_MS_MAX {
+            self.learned.skew_ms.set(skew_ms);
+            return self.lost(&why);
+        }
+        if std::mem::replace(&mut self.has_renewed, true) {
+            Next::End(Err(error))
+        } else {
+            Next::Renew(error)
+        }
+    }
+
+    fn failed(&mut self, why: &str, failure: Failure) -> Next {
+        match self.attempts.failed(failure) {
+            Some(pause) => Next::Request(pause),
+            None => Next::End(Err(ObjectError::Unavailable(self.describe(why)))),
+        }
+    }
+
+    fn too_short(&self, range: &Range<u64>) -> Next {
+        Next::End(Err(ObjectError::Damaged(
+            self.describe(&format!("the object has less than {} bytes", range.end)),
+        )))
+    }
+}
+
+/// The bytes of the object that a response has, and the length of the object. An unknown length is `u64::MAX`.
+fn extent(head: &Head) -> Option<(Range<u64>, u64)> {
+    let Some(range) = head.value("content-range") else {
+        let all = head.value("content-length").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+        return (head.status == 200).then_some((0..all, all));
+    };
+    let (range, all) = range.strip_prefix("bytes ")?.split_once('/')?;
+    let (first, last) = range.split_once('-')?;
+    Some((
+        first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?,
+        all.parse().unwrap_or(u64::MAX),
+    ))
+}

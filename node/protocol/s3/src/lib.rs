@@ -1,0 +1,35 @@
+//! S3's protocol without I/O. An [`Exchange`] makes the requests for one action, and says what their responses mean.
+//!
+//! Invariant: only S3's own `NoSuchKey` means that an object is absent, and only a whole listing is taken for one.
+
+mod bucket;
+mod credentials;
+mod exchange;
+mod retries;
+mod signature;
+#[cfg(test)]
+mod tests;
+mod xml;
+
+pub use bucket::{Bucket, SettingNames, is_amazon};
+pub use credentials::{CredentialSource, Credentials, Lease};
+pub use exchange::{Action, Exchange, Learned, Next, Outcome, Signed, Wanted};
+pub use retries::Retries;
+pub use xml::{Object, Page, error_code, listing};
+
+/// Why a call to an object store has failed. The text says where, and what to do.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ObjectError {
+    /// The store says that the object does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The object ends before the range, or is too large to be read whole.
+    #[error("{0}")]
+    Damaged(String),
+    /// The store has failed or has not answered. A write may still take effect.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The call will fail until an operator acts.
+    #[error("{0}")]
+    Refused(String),
+}

@@ -1,0 +1,100 @@
+//! Passes the actions of a backup to `flowstone_objects`, which runs on a thread of its own.
+
+use std::future::ready;
+use std::io::{self, Write, stderr};
+use std::sync::{Once, mpsc};
+use std::time::Duration;
+
+use flowstone_backup::{
+    ACTIONS_AT_ONCE, Action, OBJECT_BYTES_MAX, Outcome, Page, Started, Store, StoreError,
+};
+use flowstone_objects::{Limits, Location, ObjectError, ObjectStore};
+use flowstone_runtime::local::Semaphore;
+use flowstone_runtime::{Mailbox, Mailer, mailbox, spawn};
+
+use crate::client::Events;
+
+struct Job {
+    name: String,
+    action: Action,
+    reply: Box<dyn FnOnce(Result<Outcome, StoreError>) + Send>,
+}
+
+/// The thread ends with the process.
+pub struct Objects(Result<Mailer<Job>, StoreError>);
+
+impl Objects {
+    pub fn new(mut location: Location, timeout: Duration) -> Self {
+        location.limits = Limits::of_command(timeout);
+        location.limits.object_bytes = OBJECT_BYTES_MAX;
+        Self(start(location).map_err(|why| StoreError(format!("no thread can be started: {why}"))))
+    }
+}
+
+impl Store for Objects {
+    fn start(&self, name: &str, action: Action) -> Started {
+        let jobs = match &self.0 {
+            Ok(jobs) => jobs,
+            Err(error) => return Box::pin(ready(Err(error.clone()))),
+        };
+        let (reply, outcome) = Events::of_thread().reply();
+        let sent = jobs.send(Job { name: name.to_owned(), action, reply: Box::new(reply) });
+        assert!(sent.is_ok(), "the mailbox takes every job");
+        Box::pin(outcome)
+    }
+}
+
+fn start(location: Location) -> io::Result<Mailer<Job>> {
+    let (report, started) = mpsc::channel();
+    let thread = std::thread::Builder::new().spawn(move || {
+        flowstone_objects::run(location, async move |store: ObjectStore| {
+            // The backup limits the actions that wait.
+            let (mailer, jobs) = mailbox(usize::MAX);
+            drop(report.send(mailer));
+            serve(store, jobs).await;
+        })
+    })?;
+    started
+        .recv()
+        .map_err(|_| thread.join().expect("it does not panic").expect_err("it serves without end"))
+}
+
+async fn serve(store: ObjectStore, mut jobs: Mailbox<Job>) {
+    static WARNED: Once = Once::new();
+    let turns = Semaphore::new(ACTIONS_AT_ONCE);
+    loop {
+        let (store, turn, Job { name, action, reply }) =
+            (store.clone(), turns.acquire().await, jobs.recv().await);
+        spawn(async move {
+            let outcome = perform(&store, &name, action).await;
+            drop(turn);
+            if store.lacks_conditions() {
+                let text = "the S3 server does not support If-None-Match, so a second backup process for this location may be noticed late";
+                WARNED.call_once(|| drop(writeln!(stderr(), "flowstone: {text}")));
+            }
+            reply(outcome.map_err(|why| StoreError(why.to_string())));
+        });
+    }
+}
+
+async fn perform(store: &ObjectStore, name: &str, action: Action) -> Result<Outcome, ObjectError> {
+    match action {
+        Action::Get => match store.get(name, None).await {
+            Err(ObjectError::NotFound(_)) => Ok(Outcome::Absent),
+            // The backup compares the checksum, and reports the damage.
+            Err(ObjectError::Damaged(_)) => Ok(Outcome::Object(Vec::new())),
+            object => Ok(Outcome::Object(object?.into())),
+        },
+        Action::Put(body) => store.put(name, body.into()).await.map(|()| Outcome::Done),
+        Action::Create(body) => {
+            Ok(if store.create(name, body.into()).await? { Outcome::Done } else { Outcome::Exists })
+        }
+        Action::Delete => store.delete(&[name]).await.map(|()| Outcome::Done),
+        Action::List { after, token } => {
+            let after = after.map(|after| format!("{name}{after}"));
+            let page = store.list(name, after.as_deref(), token.as_deref()).await?;
+            let names = page.objects.iter().map(|object| object.key[name.len()..].to_owned());
+            Ok(Outcome::Page(Page { names: names.collect(), next: page.next }))
+        }
+    }
+}
