@@ -8,6 +8,7 @@ import pytest
 pytest.register_assert_rewrite("harness.requests")
 
 from harness import broker as brokers  # noqa: E402
+from harness import s3  # noqa: E402
 from harness.places import CLIENTS  # noqa: E402
 from harness.tools import Tools  # noqa: E402
 
@@ -52,6 +53,19 @@ def broker(shared_broker):
     yield shared_broker
     if not shared_broker.alive():
         pytest.fail(f"the broker died ({shared_broker.process.returncode}) in this test:\n{shared_broker.log_tail()}")
+
+
+@pytest.fixture
+def seaweed(run_folder):
+    """SeaweedFS with an empty bucket."""
+    if not s3.WEED:
+        pytest.skip("SeaweedFS is missing: run `setup.sh seaweedfs`")
+    server = s3.Seaweed(s3.WEED, run_folder / f"seaweed-{next(names)}")
+    try:
+        server.wait()
+        yield server
+    finally:
+        server.close()
 
 
 @pytest.fixture

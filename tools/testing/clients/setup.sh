@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars omb python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released
+#   base kcat kerberos jars omb python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -99,7 +99,7 @@ declare_packages() {
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       charts) want python3-venv "draws charts, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      node | go | deny | inferno | promtool | released) ;;
+      node | go | deny | inferno | promtool | seaweedfs | released) ;;
       *) echo "setup.sh: unknown thing '$thing'" >&2; exit 2 ;;
     esac
   done
@@ -292,6 +292,13 @@ bring_valgrind() {
   command -v micromamba >/dev/null || { say "no micromamba on this machine: if the daemon hangs under $(valgrind --version), install valgrind 3.27"; return; }
   say "valgrind 3.27 into $build/tools"
   micromamba create -q -y -p "$build/tools/valgrind" -c conda-forge valgrind=3.27
+}
+
+bring_seaweedfs() {
+  [ -x "$build/tools/seaweedfs/bin/weed" ] || command -v weed >/dev/null && return
+  command -v micromamba >/dev/null || { say "no micromamba on this machine: the tests with SeaweedFS are left out"; return; }
+  say "SeaweedFS, an S3 server, into $build/tools"
+  micromamba create -q -y -p "$build/tools/seaweedfs" -c conda-forge seaweedfs=4.18
 }
 
 bring_inferno() {

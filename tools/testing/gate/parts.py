@@ -186,7 +186,7 @@ def instructions(run: Run) -> None:
 
 
 def clients(run: Run) -> None:
-    run.step(setup("kcat", "kerberos", "jars", "python", "node", "go", *([] if IS_QUICK else ["released"])))
+    run.step(setup("kcat", "kerberos", "jars", "python", "node", "go", "seaweedfs", *([] if IS_QUICK else ["released"])))
     run.step(PROGRAMS)
     run.steps("Real clients", [slow_pytest(title, CLIENTS / suite) for suite, title in CLIENT_SUITES.items()])
 

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import shutil
 import ssl
 import subprocess
 import threading
@@ -12,10 +13,11 @@ from pathlib import Path
 from urllib.parse import parse_qs, unquote, urlsplit
 
 from harness.certificates import Identity
-from harness.places import free_port
+from harness.places import BUILD, free_port
 from harness.until import until
 
 ACCESS_KEY, SECRET_KEY, BUCKET = "backup", "secret/of+the-test", "backups"
+WEED = shutil.which("weed", path=BUILD / "tools/seaweedfs/bin") or shutil.which("weed")
 
 
 class Seaweed:
@@ -27,7 +29,7 @@ class Seaweed:
         (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
         ports = {f"{part}.{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("port", "port.grpc")}
         self.port, self.filer_port = ports["s3.port"], ports["filer.port"]
-        options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-dir=.", "-master.volumeSizeLimitMB=64", "-volume.max=32"]
+        options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-dir=.", "-master.volumeSizeLimitMB=1024", "-volume.max=32"]
         options += ["-volume.minFreeSpace=0", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
         with (folder / "weed.log").open("wb") as log:
             self.process = subprocess.Popen([weed, "server", *options, *(f"-{k}={v}" for k, v in ports.items())], cwd=folder, stdout=log, stderr=log)

@@ -625,19 +625,6 @@ def test_a_backup_of_apache_kafka_is_restored(node, admin, name, place, new_brok
     assert "another location" in admin.fails(f"backup run {place} --once", 2)
 
 
-@pytest.fixture
-def seaweed(run_folder):
-    weed = shutil.which("weed")
-    if not weed:
-        pytest.skip("`weed` of SeaweedFS is not on the PATH")
-    server = s3.Seaweed(weed, run_folder / "seaweed")
-    try:
-        server.wait()
-        yield server
-    finally:
-        server.close()
-
-
 @pytest.mark.whole
 @pytest.mark.timeout(600)
 def test_s3_with_faults_encryption_and_paged_listings(node, admin, name, seaweed, monkeypatch):
