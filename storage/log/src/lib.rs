@@ -27,6 +27,7 @@ mod scan;
 pub mod scheduling;
 mod segment;
 mod transactions;
+pub mod windows;
 
 pub use activities::{Activities, Activity};
 pub use checkpoint::{

@@ -8,6 +8,8 @@ use core::ops::Range;
 use flowstone_batch::{BatchHeader, HEADER_LEN, LOG_OVERHEAD, crc_ok, crc_ok_in_parts};
 use flowstone_types::Offset;
 
+use crate::windows::{header_at, within};
+
 /// Why a segment's batches end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
@@ -313,26 +315,6 @@ pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<O
         has_empty_batch: header.count == 0,
         ..none(CutEnd::Window(HEADER_LEN))
     }
-}
-
-/// The bytes of a batch header at `position` of `windows`, if they are all there.
-fn header_at(windows: &[impl AsRef<[u8]>], position: usize) -> Option<[u8; HEADER_LEN]> {
-    let (mut raw, mut len) = ([0; HEADER_LEN], 0);
-    for part in within(windows, position..position + HEADER_LEN) {
-        raw[len..][..part.len()].copy_from_slice(part);
-        len += part.len();
-    }
-    (len == HEADER_LEN).then_some(raw)
-}
-
-/// The parts of `windows` that lie at `positions`.
-fn within(windows: &[impl AsRef<[u8]>], positions: Range<usize>) -> impl Iterator<Item = &[u8]> {
-    windows.iter().map(AsRef::as_ref).scan(0, move |start, window| {
-        let at = |position: usize| position.saturating_sub(*start).min(window.len());
-        let part = &window[at(positions.start)..at(positions.end)];
-        *start += window.len();
-        Some(part)
-    })
 }
 
 #[cfg(test)]

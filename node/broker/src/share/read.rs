@@ -1,10 +1,10 @@
 //! Reads one share partition, on the shard that leads it, and acquires records of the read.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
-use flowstone_batch::{BatchHeader, HEADER_LEN};
 use flowstone_log::AbortedTransaction;
+use flowstone_log::windows::headers;
 use flowstone_partition::Isolation;
 use flowstone_replicas::fetch::memory::{
     Allowance, DISK_READ_BYTES_MIN, ResponseBudgets, memory_for,
@@ -74,7 +74,7 @@ pub async fn acquire(
         read => read?,
     };
 
-    let (mut batches, positions) = list_batches(&read.parts, &read.aborted)?;
+    let (mut batches, positions) = list_batches(&read.parts, &read.aborted);
     if let Some(last) = batches.last() {
         let offsets = last.offsets.end - batches[0].offsets.start;
         led.record_bytes.set(read.bytes.div_ceil(offsets.max(1) as usize));
@@ -131,7 +131,7 @@ pub async fn copy(
         }
         let read = attempt.result?;
         add(&led.partition.traffic.unsent, read.bytes as u64);
-        let end = match list_batches(&read.parts, &[])?.0.last() {
+        let end = match list_batches(&read.parts, &[]).0.last() {
             Some(last) => last.offsets.end,
             None if read.has_more => from,
             None => read.high_watermark.0,
@@ -157,45 +157,23 @@ fn wanted(led: &Led, offset: i64, bytes: usize) -> Wanted<()> {
     }
 }
 
-/// The batches in `parts`, and the byte positions of their beginnings and of their end. A header may be in several parts.
-fn list_batches(
-    parts: &[Bytes],
-    aborted: &[AbortedTransaction],
-) -> Result<(Vec<LogBatch>, Vec<usize>), Refusal> {
+/// The batches in `parts`, and the byte positions of their beginnings and of their end.
+fn list_batches(parts: &[Bytes], aborted: &[AbortedTransaction]) -> (Vec<LogBatch>, Vec<usize>) {
     let first_by_last: BTreeMap<_, _> =
         aborted.iter().map(|it| ((it.producer.0, it.last.0), it.first.0)).collect();
     let (mut batches, mut positions) = (Vec::new(), vec![0]);
-    let mut head = Vec::with_capacity(HEADER_LEN);
-    // The end of the last batch whose header was read, and the bytes of it that are yet to be passed.
-    let (mut position, mut skipped) = (0, 0);
-    for part in parts {
-        let mut rest = &part[..];
-        while !rest.is_empty() {
-            let passed = rest.len().min(skipped);
-            rest.advance(passed);
-            skipped -= passed;
-            let copied = rest.len().min(HEADER_LEN - head.len());
-            head.extend_from_slice(&rest[..copied]);
-            rest.advance(copied);
-            if head.len() < HEADER_LEN {
-                continue;
-            }
-            let header = BatchHeader::parse(&head)
-                .map_err(|why| Refusal::new(ErrorCode::CorruptMessage, why.to_string()))?;
-            let (producer, offset) = (header.producer_id.0, header.base_offset.0);
-            let next_abort = first_by_last.range((producer, offset)..=(producer, i64::MAX)).next();
-            let is_aborted = header.attributes.is_transactional()
-                && next_abort.is_some_and(|(_, first)| *first <= offset);
-            batches.push(LogBatch {
-                offsets: header.base_offset.0..header.last_offset().0 + 1,
-                is_deliverable: header.count > 0 && !header.attributes.is_control() && !is_aborted,
-            });
-            (position, skipped) = (position + header.total_len(), header.total_len() - HEADER_LEN);
-            positions.push(position);
-            head.clear();
-        }
+    for (batch, header) in headers(parts) {
+        let (producer, offset) = (header.producer_id.0, header.base_offset.0);
+        let next_abort = first_by_last.range((producer, offset)..=(producer, i64::MAX)).next();
+        let is_aborted = header.attributes.is_transactional()
+            && next_abort.is_some_and(|(_, first)| *first <= offset);
+        batches.push(LogBatch {
+            offsets: offset..header.last_offset().0 + 1,
+            is_deliverable: header.count > 0 && !header.attributes.is_control() && !is_aborted,
+        });
+        positions.push(batch.end);
     }
-    Ok((batches, positions))
+    (batches, positions)
 }
 
 /// The bytes of `range`, as if the parts were one.
@@ -231,7 +209,7 @@ mod tests {
         let want = want.map(|(offsets, is_deliverable)| LogBatch { offsets, is_deliverable });
         for part_len in 1..=log.len() {
             let parts: Vec<_> = log.chunks(part_len).map(Bytes::copy_from_slice).collect();
-            let (batches, positions) = list_batches(&parts, &aborted).unwrap();
+            let (batches, positions) = list_batches(&parts, &aborted);
             assert_eq!(
                 (&batches[..], &positions[..]),
                 (&want[..], &[0, size, 2 * size, 3 * size][..])

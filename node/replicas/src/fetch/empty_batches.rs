@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, Codec, HEADER_LEN, Limits, each_key, stand_in};
+use flowstone_log::windows::headers;
 use flowstone_store::{Log, ReadError, ReadOut};
 use flowstone_types::Offset;
 use std::ops::Range;
@@ -25,11 +26,7 @@ pub(super) async fn for_consumer(
     end: Offset,
     bytes_max: usize,
 ) -> Result<ReadOut, ReadError> {
-    let thinned = |read: ReadOut| {
-        let parts = without_empty_batches(read.parts);
-        ReadOut { bytes: parts.iter().map(Bytes::len).sum(), parts, ..read }
-    };
-    let mut read = thinned(read);
+    let mut read = thin(read);
     for _ in 0..FURTHER_READS_MAX {
         if read.bytes != HEADER_LEN || read.next >= end {
             break;
@@ -38,9 +35,15 @@ pub(super) async fn for_consumer(
         if further.bytes == 0 && further.next > read.next {
             break; // Only a gap is left.
         }
-        read = thinned(further);
+        read = thin(further);
     }
     Ok(read)
+}
+
+/// The same without further reads.
+pub(super) fn thin(read: ReadOut) -> ReadOut {
+    let parts = without_empty_batches(read.parts);
+    ReadOut { bytes: parts.iter().map(Bytes::len).sum(), parts, ..read }
 }
 
 /// Replaces a response that has one batch, and no record from the fetch offset `from` on.
@@ -52,14 +55,7 @@ pub(super) async fn for_consumer(
 /// others, and would give the record of the stand-in to the application's deserializers.
 pub fn replace_if_without_records(parts: &mut Vec<Bytes>, from: Offset, version: i16) {
     let bytes: usize = parts.iter().map(Bytes::len).sum();
-    let header = match &parts[..] {
-        [] => return,
-        [first, ..] if first.len() >= HEADER_LEN => BatchHeader::parse(first),
-        _ => BatchHeader::parse(
-            &parts.iter().flatten().copied().take(HEADER_LEN).collect::<Vec<_>>(),
-        ),
-    };
-    let header = header.expect("the log serves whole batches");
+    let Some((_, header)) = headers(parts).next() else { return };
     if header.total_len() != bytes || from == Offset::ZERO {
         return;
     }
@@ -105,27 +101,11 @@ fn without_empty_batches(parts: Vec<Bytes>) -> Vec<Bytes> {
     kept
 }
 
-/// Where the empty batches are, except the last batch. A header may span parts.
+/// Where the empty batches are, except the last batch.
 fn empty_batches(parts: &[Bytes]) -> Vec<Range<usize>> {
     let end: usize = parts.iter().map(Bytes::len).sum();
-    let (mut empty, mut header) = (Vec::new(), Vec::with_capacity(HEADER_LEN));
-    let (mut part_start, mut batch_start) = (0, 0);
-    for part in parts {
-        while let Some(rest) = part.get(batch_start + header.len() - part_start..)
-            && !rest.is_empty()
-        {
-            header.extend_from_slice(&rest[..rest.len().min(HEADER_LEN - header.len())]);
-            if header.len() == HEADER_LEN {
-                let parsed = BatchHeader::parse(&header).expect("the log serves whole batches");
-                let batch = batch_start..batch_start + parsed.total_len();
-                batch_start = batch.end;
-                empty.extend((parsed.count == 0 && batch.end < end).then_some(batch));
-                header.clear();
-            }
-        }
-        part_start += part.len();
-    }
-    empty
+    let empty = headers(parts).filter(|(batch, header)| header.count == 0 && batch.end < end);
+    empty.map(|(batch, _)| batch).collect()
 }
 
 #[cfg(test)]
