@@ -43,6 +43,8 @@ pub struct MemoryPlan {
     pub response_bytes: u64,
     /// The same for followers only, and as much again for consumers of small batches.
     pub reserve_bytes: u64,
+    /// What is read from tiered storage. 0 if the node has none.
+    pub remote_bytes: u64,
 }
 
 impl MemoryPlan {
@@ -52,6 +54,7 @@ impl MemoryPlan {
         data_shards: usize,
         shards: usize,
         percents: CoordinatorPercents,
+        is_tiered: bool,
     ) -> Self {
         let share = (total / shards as u64).min(CONTROLLER_BYTES_MAX);
         let controller_bytes = if data_shards < shards { share } else { 0 };
@@ -59,9 +62,9 @@ impl MemoryPlan {
         let part = |percent: f64| total * (percent * 100.0).round() as u64 / 10_000;
         let (group_bytes, transaction_bytes) = (part(percents.groups), part(percents.transactions));
         let group_reserve_bytes = group_bytes / 8;
-        // The other shares add up to 23/32. They shrink alike if the cache would keep less than 1/16.
+        // The other shares add up to 23/32, or 27/32 with tiered storage. They shrink alike if the cache would keep less than 1/16.
         let left = total / 16 * 15 - group_bytes - group_reserve_bytes - transaction_bytes;
-        let of_node = total.min(left / 23 * 32);
+        let of_node = total.min(left / if is_tiered { 27 } else { 23 } * 32);
         let of_shard = shard_bytes.min(of_node / data_shards as u64);
         Self {
             group_bytes,
@@ -77,6 +80,7 @@ impl MemoryPlan {
             window_bytes: of_shard / 32,
             response_bytes: of_shard / 16 * 3,
             reserve_bytes: of_shard / 32,
+            remote_bytes: if is_tiered { of_shard / 8 } else { 0 },
         }
     }
 
@@ -98,8 +102,13 @@ mod tests {
     #[test]
     fn the_controllers_own_shard_is_within_the_memory_limit() {
         for (total, shards) in [(64 << 20, 2), (8 << 30, 8)] {
-            let plan =
-                MemoryPlan::of_node(total, shards - 1, shards, CoordinatorPercents::default());
+            let plan = MemoryPlan::of_node(
+                total,
+                shards - 1,
+                shards,
+                CoordinatorPercents::default(),
+                false,
+            );
             let all =
                 (plan.bytes_of_shard(true) * (shards - 1) + plan.bytes_of_shard(false)) as u64;
             assert!((total * 99 / 100..=total).contains(&all), "{all} of {total}");
@@ -108,17 +117,28 @@ mod tests {
 
     #[test]
     fn all_shares_together_leave_a_sixteenth_for_the_cache() {
-        for (groups, transactions, mib) in [(12.5, 6.25, 16), (10.0, 50.0, 128), (59.0, 1.0, 2)] {
-            let it =
-                MemoryPlan::of_node(256 << 20, 4, 4, CoordinatorPercents { groups, transactions });
+        let cases = [(12.5, 6.25, 16), (10.0, 50.0, 128), (59.0, 1.0, 2)];
+        for ((groups, transactions, mib), is_tiered) in
+            cases.into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
+            let it = MemoryPlan::of_node(
+                256 << 20,
+                4,
+                4,
+                CoordinatorPercents { groups, transactions },
+                is_tiered,
+            );
             assert_eq!(it.transaction_bytes >> 20, mib);
             let of_node = it.group_bytes
                 + it.group_reserve_bytes
                 + it.transaction_bytes
                 + it.cleaner_bytes
                 + it.session_bytes;
-            let of_requests =
-                it.arriving_bytes + it.request_bytes + it.fetch_bytes + it.window_bytes;
+            let of_requests = it.arriving_bytes
+                + it.request_bytes
+                + it.fetch_bytes
+                + it.window_bytes
+                + it.remote_bytes;
             assert!(of_node + 4 * (of_requests + it.all_response_bytes()) <= 240 << 20);
         }
     }

@@ -98,8 +98,13 @@ impl Boot {
             groups: config.settings.memory_groups_percent,
             transactions: config.settings.memory_transactions_percent,
         };
-        let memory =
-            MemoryPlan::of_node(memory_bytes, data_shards(&config, shards).len(), shards, percents);
+        let memory = MemoryPlan::of_node(
+            memory_bytes,
+            data_shards(&config, shards).len(),
+            shards,
+            percents,
+            config.tiered.is_some(),
+        );
         let (mut mailers, mut starts, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..shards {
             let (mailer, jobs) = mailbox(MAILBOX_JOBS_MAX);

@@ -82,8 +82,13 @@ mod tests {
 
     #[test]
     fn consumers_that_do_not_read_leave_memory_for_followers() {
-        let memory =
-            ClientMemory::new(&MemoryPlan::of_node(64 << 20, 2, 2, CoordinatorPercents::default()));
+        let memory = ClientMemory::new(&MemoryPlan::of_node(
+            64 << 20,
+            2,
+            2,
+            CoordinatorPercents::default(),
+            false,
+        ));
         let to_follower = || memory.for_responses(true).response().allow(1 << 20).bytes();
         assert_eq!(to_follower(), 1 << 20, "consumers hold nothing");
         let mut unread = Vec::new();
