@@ -187,7 +187,7 @@ impl From<ReadError> for Refusal {
     fn from(error: ReadError) -> Self {
         let code = match &error {
             ReadError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            ReadError::Storage(_) => ErrorCode::KafkaStorageError,
+            ReadError::Storage(_) | ReadError::NotLocal(_) => ErrorCode::KafkaStorageError,
             ReadError::Corrupt { .. } => ErrorCode::CorruptMessage,
             ReadError::OldFormat { .. } => ErrorCode::UnsupportedForMessageFormat,
             ReadError::Closed => ErrorCode::NotLeaderOrFollower,

@@ -84,6 +84,7 @@ impl TopicSettings {
             compaction: compaction(&config, topic),
             retention_ms: config.retention_ms,
             retention_bytes: config.retention_bytes,
+            is_tiered: tiering.is_some(),
             flush_messages: config.flush_messages,
             flush_ms: config.flush_ms,
             file_delete_delay_ms: config.file_delete_delay_ms,

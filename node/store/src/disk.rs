@@ -41,6 +41,8 @@ pub struct Disk {
     /// A task does its housekeeping now.
     pub is_kept: Cell<bool>,
     pub next_retention: Cell<Instant>,
+    /// The logs whose local start has risen since the last tick.
+    pub offloaded: RefCell<BTreeSet<u64>>,
     /// When the shard last noted its offsets for a checkpoint.
     pub noted_at: Cell<Option<Instant>>,
     /// The high watermark of a replicated partition has moved since the last checkpoint.
@@ -68,6 +70,7 @@ impl Disk {
             retired: RefCell::default(),
             is_kept: Cell::default(),
             next_retention: Cell::default(),
+            offloaded: RefCell::default(),
             noted_at: Cell::default(),
             has_new_high_watermarks: Cell::default(),
             checkpoint_due: Cell::default(),

@@ -94,11 +94,11 @@ pub enum StorageError {
         /// The answer.
         source: Arc<io::Error>,
     },
-    /// Apache Kafka keeps older records elsewhere. As a leader, this broker would announce its local start as the log start
-    /// offset, and Kafka would delete the records below it.
+    /// Older records are in tiered storage. As a leader, this broker would announce its local start as the log start
+    /// offset, and the records below it would be deleted.
     #[error(
-        "the topic has remote.storage.enable=true, and Flowstone cannot serve tiered storage. The replica's files are kept. \
-         Reassign the partition to Apache Kafka brokers, or turn tiered storage off for the topic (migration.md)"
+        "the topic has remote.storage.enable=true, and this broker has no tiered storage. The replica's files are kept. \
+         Set remote.log.storage.system.enable=true and name the store, or turn tiered storage off for the topic (tiered.md)"
     )]
     Tiered,
     /// A checkpoint or identity file is not what it should be.
@@ -318,6 +318,9 @@ pub enum AppendError {
 /// Why nothing was read.
 #[derive(Clone, Debug, Error)]
 pub enum ReadError {
+    /// The offset is below the local start.
+    #[error("offset {0} has moved to tiered storage")]
+    NotLocal(Offset),
     /// The offset is below the log's start or above its end.
     #[error("offset {offset} is out of range: the log starts at {start} and ends at {end}")]
     OutOfRange {

@@ -14,7 +14,8 @@ use std::time::Duration;
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{
     AbortedTransaction, Active, Durability, End, Epochs, FileKind, LogConfig, OffsetIndex, Opened,
-    ProducerState, Scanner, Sealed, Segment, TimeIndex, TransactionIndex, names, recovery,
+    ProducerState, RemotePart, Scanner, Sealed, Segment, TimeIndex, TransactionIndex, names,
+    recovery,
 };
 use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, now, wall_clock};
 use flowstone_types::Offset;
@@ -28,6 +29,7 @@ use crate::log::Writer;
 use crate::producers;
 use crate::scan::SegmentScan;
 use crate::seal::store_files;
+use crate::tiered::load_remote_part;
 use crate::transactions;
 use crate::write::WRITE_BYTES_MAX;
 
@@ -92,6 +94,15 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
             modified: entry.modified,
         })
         .collect();
+    let remote = load_remote_part(path, &files, found.start).await?;
+    let log_start = remote.as_ref().map_or(found.start, |part| part.start);
+    // Recovery reads nothing below the local start.
+    let start = remote.as_ref().map_or(log_start, |part| part.end.max(log_start));
+    let found = &Found { start, ..*found };
+    // Apache Kafka has no file for it: its checkpoints reach back to the log start.
+    let by_config = || RemotePart::new(log_start, start, Epochs::default());
+    let remote =
+        remote.filter(|_| log_start < start).or_else(|| found.config.is_tiered.then(by_config));
     let is_distrusted = found.distrusted || files.iter().any(|file| file.name == names::DISTRUSTED);
     // The operator accepts the loss: the log is read from the start, and truncated at the damage.
     let may_cut = files.iter().any(|file| file.name == names::CUT_ALLOWED);
@@ -141,7 +152,7 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     }
     loader.check_aborted(&mut plan).await?;
     let (active, end) = loader.segments(&mut plan).await?;
-    let mut loaded = loader.finish(&plan, active, end).await?;
+    let mut loaded = loader.finish(&plan, active, end, remote).await?;
     if files.iter().any(|file| file.name == names::TOMBSTONE_STATE) {
         loaded.tombstones = cleaning::Tombstones::load(path).await?;
     } else if loaded.opened.end == Offset::ZERO {
@@ -501,6 +512,7 @@ impl Loader<'_> {
         plan: &recovery::Plan,
         active: Option<Active>,
         end: Offset,
+        remote: Option<RemotePart>,
     ) -> Result<Loaded, StorageError> {
         let (path, mut start) = (self.found.path, self.found.start);
         if let Some((why, at)) = self.dropped.why {
@@ -543,6 +555,11 @@ impl Loader<'_> {
         }
         let last = (active.base, active.bytes == 0);
         epochs::complete(path, &self.sealed, last, end, &mut self.epochs).await?;
+        let local_start = start;
+        if let Some(part) = remote {
+            start = part.start;
+            self.epochs.prepend(&part.epochs);
+        }
         self.epochs.truncate_from_start(start);
         remove(path, &recovery::stray_snapshots(&plan.snapshots, &plan.segments, end)).await?;
         if self.is_distrusted {
@@ -555,7 +572,8 @@ impl Loader<'_> {
         }
         let writer = Writer::at(active.base, active.bytes, active.bytes > 0);
         let Self { sealed, epochs, producers, undecided, .. } = self;
-        let opened = Opened { sealed, active, start, end, epochs, producers, undecided };
+        let opened =
+            Opened { sealed, active, start, local_start, end, epochs, producers, undecided };
         let (unstored, gave_up) = (self.unstored, self.may_cut);
         Ok(Loaded {
             opened,

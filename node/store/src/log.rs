@@ -45,6 +45,8 @@ pub trait Watcher {
     fn moved(&self) {}
     /// Retention or [`Log::advance_log_start`] has raised the log start offset.
     fn start_raised(&self) {}
+    /// A sealed segment has got its index files.
+    fn segment_stored(&self) {}
 }
 
 /// Where an appended batch is.
@@ -431,6 +433,9 @@ impl Log {
     /// is now. On stable storage when it returns, which Kafka's is not.
     pub async fn advance_log_start(&self, to: Offset) -> Result<Offset, StorageError> {
         self.0.tasks.until(|| !self.0.is_suspended()).await;
+        // A new local start may be on its way to the file, with the old log start.
+        let is_in_file = self.has_remote_part()
+            || (self.config().is_tiered && self.0.tasks.has(Activity::Tombstones));
         let start = {
             let mut state = self.0.state.borrow_mut();
             if matches!(state.health, Health::Closed) || self.0.shard.closed.get() {
@@ -441,6 +446,9 @@ impl Log {
         };
         self.0.note();
         self.0.watcher.start_raised();
+        if is_in_file {
+            Box::pin(crate::tiered::store_remote_part(&self.0, Offset::ZERO)).await?;
+        }
         let dir = self.0.log_dir();
         dir.with_reserve(async || dir.checkpoint().await).await?;
         Ok(start)

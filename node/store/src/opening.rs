@@ -173,7 +173,7 @@ impl Store {
         // Only now: what recovery has found is in memory, until a clean stop of the open log stores it.
         dir.recovered(&topic, id.index);
         // Only committed records are deleted or compacted.
-        let committed = opened.start.max(cleaned.first_dirty);
+        let committed = opened.local_start.max(cleaned.first_dirty);
         let stored_high_watermark = stored.high_watermark.max(committed).min(opened.end);
         let mut core = Core::new(config, random_u64(), opened);
         core.lead(leader_epoch);

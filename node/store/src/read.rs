@@ -191,7 +191,8 @@ impl Log {
             Health::Closed => return Err(ReadError::Closed),
         }
         let (start, end) = (state.core.start(), state.readable());
-        if from < start || from > end {
+        state.must_have(from)?;
+        if from > end {
             return Err(ReadError::OutOfRange { offset: from, start, end });
         }
         let wanted = Wanted { from, below: below.min(end), bytes_max, at_least_one };
@@ -231,10 +232,9 @@ impl Log {
                 Err(error) => break Err(error),
             }
         };
-        let start = self.log_start();
-        if read.is_err() && from < start && !self.0.is_closed() {
+        if read.is_err() && !self.0.is_closed() {
             // Retention removed the segment meanwhile.
-            return Err(ReadError::OutOfRange { offset: from, start, end: self.log_end() });
+            self.0.state.borrow().must_have(from)?;
         }
         read
     }
@@ -382,10 +382,10 @@ impl Inner {
     async fn place(self: &Rc<Self>, offset: Offset) -> Result<SegmentPosition, ReadError> {
         let (Located { base, bytes, next }, known) = {
             let state = self.state.borrow();
-            let (mut located, start) = (state.core.locate(offset), state.core.start());
-            if offset < located.base.min(start) {
+            let mut located = state.core.locate(offset);
+            if offset < located.base {
                 // Retention removed the segment while the read waited. The reader must not skip to the next one.
-                return Err(ReadError::OutOfRange { offset, start, end: state.readable() });
+                state.must_have(offset)?;
             }
             if located.base == state.writer.base {
                 located.bytes = state.writer.position;

@@ -27,8 +27,19 @@ impl Store {
     }
 
     pub(crate) async fn retain_in(&self, at: usize, time: Timestamp) {
+        self.retain_logs(self.logs(), at, time).await;
+    }
+
+    /// Applies retention to the logs whose local start has risen.
+    pub(crate) async fn remove_offloaded(&self, at: usize, time: Timestamp) {
+        let ids = self.shard().disks[at].offloaded.take();
+        let logs = ids.iter().filter_map(|id| self.shard().logs.borrow().get(id).cloned());
+        self.retain_logs(logs.collect(), at, time).await;
+    }
+
+    async fn retain_logs(&self, logs: Vec<Log>, at: usize, time: Timestamp) {
         let mut gone = Vec::new();
-        for (count, Log(log)) in (1..).zip(self.logs().into_iter().filter(|it| it.0.dir() == at)) {
+        for (count, Log(log)) in (1..).zip(logs.into_iter().filter(|it| it.0.dir() == at)) {
             if count % LOGS_IN_A_ROW == 0 {
                 yield_now().await;
             }
@@ -82,16 +93,7 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
         }
         match expired {
             Expired::Nothing => return Ok(()),
-            Expired::Undated(base) => {
-                let bytes = log.state.borrow().core.locate(base).bytes;
-                let largest = match log.indexes(base, bytes).await {
-                    Ok(indexes) => indexes.times.last(),
-                    // What cannot be read tells no time, and must not stay for ever: its file's time counts.
-                    Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => None,
-                    Err(error) => return Err(error),
-                };
-                log.state.borrow_mut().core.dated(base, largest);
-            }
+            Expired::Undated(base) => date(log, base).await?,
             Expired::Active => {
                 may_roll = false; // Once: old records may arrive as fast as they go.
                 log.roll(now).await;
@@ -99,6 +101,19 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
             Expired::Oldest(count) => return forget(log, count).await,
         }
     }
+}
+
+/// Finds the largest timestamp of the sealed segment at `base`.
+pub(crate) async fn date(log: &Rc<Inner>, base: Offset) -> Result<(), ReadError> {
+    let bytes = log.state.borrow().core.locate(base).bytes;
+    let largest = match log.indexes(base, bytes).await {
+        Ok(indexes) => indexes.times.last(),
+        // What cannot be read tells no time, and must not stay for ever: its file's time counts.
+        Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    log.state.borrow_mut().core.dated(base, largest);
+    Ok(())
 }
 
 /// Whether batches of the active segment wait for space, and no earlier segment does.
@@ -149,13 +164,14 @@ async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
         state.core.sealed()[..count].iter().take_while(|segment| segment.base < kept).count();
     let gone: Vec<Offset> = state.core.forget(count).iter().map(|s| s.base).collect();
     state.sealing.retain(|base, _| !gone.contains(base));
-    let start = state.core.start();
+    let (start, local) = (state.core.start(), state.core.local_start());
     drop(state);
     log.store_sealed(); // Others wanted to, perhaps, while the producers were stored.
     log.note();
     if !gone.is_empty() {
         log.watcher.start_raised();
-        info!(log = %log.path().display(), segments = gone.len(), %start, "retention deleted segments");
+        let local_start = (local > start).then_some(local.0);
+        info!(log = %log.path().display(), segments = gone.len(), %start, local_start, "retention deleted segments");
     }
     log.state.borrow_mut().unretired.extend(gone);
     Ok(())

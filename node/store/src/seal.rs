@@ -94,6 +94,7 @@ impl Inner {
             assert_eq!(stored.map(|it| it.0), Some(base), "segments are stored once, in order");
             self.note();
             self.disk().checkpoint_due.set(true);
+            self.watcher.segment_stored();
         }
     }
 

@@ -73,6 +73,7 @@ impl Store {
             disk.next_retention.set(began.after(millis(shard.config.retention_check_ms)));
             self.retain_in(at, time).await;
         }
+        self.remove_offloaded(at, time).await;
         // Behind retention, which may have made room, and takes nothing that is being stored.
         let unstored: Vec<_> =
             shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();

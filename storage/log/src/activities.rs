@@ -21,7 +21,7 @@ pub enum Activity {
     Flush,
     /// Stores the indexes and the producer snapshot of sealed segments.
     Store,
-    /// Stores which tombstones the log lacks.
+    /// Stores what the log lacks: tombstones, or segments that are in tiered storage.
     Tombstones,
     /// Reads files, and rebuilds damaged indexes.
     Read,

@@ -35,6 +35,8 @@ pub struct LogConfig {
     pub retention_ms: i64,
     /// `retention.bytes` of the whole log; -1 keeps everything.
     pub retention_bytes: i64,
+    /// `remote.storage.enable`: the log may start before its first segment.
+    pub is_tiered: bool,
     /// `flush.messages`: in the weaker modes, flush after this many records.
     pub flush_messages: i64,
     /// `flush.ms`: in the weaker modes, flush at the latest after this long.
@@ -58,6 +60,7 @@ impl Default for LogConfig {
             compaction: None,
             retention_ms: 7 * 24 * 3_600_000,
             retention_bytes: -1,
+            is_tiered: false,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
             file_delete_delay_ms: 60_000,

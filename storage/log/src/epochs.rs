@@ -120,6 +120,22 @@ impl Epochs {
         }
     }
 
+    /// Takes the epochs before the first known one from `earlier`.
+    pub fn prepend(&mut self, earlier: &Self) {
+        let Some((_, start)) = earlier.entries.first() else { return };
+        if self.entries.first().is_none_or(|(_, first)| start < first) {
+            for (epoch, start) in core::mem::replace(&mut self.entries, earlier.entries.clone()) {
+                self.assign(epoch, start);
+            }
+            self.dirty = true;
+        }
+    }
+
+    /// Each epoch with its start offset, the oldest first.
+    pub fn entries(&self) -> &[(LeaderEpoch, Offset)] {
+        &self.entries
+    }
+
     /// The file's text, if it changed since the last call.
     pub fn take_dirty(&mut self) -> Option<String> {
         core::mem::take(&mut self.dirty).then(|| self.encode())

@@ -40,7 +40,7 @@ pub use index::{CorruptIndex, OffsetIndex, TimeIndex, TimestampOffset};
 pub use kept::KeptLog;
 pub use log::{
     Appended, Duplicate, Expired, Located, Log, NotCopied, NotMirrored, Opened, Placed, Refused,
-    Sealed, Segments,
+    RemotePart, Sealed, Segments,
 };
 pub use offset_table::OffsetTable;
 pub use producers::*;

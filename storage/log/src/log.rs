@@ -9,6 +9,7 @@ mod copied;
 mod markers;
 mod mirrored;
 mod split;
+mod tiered;
 mod truncated;
 
 use alloc::boxed::Box;
@@ -29,6 +30,7 @@ use crate::transactions::{AbortedTransaction, TransactionIndex};
 
 pub use copied::{NotCopied, Segments};
 pub use mirrored::NotMirrored;
+pub use tiered::RemotePart;
 
 /// One partition's log.
 pub struct Log {
@@ -37,6 +39,8 @@ pub struct Log {
     sealed: Vec<Segment>,
     active: Active,
     start: Offset,
+    /// Records from `start` to here are only in tiered storage. Without any, it is not above `start`.
+    local: Offset,
     end: Offset,
     /// In log order. It has at most one entry for each marker that is not committed or not written.
     ended: VecDeque<markers::Ended>,
@@ -56,6 +60,8 @@ pub struct Opened {
     pub active: Active,
     /// The first offset that may be read.
     pub start: Offset,
+    /// The first offset that may be read from the segments.
+    pub local_start: Offset,
     /// The offset the next record gets.
     pub end: Offset,
     /// Leader epochs.
@@ -73,6 +79,7 @@ impl Opened {
             sealed: Vec::new(),
             active: Active::new(Offset::ZERO, now),
             start: Offset::ZERO,
+            local_start: Offset::ZERO,
             end: Offset::ZERO,
             epochs: Epochs::default(),
             producers: ProducerState::default(),
@@ -187,7 +194,8 @@ pub struct Located {
 impl Log {
     /// A log as found. `jitter_seed` spreads `segment.jitter.ms`.
     pub fn new(config: Arc<LogConfig>, jitter_seed: u64, opened: Opened) -> Self {
-        let Opened { sealed, active, start, end, epochs, producers, undecided } = opened;
+        let Opened { sealed, active, start, local_start, end, epochs, producers, undecided } =
+            opened;
         assert!(sealed.is_sorted_by(|a, b| a.base < b.base));
         assert!(sealed.last().is_none_or(|last| last.base < active.base));
         assert!(start <= end);
@@ -199,6 +207,7 @@ impl Log {
             sealed,
             active,
             start,
+            local: local_start,
             end,
             ended,
             unlisted_below: end,
@@ -379,7 +388,7 @@ impl Log {
         let next_of =
             |at: usize| self.sealed.get(at + 1).map_or(self.active.base, |next| next.base);
         let mut count = 0;
-        while count < self.sealed.len() && next_of(count) <= self.start {
+        while count < self.sealed.len() && next_of(count) <= self.local_start() {
             count += 1;
         }
         if self.config.delete {
@@ -391,8 +400,9 @@ impl Log {
                 excess -= self.sealed[count].bytes as i64;
                 count += 1;
             }
+            let remote = self.remote_part_arrived();
             let too_old = |at: Timestamp| {
-                let age = now.0.saturating_sub(at.0);
+                let age = now.0.saturating_sub(at.max(remote.unwrap_or(at)).0);
                 self.config.retention_ms >= 0 && age > self.config.retention_ms
             };
             while let Some(segment) = self.sealed.get(count)
@@ -426,11 +436,13 @@ impl Log {
         }
     }
 
-    /// Gives up the `count` oldest segments; the log starts behind them.
+    /// Gives up the `count` oldest segments; the log starts behind them, unless they are all below the local start.
     pub fn forget(&mut self, count: usize) -> Vec<Segment> {
         let gone: Vec<Segment> = self.sealed.drain(..count).collect();
         let first = self.sealed.first().map_or(self.active.base, |segment| segment.base);
-        self.start = self.start.max(first);
+        if first > self.local {
+            self.start = self.start.max(first);
+        }
         self.epochs.truncate_from_start(self.start);
         gone
     }

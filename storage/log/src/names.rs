@@ -64,6 +64,10 @@ pub const CLEANER_CHECKPOINT: &str = "flowstone-cleaner-checkpoint";
 /// In the directory of a compacted partition: which tombstones its log lacks. Apache Kafka and Flowstone 0.1.0 remove tombstones
 /// without updating it. The suffix makes them delete the file when they open the log, so it is never stale.
 pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state.deleted";
+/// Which records of a log are only in tiered storage: see [`crate::RemotePart`]. Kafka has no such file.
+pub const TIERED: &str = "flowstone-tiered";
+/// What the manifests of a log's remote segments say. It may be deleted. Kafka has no such file.
+pub const MANIFEST_CACHE: &str = "flowstone-remote";
 /// The topic id of a log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 /// Identity of a log directory.
@@ -120,6 +124,7 @@ pub fn classify(name: &str) -> Named {
     if let Some(whole) = name.strip_suffix(TEMPORARY) {
         let is_ours =
             matches!(whole, EPOCHS | PARTITION_METADATA | CLEANER_CHECKPOINT | TOMBSTONE_STATE)
+                || matches!(whole, TIERED | MANIFEST_CACHE)
                 || matches!(classify(whole), Named::Segment(..));
         return if is_ours { Named::Leftover } else { Named::Other };
     }

@@ -455,22 +455,26 @@ impl Shell {
     }
 }
 
-/// What compaction has done to a log.
+/// What compaction and tiered storage have done to a log.
 pub(super) fn compacted(log: &Log) -> Compacted {
-    Compacted { below: log.compacted_below(), tombstones: log.tombstone_state() }
+    let remote_end = if log.has_remote_part() { log.local_start() } else { Offset::ZERO };
+    Compacted { below: log.compacted_below(), remote_end, tombstones: log.tombstone_state() }
 }
 
 fn log_copy_again(log: &Log, why: WhyCopyAgain) {
     let (topic, partition) = (&**log.topic(), log.id().index);
     let what = match why {
         WhyCopyAgain::MayLackTombstones => {
-            "that is not in sync: it may have missed tombstones that its leader has removed"
+            "compacted replica that is not in sync: it may have missed tombstones that its leader has removed"
+        }
+        WhyCopyAgain::DivergesInTieredStorage => {
+            "tiered replica whose leader lacks committed records: it diverges below its local start"
         }
         WhyCopyAgain::MayLackReplacedRecords => {
-            "whose leader lacks committed records: it may have removed records that these replaced"
+            "compacted replica whose leader lacks committed records: it may have removed records that these replaced"
         }
     };
-    info!(topic, partition, "emptying the log of a compacted replica {what}, and is copied again");
+    info!(topic, partition, "emptying the log of a {what}, and is copied again");
 }
 
 impl Watcher for Shell {

@@ -60,6 +60,8 @@ pub enum WhyCopyAgain {
     /// The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the leader
     /// still has.
     MayLackReplacedRecords,
+    /// The uncleanly elected leader diverges below the local start, where the state of the producers is unknown.
+    DivergesInTieredStorage,
 }
 
 /// Why appended records are not acknowledged.

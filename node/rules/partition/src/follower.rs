@@ -118,7 +118,7 @@ pub struct FetchedBatches {
 /// Why a Fetch, or the request for the leader's range, failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FetchError {
-    /// OFFSET_OUT_OF_RANGE.
+    /// OFFSET_OUT_OF_RANGE, or OFFSET_MOVED_TO_TIERED_STORAGE.
     OffsetOutOfRange,
     /// FENCED_LEADER_EPOCH.
     FencedLeaderEpoch,
@@ -129,7 +129,7 @@ pub enum FetchError {
 /// Where the leader's log starts and ends, according to ListOffsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderRange {
-    /// EARLIEST_LOCAL.
+    /// EARLIEST.
     pub start: Offset,
     /// LATEST. A replica gets the log end offset.
     pub end: Offset,
@@ -422,6 +422,32 @@ impl<A, W> Replica<A, W> {
         }
     }
 
+    /// Whether it waits for the answer to [`Effect::AskLeaderRange`] in this epoch.
+    pub fn asks_range(&self, epoch: LeaderEpoch) -> bool {
+        epoch == self.leader_epoch
+            && matches!(
+                &self.role,
+                Role::Follower(Follower { fetching: Fetching::AskingRange, .. })
+            )
+    }
+
+    /// Another answer to [`Effect::AskLeaderRange`]: the leader's records from `log_start` to `base` are in tiered storage, and
+    /// this log continues behind them (KIP-405). Only committed records get there.
+    pub fn skip_tiered(
+        &mut self,
+        epoch: LeaderEpoch,
+        log_start: Offset,
+        base: Offset,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        if self.asks_range(epoch) {
+            self.log = LogEnds { start: log_start, end: base, durable: base };
+            effects.push(Effect::StartAt { base, log_start });
+            self.set_fetching(Fetching::Truncating);
+            self.set_high_watermark(base, effects);
+        }
+    }
+
     /// Tells the leader's high watermark to a follower that waits for disk space, and so does not fetch. Retention deletes only
     /// committed records. It counts only after a response in this epoch has shown that the logs do not diverge.
     pub fn leader_committed(
@@ -455,6 +481,9 @@ impl<A, W> Replica<A, W> {
             self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO;
         if loses_copies || to < self.compacted.below {
             return self.copy_again(WhyCopyAgain::MayLackReplacedRecords, effects);
+        }
+        if to < self.compacted.remote_end {
+            return self.copy_again(WhyCopyAgain::DivergesInTieredStorage, effects);
         }
         if to < self.log.start {
             // The new end is below the log start: the uncleanly elected leader never had the records that were

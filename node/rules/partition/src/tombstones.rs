@@ -25,11 +25,13 @@ pub enum Expired {
     },
 }
 
-/// What compaction has done to this replica's log.
+/// What compaction and tiered storage have done to this replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compacted {
     /// Records below this offset may have replaced older ones.
     pub below: Offset,
+    /// Records below this offset are only in tiered storage. 0 if there are none.
+    pub remote_end: Offset,
     /// As it is stored.
     pub tombstones: TombstoneState,
 }
@@ -38,6 +40,7 @@ impl Compacted {
     /// Nothing is known.
     pub const NOTHING: Self = Self {
         below: Offset::ZERO,
+        remote_end: Offset::ZERO,
         tombstones: TombstoneState { expired_below: None, copying_from: None },
     };
 }

@@ -119,7 +119,9 @@ enum Stop {
 impl From<ReadError> for Stop {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::OutOfRange { .. } | ReadError::Closed => Self::Outdated,
+            ReadError::OutOfRange { .. } | ReadError::NotLocal(_) | ReadError::Closed => {
+                Self::Outdated
+            }
             ReadError::Storage(error) => Self::Storage(error),
             ReadError::OldFormat { .. } | ReadError::Corrupt { .. } => Self::Read(error),
         }

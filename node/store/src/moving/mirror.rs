@@ -160,6 +160,7 @@ impl Mirror {
         }
         self.copy_checkpoint(&from, names::EPOCHS).await?;
         self.copy_checkpoint(&from, names::TOMBSTONE_STATE).await?;
+        self.copy_checkpoint(&from, names::TIERED).await?;
         flush_names(&self.path).await
     }
 

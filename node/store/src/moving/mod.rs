@@ -137,7 +137,7 @@ impl Log {
         let moving = state.moving.as_ref().filter(|moving| moving.to != self.0.dir())?;
         let nothing = (0, Offset::ZERO);
         let (bytes, end) = if moving.made == Some(moving.to) { moving.copied } else { nothing };
-        let lag = (state.readable().0 - end.max(state.core.start()).0).max(0);
+        let lag = (state.readable().0 - end.max(state.core.local_start()).0).max(0);
         let directory_id = self.0.shard.config.dirs[moving.to].directory_id();
         Some(FutureLog { directory_id, bytes, lag })
     }

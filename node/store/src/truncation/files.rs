@@ -12,6 +12,7 @@ use flowstone_log::{FileKind, names};
 use flowstone_runtime::now;
 use flowstone_types::Offset;
 
+use super::History;
 use super::rest::Rest;
 use crate::error::StorageError;
 use crate::home::{segment_files, write_file};
@@ -71,18 +72,20 @@ pub(super) async fn cut_to(
     Ok(to)
 }
 
-/// Leaves on disk an empty log that goes on at `base`.
+/// Leaves on disk an empty log that goes on at `base`. Its `history` counts once the new segment exists, which comes last.
 pub(super) async fn remove_all(
     log: &Rc<Inner>,
     base: Offset,
     log_start: Offset,
+    history: Option<&History>,
 ) -> Result<(), StorageError> {
     let dir = log.log_dir();
     // What is left on the way ends at or behind this offset, or has no segment.
-    let (start, holding) = {
+    let (start, holding, has_remote_part) = {
         let state = log.state.borrow();
         let start = state.core.start().min(state.ends.flushed());
-        (start, state.core.locate(start).base)
+        let first = state.core.local_start().min(state.ends.flushed());
+        (start, state.core.locate(first).base, state.core.has_remote_part())
     };
     // The new start is written before the recovery point, which must not be above it then.
     let anew = base.min(log_start);
@@ -96,13 +99,25 @@ pub(super) async fn remove_all(
     }
     let others = files.iter().filter(|file| **file != (holding, FileKind::Log));
     let mut others = named(others);
-    others.push(names::EPOCHS.to_owned());
+    others.extend([names::EPOCHS, names::TIERED].map(str::to_owned));
     others.extend(log.state.borrow().cleaning.outdated_file(Offset::ZERO));
+    // No batch tells the epochs and producers of a remote part, so they stay as long as a segment does.
+    let snapshot = names::segment_file(holding, FileKind::Snapshot);
+    let of_remote = [names::EPOCHS, names::TIERED, &snapshot];
+    let (last, others): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|name| has_remote_part && of_remote.contains(&name.as_str()));
     remove(&log.path(), &others).await?;
     remove_last_segment(log, holding).await?;
+    remove(&log.path(), &last).await?;
     log.note_offsets(start.min(anew), anew, anew);
     dir.checkpoint().await?;
     log.shard.forget_log(log.id);
+    if let Some((part, producers)) = history {
+        let (path, snapshot) = (log.path(), names::segment_file(base, FileKind::Snapshot));
+        write_file(&path, &snapshot, producers.snapshot()).await?;
+        write_file(&path, names::EPOCHS, part.epochs.encode()).await?;
+        write_file(&path, names::TIERED, part.encode()).await?;
+    }
     make_segment(log, base).await
 }
 

@@ -11,11 +11,13 @@
 mod files;
 mod rest;
 
+pub(crate) use rest::producers_at;
+
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_log::Activity;
+use flowstone_log::{Activity, ProducerState, RemotePart};
 use flowstone_runtime::local::{Sender, oneshot};
 use flowstone_runtime::{sleep, spawn, wall_clock};
 use flowstone_types::{LeaderEpoch, Offset};
@@ -58,13 +60,17 @@ impl Truncations {
     }
 }
 
+/// What a log has in tiered storage, and the state of its producers at the end of that.
+type History = (RemotePart, ProducerState);
+
 /// What a truncation leaves.
-#[derive(Clone, Copy)]
 enum Aim {
     /// What is below this offset.
     Below(Offset),
     /// Nothing. The log goes on at `base`.
     Nothing { base: Offset, log_start: Offset },
+    /// No local records. The log goes on behind records in tiered storage.
+    Behind(Box<History>),
 }
 
 impl Log {
@@ -89,6 +95,16 @@ impl Log {
         begin(&self.0, Aim::Nothing { base, log_start })
     }
 
+    /// Removes everything, and continues behind `part`, where the producers had this state. A crash leaves all of that, or none
+    /// of it. The rest is as for [`Log::truncate`].
+    pub fn start_behind(
+        &self,
+        part: RemotePart,
+        producers: ProducerState,
+    ) -> impl Future<Output = Result<(), StorageError>> + use<> {
+        begin(&self.0, Aim::Behind(Box::new((part, producers))))
+    }
+
     /// A leader epoch begins at the log's end, though no batch is in it yet: a follower that knows it must find where to
     /// truncate (KIP-279). During a truncation it begins at the new end.
     pub fn begin_epoch(&self, epoch: LeaderEpoch) {
@@ -110,6 +126,7 @@ fn begin(log: &Rc<Inner>, aim: Aim) -> impl Future<Output = Result<(), StorageEr
     let (end, kept_below) = match aim {
         Aim::Below(to) => (to, to),
         Aim::Nothing { base, .. } => (base, Offset::ZERO),
+        Aim::Behind(ref history) => (history.0.end, Offset::ZERO),
     };
     let mut state = log.state.borrow_mut();
     state.cleaning.truncate(kept_below);
@@ -152,7 +169,11 @@ async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
             state.core.epochs.truncate_from_end(end);
             return Ok(());
         }
-        (start, state.core.locate(start).base, end)
+        let local_start = state.core.local_start();
+        if let Aim::Below(to) = aim {
+            assert!(!(start..local_start).contains(&to), "a log cannot end in tiered storage");
+        }
+        (start, state.core.locate(local_start).base, end)
     };
     match aim {
         Aim::Below(to) if to >= start.max(first) => {
@@ -164,7 +185,13 @@ async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
             let log_start = if let Aim::Nothing { log_start, .. } = aim { log_start } else { base };
             tracing::info!(log = %log.path().display(), %start, %end, %base, %log_start, "truncating the log fully and starting at a new offset");
             let _exclusive = take_alone(log, Offset::ZERO).await?;
-            begin_anew(log, base, log_start).await
+            begin_anew(log, base, log_start, None).await
+        }
+        Aim::Behind(history) => {
+            let (base, log_start) = (history.0.end, history.0.start);
+            tracing::info!(log = %log.path().display(), %end, %base, %log_start, "truncating the log fully and continuing behind its records in tiered storage");
+            let _exclusive = take_alone(log, Offset::ZERO).await?;
+            begin_anew(log, base, log_start, Some(history)).await
         }
     }
 }
@@ -237,7 +264,7 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
     let rest = insist(log, async || rest::find(log, to).await).await?;
     if rest.end < to && rest.end <= log.state.borrow().core.start() {
         // The only batch that could be read held `to`. What is below the start must not be looked into for it.
-        return begin_anew(log, to, to).await;
+        return begin_anew(log, to, to, None).await;
     }
     let base = insist(log, async || files::cut_to(log, &rest, to).await).await?;
     let mut state = log.state.borrow_mut();
@@ -269,11 +296,19 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
     Ok(())
 }
 
-async fn begin_anew(log: &Rc<Inner>, base: Offset, log_start: Offset) -> Result<(), StorageError> {
-    insist(log, async || files::remove_all(log, base, log_start).await).await?;
+async fn begin_anew(
+    log: &Rc<Inner>,
+    base: Offset,
+    log_start: Offset,
+    history: Option<Box<History>>,
+) -> Result<(), StorageError> {
+    insist(log, async || files::remove_all(log, base, log_start, history.as_deref()).await).await?;
     let mut state = log.state.borrow_mut();
     state.must_go_on()?;
-    state.core.start_at(base, log_start, wall_clock());
+    match history.map(|it| *it) {
+        Some((part, producers)) => state.core.start_behind(part, producers, wall_clock()),
+        None => state.core.start_at(base, log_start, wall_clock()),
+    }
     state.sealing.clear();
     state.unretired.clear();
     state.writer = Writer::at(base, 0, true);

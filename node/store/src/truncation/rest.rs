@@ -137,7 +137,7 @@ async fn known(log: &Rc<Inner>, base: Offset, bytes: u64) -> Result<Known, Stora
 }
 
 /// Producer state as the files have it at `at`.
-async fn producers_at(log: &Inner, at: Offset) -> Result<ProducerState, StorageError> {
+pub(crate) async fn producers_at(log: &Inner, at: Offset) -> Result<ProducerState, StorageError> {
     let files = segment_files(&log.path()).await?.into_iter();
     let mut snapshots: Vec<Offset> =
         files.filter(|(_, kind)| *kind == FileKind::Snapshot).map(|(at, _)| at).collect();
@@ -148,7 +148,7 @@ async fn producers_at(log: &Inner, at: Offset) -> Result<ProducerState, StorageE
         let mut segments: Vec<_> = sealed.take_while(|s| s.0 < state.writer.base).collect();
         segments.push((state.writer.base, state.writer.position));
         segments.retain(|(_, bytes)| *bytes > 0);
-        (segments, state.core.start())
+        (segments, state.core.local_start())
     };
     let direct = log.shard.config.direct_io;
     let files = Files { path: &log.path(), direct, snapshots, segments, start };

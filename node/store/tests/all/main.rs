@@ -26,4 +26,5 @@ mod routes;
 mod sim;
 mod stale;
 mod store;
+mod tiered;
 mod transactions;

@@ -17,7 +17,7 @@ impl Log {
         assert!(to < self.end, "there is something to remove");
         self.sealed.retain(|segment| segment.base < active.base);
         (self.active, self.end, self.producers) = (active, to, producers);
-        self.start = self.start.min(to);
+        (self.start, self.local) = (self.start.min(to), self.local.min(to));
         self.unlisted_below = self.unlisted_below.min(to);
         self.ended.retain(|ended| ended.marker < to);
         self.epochs.truncate_from_end(to);
@@ -44,7 +44,7 @@ impl Log {
         self.ended.clear();
         self.unlisted_below = Offset::ZERO;
         self.active = Active::new(base, now);
-        (self.start, self.end) = (log_start, base);
+        (self.start, self.local, self.end) = (log_start, Offset::ZERO, base);
         (self.epochs, self.producers) = (Epochs::default(), ProducerState::default());
     }
 }

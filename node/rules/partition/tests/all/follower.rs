@@ -471,6 +471,32 @@ fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
     }
 }
 
+/// KIP-405: the follower continues behind the remote records. A later truncation into them must not raise its log start.
+#[test]
+fn a_follower_skips_tiered_records_and_never_ends_among_them() {
+    let (mut sut, mut effects) = (Sut::following(), Vec::new());
+    let (asked, (log_start, base)) = (sut.position(), (Offset(2), Offset(50)));
+    sut.replica.skip_tiered(asked.leader_epoch, log_start, base, &mut effects);
+    assert!(effects.is_empty(), "it has not asked");
+    sut.replica.fetch_failed(
+        &asked,
+        FetchError::OffsetOutOfRange,
+        flowstone_types::Instant(0),
+        &mut Vec::new(),
+    );
+    sut.replica.skip_tiered(asked.leader_epoch, log_start, base, &mut effects);
+    assert_eq!(effects, [Effect::StartAt { base, log_start }, Effect::HighWatermark(base)]);
+
+    let whole = Effect::CopyAgain(WhyCopyAgain::DivergesInTieredStorage);
+    for (remote_end, effect) in [(5, Effect::Truncate(Offset(5))), (6, whole)] {
+        let mut sut = Sut::following();
+        sut.fetched(&sut.position(), &nothing(10));
+        sut.replica
+            .log_compacted(Compacted { remote_end: Offset(remote_end), ..Compacted::NOTHING });
+        assert_eq!(sut.fetched(&sut.position(), &diverging(4, 5))[0], effect);
+    }
+}
+
 #[test]
 fn old_offsets_of_groups_stay_until_their_copies_are_here() {
     let mut sut = following_a_coordinator();

@@ -1,0 +1,313 @@
+//! What tiered storage needs of a log: its segments for an upload, and the local start offset.
+//!
+//! Invariants:
+//! - The file `flowstone-tiered` has a new local start before retention removes a segment below it.
+//! - Nothing here lasts while the remote store is asked, so that store delays no truncation, move or shutdown.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use flowstone_log::names::{self, Named};
+use flowstone_log::scheduling::Class;
+use flowstone_log::{
+    Activity, End, Epochs, FileKind, ProducerState, RemotePart, Scanner, Segment, Step, recovery,
+};
+use flowstone_runtime::{Buffer, PAGE_BYTES, fs, wall_clock};
+use flowstone_types::{Offset, Timestamp};
+use tracing::warn;
+
+use crate::error::{Action, ReadError, StorageError};
+use crate::home::write_file;
+use crate::load::remove;
+use crate::log::{Health, Inner, Log, State};
+use crate::retention::date;
+use crate::transactions;
+use crate::truncation::producers_at;
+
+/// A sealed segment, as it is uploaded. The indexes have the formats of their files.
+pub struct SegmentCopy {
+    /// The base of the next segment.
+    pub end: Offset,
+    /// Bytes of batches.
+    pub bytes: u64,
+    /// What retention by time goes by.
+    pub largest_timestamp: Timestamp,
+    /// The offset index.
+    pub offset_index: Vec<u8>,
+    /// The time index.
+    pub time_index: Vec<u8>,
+    /// The transaction index, if a transaction was aborted in the segment.
+    pub transaction_index: Option<Vec<u8>>,
+    /// The producer snapshot at `end`.
+    pub snapshot: Vec<u8>,
+    /// The leader epochs from the log start to `end`.
+    pub epochs: Epochs,
+    /// The batches.
+    pub reader: SegmentReader,
+}
+
+/// Reads a sealed segment from front to back, and checks each batch. It holds neither the log nor a file.
+#[derive(Clone)]
+pub struct SegmentReader {
+    base: Offset,
+    end: Offset,
+    scanner: Scanner,
+    /// The bytes that the next batch needs, as far as that is known.
+    needed_bytes: usize,
+}
+
+impl Log {
+    /// The first offset that [`Log::read`] serves. Records from the log start to here are only in tiered storage.
+    pub fn local_start(&self) -> Offset {
+        self.0.state.borrow().core.local_start()
+    }
+
+    /// Whether some records are only in tiered storage.
+    pub fn has_remote_part(&self) -> bool {
+        self.0.state.borrow().core.has_remote_part()
+    }
+
+    /// Looks at the leader epochs.
+    pub fn with_epochs<T>(&self, look: impl FnOnce(&Epochs) -> T) -> T {
+        look(&self.0.state.borrow().core.epochs)
+    }
+
+    /// The segments from the local start on. The last one is the active segment.
+    pub fn local_segments(&self) -> Vec<Segment> {
+        let core = &self.0.state.borrow().core;
+        let (first, active) = (core.locate(core.local_start()).base, core.active());
+        let sealed = core.sealed().iter().filter(|segment| segment.base >= first);
+        sealed.copied().chain([active.describe(active.created)]).collect()
+    }
+
+    /// Segments that end at or below this offset have their index files, and only committed records of decided transactions.
+    pub fn decided_end(&self) -> Offset {
+        self.0.state.borrow().decided_end()
+    }
+
+    /// Finds the largest timestamp of the sealed segment at `base`, for [`Log::local_segments`].
+    pub async fn date_segment(&self, base: Offset) -> Result<(), ReadError> {
+        let _reading = self.0.tasks.begin(Activity::Read).await;
+        self.0.state.borrow().sealed_at(base)?;
+        date(&self.0, base).await
+    }
+
+    /// Ends the active segment, unless it is empty or the log cannot write now.
+    pub async fn roll_for_upload(&self, now: Timestamp) {
+        let Some(_retention) = self.0.tasks.try_begin(Activity::Retention) else { return };
+        if self.takes().is_ok() && self.0.state.borrow().core.active().bytes > 0 {
+            self.0.roll(now).await;
+        }
+    }
+
+    /// Reads what belongs to the stored segment at `base`. Indexes and a snapshot that are missing or damaged are rebuilt.
+    pub async fn segment_copy(&self, base: Offset) -> Result<SegmentCopy, ReadError> {
+        let log = &self.0;
+        let _reading = log.tasks.begin(Activity::Read).await;
+        let (segment, end) = log.state.borrow().sealed_at(base)?;
+        let indexes = log.indexes(base, segment.bytes).await?;
+        let mut transaction_index = None;
+        if segment.has_aborted {
+            let aborted = transactions::load(&log.path(), base, Some(end)).await?;
+            transaction_index = Some(aborted.encode());
+        }
+        let snapshot = match fs::read(&log.file_path(end, FileKind::Snapshot)).await {
+            Ok(bytes) if ProducerState::load(&bytes, end, wall_clock()).is_ok() => bytes,
+            Ok(_) | Err(_) => {
+                let rebuilt = producers_at(log, end).await?.snapshot();
+                // Recovery needs it once this segment has left the disk.
+                let name = names::segment_file(end, FileKind::Snapshot);
+                write_file(&log.path(), &name, rebuilt.clone()).await?;
+                rebuilt
+            }
+        };
+        let mut epochs = self.with_epochs(Epochs::clone);
+        epochs.truncate_from_end(end);
+        let scanner = Scanner::new(base, 0, base, segment.bytes, true);
+        Ok(SegmentCopy {
+            end,
+            bytes: segment.bytes,
+            largest_timestamp: indexes.times.last().map_or(segment.modified, |it| it.timestamp),
+            offset_index: indexes.index.encode(),
+            time_index: indexes.times.encode(),
+            transaction_index,
+            snapshot,
+            epochs,
+            reader: SegmentReader { base, end, scanner, needed_bytes: 0 },
+        })
+    }
+
+    /// Gives up the segments below `base`, whose copies the caller has just seen. The next tick removes their files. Does nothing
+    /// while the log is being truncated or moved.
+    pub async fn advance_local_start(&self, base: Offset) -> Result<(), StorageError> {
+        let log = &self.0;
+        let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { return Ok(()) };
+        if base <= self.local_start() || base > self.decided_end() || !log.has_segment(base) {
+            return Ok(());
+        }
+        log.make_active().await?;
+        store_remote_part(log, base).await?;
+        log.disk().offloaded.borrow_mut().insert(log.id);
+        Ok(())
+    }
+
+    /// The file `flowstone-remote`, if it can be read.
+    pub async fn read_manifest_cache(&self) -> Option<Vec<u8>> {
+        let _reading = self.0.tasks.begin(Activity::Read).await;
+        self.0.state.borrow().must_go_on().ok()?;
+        fs::read(&self.path().join(names::MANIFEST_CACHE)).await.ok()
+    }
+
+    /// Replaces that file.
+    pub async fn write_manifest_cache(&self, bytes: Vec<u8>) -> Result<(), StorageError> {
+        let _storing = self.0.tasks.begin(Activity::Tombstones).await;
+        self.0.state.borrow().must_go_on()?;
+        write_file(&self.path(), names::MANIFEST_CACHE, bytes).await
+    }
+}
+
+impl SegmentReader {
+    /// The next whole batches, read as background work of the drive. Empty at the segment's end.
+    pub async fn read(&mut self, Log(log): &Log) -> Result<Bytes, ReadError> {
+        let _reading = log.tasks.begin(Activity::Read).await;
+        let (from, bytes) = (self.scanner.position(), self.scanner.file_bytes());
+        let (segment, end) = log.state.borrow().sealed_at(self.base)?;
+        if (segment.bytes, end) != (bytes, self.end) {
+            return Err(ReadError::NotLocal(self.base)); // It was compacted or truncated.
+        }
+        if from == bytes {
+            return Ok(Bytes::new());
+        }
+        loop {
+            let window = self.window(log).await?;
+            let (checked, step) = loop {
+                let at = (self.scanner.position() - from) as usize;
+                match self.scanner.step(&window[at..]) {
+                    Step::Batch(header) if header.last_offset() < end => {}
+                    other => break (at, other),
+                }
+            };
+            let position = from + checked as u64;
+            match step {
+                Step::More(needed) => self.needed_bytes = needed,
+                Step::End(End::Clean) if position == bytes => {}
+                Step::End(End::OldFormat(version)) => {
+                    return Err(log.old_format(self.base, version));
+                }
+                Step::Batch(_) | Step::End(_) => {
+                    return Err(log.corrupt(self.base, position, self.scanner.next()));
+                }
+            }
+            if checked > 0 {
+                return Ok(window.slice(..checked));
+            }
+        }
+    }
+
+    /// The file's bytes from the scanner's position on.
+    async fn window(&self, log: &Inner) -> Result<Bytes, ReadError> {
+        let (position, drive) = (self.scanner.position(), log.log_dir().drive());
+        let skip = position as usize % PAGE_BYTES;
+        let page = position - skip as u64;
+        // A page more has the next header, which tells how much the next read needs.
+        let len = (skip + self.needed_bytes + PAGE_BYTES).max(drive.step_bytes());
+        let len = len.min((self.scanner.file_bytes() - page) as usize);
+        let file = log.shard.file(log, self.base, false).await?;
+        let turn = drive.turn(Class::Background, len).await;
+        let (read, buffer) = turn.run(file.read_at(Buffer::for_read(len), page)).await;
+        if read.map_err(StorageError::io(Action::Read, &log.log_path(self.base)))? < len {
+            return Err(log.corrupt(self.base, position, self.scanner.next()));
+        }
+        Ok(buffer.freeze().slice(skip..len))
+    }
+}
+
+impl State {
+    /// An error if `offset` is below the local start.
+    pub fn must_have(&self, offset: Offset) -> Result<(), ReadError> {
+        let start = self.core.start();
+        if offset >= self.core.local_start() {
+            Ok(())
+        } else if offset >= start {
+            Err(ReadError::NotLocal(offset))
+        } else {
+            Err(ReadError::OutOfRange { offset, start, end: self.readable() })
+        }
+    }
+
+    fn decided_end(&self) -> Offset {
+        let stored = self.sealing.keys().next().copied().unwrap_or(self.writer.base);
+        self.truncations.bound(self.core.decided_below(self.committed()).min(stored))
+    }
+
+    /// The sealed segment at `base`, and the base of the next one.
+    fn sealed_at(&self, base: Offset) -> Result<(Segment, Offset), ReadError> {
+        if matches!(self.health, Health::Closed) {
+            return Err(ReadError::Closed);
+        }
+        self.must_go_on()?;
+        let sealed = self.core.sealed();
+        let found = sealed.binary_search_by_key(&base, |segment| segment.base).ok();
+        found.map(|at| sealed[at]).zip(self.core.locate(base).next).ok_or(ReadError::NotLocal(base))
+    }
+}
+
+/// Stores the log's remote part, after extending it to the segment at `base`.
+pub(crate) async fn store_remote_part(log: &Inner, base: Offset) -> Result<(), StorageError> {
+    let _storing = log.tasks.begin(Activity::Tombstones).await;
+    write_remote_part(log, base).await?;
+    if base > log.state.borrow().decided_end() {
+        // A truncation has come meanwhile, and counts on the old local start.
+        return write_remote_part(log, Offset::ZERO)
+            .await
+            .inspect_err(|error| log.go_offline(error));
+    }
+    log.state.borrow_mut().core.advance_local_start(base);
+    Ok(())
+}
+
+async fn write_remote_part(log: &Inner, base: Offset) -> Result<(), StorageError> {
+    let part = {
+        let state = log.state.borrow();
+        state.must_go_on()?;
+        let core = &state.core;
+        // The end is the base of a segment, also if the log starts inside of that.
+        let end = core.locate(core.local_start()).base.max(base);
+        RemotePart::new(core.start(), end, core.epochs.clone())
+    };
+    let write = async || write_file(&log.path(), names::TIERED, part.encode()).await;
+    log.log_dir().with_reserve(write).await.inspect_err(|error| {
+        if !error.may_pass() {
+            log.fail(error);
+        }
+    })
+}
+
+/// The remote part of the log at `path`, which has these files and this start in the checkpoint.
+pub(crate) async fn load_remote_part(
+    path: &Path,
+    files: &[recovery::Found],
+    stored_start: Offset,
+) -> Result<Option<RemotePart>, StorageError> {
+    if files.iter().all(|file| file.name != names::TIERED) {
+        return Ok(None);
+    }
+    let file = path.join(names::TIERED);
+    let bytes = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
+    let Some(part) = RemotePart::decode(&String::from_utf8_lossy(&bytes)) else {
+        warn!(file = %file.display(), "this file is damaged, and is ignored");
+        return Ok(None);
+    };
+    let bases = files.iter().filter_map(|file| match names::classify(&file.name) {
+        Named::Segment(base, FileKind::Log) => Some(base),
+        _ => None,
+    });
+    if let Some(first) = bases.clone().min()
+        && bases.max() >= Some(part.end)
+    {
+        return Ok(Some(RemotePart { start: part.log_start(stored_start, first), ..part }));
+    }
+    // No segment continues it: a crash came while the log was started anew.
+    remove(path, &[names::TIERED.to_owned()]).await?;
+    Ok(None)
+}
