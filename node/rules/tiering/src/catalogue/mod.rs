@@ -1,0 +1,284 @@
+//! What a replica knows of its partition's objects, and which call it needs to know more.
+//!
+//! Nothing is listed or read before an offset needs it, so the calls do not grow with the number of segments.
+
+mod cache;
+mod deletion;
+mod ranges;
+
+use crate::segment::{History, RemoteSegment, Summary};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Range;
+use flowstone_segments::{Object, Part, SegmentId, StartMarker};
+use flowstone_types::{Offset, Timestamp, Uuid};
+use ranges::ListedRanges;
+
+/// An upload without a manifest counts as abandoned at this age.
+pub const ABANDONED_AFTER_MS: i64 = 86_400_000;
+/// An own upload that no listing shows after this time is repeated.
+const LISTED_WITHIN_MS: i64 = 60_000;
+/// Manifests that are asked for at once.
+const MANIFESTS_AT_ONCE: usize = 16;
+/// The segments before an offset that [`Depth::Near`] looks at.
+const NEAR_SEGMENTS: usize = 32;
+
+/// The known objects of one partition.
+#[derive(Default)]
+pub struct Catalogue {
+    entries: BTreeMap<SegmentId, Entry>,
+    markers: BTreeSet<StartMarker>,
+    listed: ListedRanges,
+    /// The most offsets that a segment has.
+    span_max: i64,
+    /// Grows whenever listings are outdated.
+    round: u64,
+    /// The round in which all listings were last outdated.
+    whole_round: u64,
+    /// Summaries that the cache file lacks.
+    unsaved: usize,
+}
+
+/// One upload.
+#[derive(Default)]
+struct Entry {
+    summary: Option<Summary>,
+    /// Which objects it has, in the order of [`Part::ALL`].
+    parts: [bool; 3],
+    /// The listed size of all but the manifest.
+    stored_bytes: u64,
+    modified: Timestamp,
+    /// The round of the last listing of its offset.
+    listed_in: Option<u64>,
+    /// This replica has just uploaded it, and listings may not show it yet.
+    is_new: bool,
+    /// Its manifest is missing or damaged. The next listing allows another attempt.
+    is_unreadable: bool,
+    /// This replica has begun to delete it. That call may still arrive.
+    is_condemned: bool,
+    /// Nobody will add its manifest.
+    is_abandoned: bool,
+}
+
+impl Entry {
+    fn is_complete(&self) -> bool {
+        let has_sizes = self.summary.as_ref().is_none_or(|it| it.stored_bytes == self.stored_bytes);
+        self.parts == [true; 3] && has_sizes
+    }
+
+    const fn has_manifest(&self) -> bool {
+        self.parts[Part::Manifest as usize]
+    }
+
+    fn is_unread(&self) -> bool {
+        self.has_manifest() && self.summary.is_none() && !self.is_unreadable
+    }
+}
+
+/// An object in a listing.
+#[derive(Clone, Copy, Debug)]
+pub struct Listed {
+    /// What its name says.
+    pub object: Object,
+    /// Its size.
+    pub bytes: u64,
+    /// When it was written.
+    pub modified: Timestamp,
+}
+
+/// The call that an answer needs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Missing {
+    /// One page of the listing from this base offset on, for [`Catalogue::listed`].
+    Listing(Offset),
+    /// These manifests, for [`Catalogue::read`].
+    Manifests(Vec<SegmentId>),
+}
+
+/// What a segment is needed for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted<'a> {
+    /// A read.
+    Records,
+    /// It makes an upload needless. It must be whole: a new replica needs the producer snapshot at its end.
+    Copy,
+    /// It lets a local segment go. A listing since [`Catalogue::outdate_near`] must show it.
+    SeenCopy,
+    /// A follower that lacks the epochs asks its leader about it. The leader has denied these.
+    AnyExcept(&'a [SegmentId]),
+}
+
+/// How far a search goes back. A large segment may begin before many small ones that end earlier.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Depth {
+    /// A fixed number of segments.
+    Near,
+    /// To the first segment.
+    All,
+}
+
+impl Catalogue {
+    /// A segment with `offset` among those whose manifests are known.
+    pub fn known_at(
+        &self,
+        offset: Offset,
+        wanted: Wanted<'_>,
+        history: History<'_>,
+    ) -> Option<RemoteSegment> {
+        let mut near =
+            self.up_to(offset).take_while(|(id, _)| offset.0 - id.start.0 < self.span_max);
+        near.find_map(|(id, entry)| {
+            let summary =
+                entry.summary.as_ref().filter(|it| offset < it.end && !entry.is_condemned)?;
+            let end = match wanted {
+                Wanted::Records => history.agrees_until(summary),
+                Wanted::Copy | Wanted::SeenCopy => {
+                    history.agrees_until(summary).filter(|end| *end == summary.end)
+                }
+                Wanted::AnyExcept(denied) => (!denied.contains(id)).then_some(summary.end),
+            }?;
+            let exists = entry.is_complete() || (entry.is_new && wanted != Wanted::SeenCopy);
+            (exists && offset < end).then(|| summary.up_to(*id, end))
+        })
+    }
+
+    /// A segment with `offset`. `None` if the listings show none.
+    pub fn find(
+        &self,
+        offset: Offset,
+        wanted: Wanted<'_>,
+        depth: Depth,
+        history: History<'_>,
+    ) -> Result<Option<RemoteSegment>, Missing> {
+        if let Some(found) = self.known_at(offset, wanted, history) {
+            let entry = &self.entries[&found.segment_id()];
+            let is_current = match wanted {
+                Wanted::Records | Wanted::AnyExcept(_) => true,
+                Wanted::Copy => entry.is_new || entry.listed_in >= Some(self.whole_round),
+                Wanted::SeenCopy => entry.listed_in == Some(self.round),
+            };
+            return if is_current { Ok(Some(found)) } else { Err(Missing::Listing(found.base)) };
+        }
+        let unlisted = self.listed.gap_up_to(offset);
+        let floor = if depth == Depth::Near { self.near(offset) } else { Offset::ZERO };
+        let mut before =
+            self.up_to(offset).take_while(|(id, _)| id.start >= unlisted.end.max(floor)).peekable();
+        let manifests = match before.peek() {
+            // Most likely it is the nearest one, and the next ones are needed soon.
+            Some((id, entry)) if entry.is_unread() => {
+                unread(self.entries.range(**id..).take(MANIFESTS_AT_ONCE))
+            }
+            _ => unread(before),
+        };
+        if !manifests.is_empty() {
+            Err(Missing::Manifests(manifests))
+        } else if unlisted.end > floor {
+            Err(Missing::Listing(
+                self.listed.next_in(unlisted.start.max(floor)..unlisted.end, offset),
+            ))
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Whether a segment of this history is known to begin after `offset`, or may do so.
+    pub fn continues_after(&self, offset: Offset, history: History<'_>) -> bool {
+        self.entries.range(first_at(offset.plus(1))..).any(|(_, entry)| {
+            entry.is_complete()
+                && entry.summary.as_ref().is_none_or(|it| history.agrees_until(it) == Some(it.end))
+        })
+    }
+
+    /// Takes a listing that has all objects with these base offsets. Start markers count as being at the last offset.
+    pub fn listed(&mut self, bases: Range<Offset>, objects: &[Listed], now: Timestamp) {
+        let ids = first_at(bases.start)..first_at(bases.end);
+        for (_, entry) in self.entries.range_mut(ids.clone()) {
+            (entry.parts, entry.stored_bytes) = ([false; 3], 0);
+        }
+        for listed in objects {
+            match listed.object {
+                Object::Start(marker) => self.marked(marker),
+                Object::Segment(id, part) if ids.contains(&id) => {
+                    let entry = self.entries.entry(id).or_default();
+                    entry.modified = entry.modified.max(listed.modified);
+                    if !core::mem::replace(&mut entry.parts[part as usize], true)
+                        && part != Part::Manifest
+                    {
+                        entry.stored_bytes = entry.stored_bytes.saturating_add(listed.bytes);
+                    }
+                }
+                Object::Segment(..) => {}
+            }
+        }
+        let mut gone = Vec::new();
+        for (id, entry) in self.entries.range_mut(ids) {
+            let age = now.0.saturating_sub(entry.modified.0);
+            (entry.listed_in, entry.is_unreadable) = (Some(self.round), false);
+            entry.is_new &= !entry.is_complete() && age < LISTED_WITHIN_MS;
+            entry.is_abandoned |= age > ABANDONED_AFTER_MS;
+            if entry.parts == [false; 3] && !entry.is_new && !entry.is_condemned {
+                gone.push(*id);
+            }
+        }
+        self.forget(&gone);
+        self.listed.add(bases);
+    }
+
+    /// Takes a manifest. `None` if it is missing or damaged.
+    pub fn read(&mut self, id: SegmentId, summary: Option<Summary>) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        if let Some(summary) = &summary {
+            self.span_max = self.span_max.max(summary.end.0 - id.start.0);
+            self.unsaved += 1;
+        }
+        (entry.is_unreadable, entry.summary) = (summary.is_none(), summary);
+    }
+
+    /// This replica has written all objects of a segment.
+    pub fn uploaded(&mut self, id: SegmentId, summary: Summary, now: Timestamp) {
+        self.entries.insert(id, Entry { is_new: true, modified: now, ..Entry::default() });
+        self.read(id, Some(summary));
+    }
+
+    /// These segments were deleted, or one of their objects was not found.
+    pub fn forget(&mut self, ids: &[SegmentId]) {
+        for id in ids {
+            self.entries.remove(id);
+        }
+    }
+
+    /// Has everything listed again when it is next needed.
+    pub fn outdate(&mut self) {
+        self.round += 1;
+        self.whole_round = self.round;
+        self.listed.remove_from(Offset::ZERO);
+    }
+
+    /// The same for what a near search from `offset` on looks at.
+    pub fn outdate_near(&mut self, offset: Offset) {
+        self.round += 1;
+        self.listed.remove_from(self.near(offset));
+    }
+
+    /// Where a near search ends.
+    fn near(&self, offset: Offset) -> Offset {
+        self.up_to(offset).nth(NEAR_SEGMENTS - 1).map_or(Offset::ZERO, |(id, _)| id.start)
+    }
+
+    /// The segments that begin at or before `offset`, the nearest first.
+    fn up_to(&self, offset: Offset) -> impl Iterator<Item = (&SegmentId, &Entry)> {
+        self.entries.range(..first_at(offset.plus(1))).rev()
+    }
+}
+
+const fn first_at(start: Offset) -> SegmentId {
+    SegmentId { start, id: Uuid::ZERO }
+}
+
+fn unread<'a>(entries: impl Iterator<Item = (&'a SegmentId, &'a Entry)>) -> Vec<SegmentId> {
+    entries
+        .filter(|(_, entry)| entry.is_unread())
+        .map(|(id, _)| *id)
+        .take(MANIFESTS_AT_ONCE)
+        .collect()
+}
