@@ -12,6 +12,7 @@ use flowstone_metadata::records::BrokerEndpoint;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::Retention;
 use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters, VoterEndpoint};
+use flowstone_remote_settings::RemoteSettings;
 use flowstone_store::{Cleaner, LogDir};
 use flowstone_types::{NodeId, Timestamp, Uuid};
 use std::net::SocketAddr;
@@ -62,6 +63,8 @@ pub struct Node {
     pub volumes: Vec<Volume>,
     /// The directory of the metadata log: one of `dirs`, or a separate one (`metadata.log.dir`).
     pub metadata_dir: LogDir,
+    /// The store, if this is a broker with tiered storage.
+    pub tiered: Option<RemoteSettings>,
     /// Whether files are read and written with direct I/O, past the page cache.
     pub direct_io: bool,
     /// The number of shards.

@@ -14,6 +14,7 @@ use flowstone_config::Config;
 use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::format::{BOOTSTRAP_CHECKPOINT, Endpoint, Format, first_snapshot};
 use flowstone_metadata::{MetadataRecord, MetadataVersion, snapshot_file};
+use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::{fs, random_bytes, wall_clock};
 use flowstone_store::{Action, LogDir, StorageError, is_cut_allowed};
 use flowstone_types::{CLUSTER_METADATA, NodeId, Uuid};
@@ -57,6 +58,7 @@ async fn open_each(
     listeners: Vec<ListenerPlan>,
     all: &mut Vec<LogDir>,
 ) -> anyhow::Result<Node> {
+    let tiered = RemoteSettings::read(config).map_err(anyhow::Error::msg)?;
     let mut found: Vec<(PathBuf, Result<MetaProperties, StorageError>)> = Vec::new();
     for path in config.all_dirs().map(PathBuf::from) {
         let meta = match unlocked.get(&path) {
@@ -133,6 +135,7 @@ async fn open_each(
         volumes: dirs.iter().map(|dir| Volume::of(dir.path())).collect(),
         dirs,
         metadata_dir,
+        tiered,
         direct_io,
         shards,
         data_shards: flowstone_base::node::data_shards(config, shards),

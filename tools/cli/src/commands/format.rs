@@ -344,6 +344,11 @@ impl Info {
         for warning in flowstone_security_settings::check(&config)? {
             eprintln!("flowstone: TLS: {warning}");
         }
+        if let Err(why) = flowstone_remote_settings::RemoteSettings::read(&config) {
+            // No error: the service can have variables that this command has not.
+            anyhow::ensure!(why.contains("AWS_"), "{why}");
+            eprintln!("flowstone: {why}");
+        }
         match problems {
             0 => Ok(()),
             count => bail!(

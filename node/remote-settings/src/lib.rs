@@ -1,0 +1,159 @@
+//! Turns a broker's keys of tiered storage into a store and a keyring, and reads the files that they name.
+//!
+//! Separate from node/remote because `flowstone info` and `flowstone tiered` need it too. It never calls the store: a broker
+//! must start while its store is down.
+
+use flowstone_config::{Backend, Config, KeyPairFiles, Tiered};
+use flowstone_host::read_secrets;
+use flowstone_objects::{BucketSettings, CredentialSource, Credentials, Location, SettingNames};
+use flowstone_runtime::wall_clock;
+use flowstone_segments::{Encoding, Keyring, RsaKeyPair};
+use flowstone_tls::{ClientTls, Settings};
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+const PROXY: &str = "flowstone.tiered.s3.proxy";
+
+/// The providers of the AWS SDK whose sources are tried if the configuration has no credentials.
+const PROVIDERS: [&str; 6] = [
+    "Container",
+    "Default",
+    "EnvironmentVariable",
+    "InstanceProfile",
+    "Profile",
+    "WebIdentityTokenFile",
+];
+
+/// The store of a broker, and how segments are written to it.
+#[derive(Clone, Debug)]
+pub struct RemoteSettings {
+    /// The bucket or the directory, with the prefix.
+    pub location: Location,
+    /// The key pairs.
+    pub keyring: Keyring,
+    /// The chunks of new segments.
+    pub encoding: Encoding,
+    /// Whether a segment whose first batch is compressed is not compressed again.
+    pub skips_compressed: bool,
+}
+
+impl RemoteSettings {
+    /// `None` unless the node is a broker with tiered storage. It blocks while it reads files.
+    pub fn read(config: &Config) -> Result<Option<Self>, String> {
+        let read = config.tiered.as_ref().map(|tiered| Self::of(config, tiered));
+        read.transpose().map_err(|why| config.without_secrets(why))
+    }
+
+    fn of(config: &Config, tiered: &Tiered) -> Result<Self, String> {
+        let plugin = &tiered.plugin;
+        let mut location = match &tiered.backend {
+            Backend::Directory(root) => Location::directory(root, &plugin.prefix),
+            Backend::Bucket(name) => {
+                Location::bucket(bucket(config, tiered, name)?, &|name| std::env::var(name).ok())?
+            }
+        };
+        // A longer time would overflow a deadline.
+        let time = |ms: i64| Duration::from_millis(ms.unsigned_abs()).min(Duration::from_hours(24));
+        let limits = &mut location.limits;
+        limits.call = plugin.call_timeout_ms.map_or(limits.call, time);
+        limits.silence = plugin.attempt_timeout_ms.map_or(limits.silence, time);
+        Ok(Self {
+            location,
+            keyring: keyring(tiered)?,
+            encoding: Encoding {
+                chunk_bytes: plugin.chunk_bytes.unsigned_abs(),
+                compress: plugin.compresses,
+            },
+            skips_compressed: plugin.skips_compressed,
+        })
+    }
+}
+
+fn bucket(config: &Config, tiered: &Tiered, name: &str) -> Result<BucketSettings, String> {
+    let (plugin, settings) = (&tiered.plugin, &config.settings);
+    let region = plugin.region.as_deref().unwrap_or("us-east-1");
+    let country = if region.starts_with("cn-") { ".cn" } else { "" };
+    // Amazon's certificate does not cover a bucket with a dot in its name.
+    let path_style = plugin.path_style.unwrap_or(plugin.endpoint.is_some() || name.contains('.'));
+    let headers = [
+        ("x-amz-server-side-encryption", settings.tiered_sse.as_ref()),
+        ("x-amz-storage-class", Some(&plugin.storage_class).filter(|it| *it != "STANDARD")),
+    ];
+    Ok(BucketSettings {
+        endpoint: plugin
+            .endpoint
+            .clone()
+            .unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com{country}")),
+        name: name.to_owned(),
+        prefix: plugin.prefix.clone(),
+        region: region.to_owned(),
+        virtual_host: !path_style,
+        credentials: credentials(tiered)?,
+        proxy: config.server_text(PROXY).map(str::to_owned),
+        tls: settings.tiered_ca_location.as_deref().map(trust).transpose()?,
+        write_headers: headers
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?.clone())))
+            .collect(),
+        names: SettingNames {
+            endpoint: "rsm.config.storage.s3.endpoint.url",
+            region: "rsm.config.storage.s3.region",
+            credentials: "rsm.config.storage.aws.credentials.file",
+            proxy: PROXY,
+            sse: "flowstone.tiered.s3.sse",
+        },
+        ..BucketSettings::default()
+    })
+}
+
+/// `None` leaves the choice to the AWS variables.
+fn credentials(tiered: &Tiered) -> Result<Option<CredentialSource>, String> {
+    if let Some(key) = tiered.access_key.clone() {
+        let credentials = Credentials { id: key.id, secret: key.secret, token: key.session_token };
+        return Ok(Some(CredentialSource::Static(credentials)));
+    }
+    let is_built_in = |class: &str| {
+        PROVIDERS.iter().any(|it| {
+            class == format!("software.amazon.awssdk.auth.credentials.{it}CredentialsProvider")
+        })
+    };
+    if let Some(class) = tiered.plugin.credentials_class.as_deref().filter(|it| !is_built_in(it)) {
+        return Err(format!(
+            "rsm.config.storage.aws.credentials.provider.class is {class}: Java classes cannot be loaded. Use rsm.config.storage.aws.credentials.file instead"
+        ));
+    }
+    let file = tiered.plugin.credentials_file.as_ref();
+    Ok(file
+        .map(|path| CredentialSource::File { path: path.clone(), profile: "default".to_owned() }))
+}
+
+fn trust(path: &str) -> Result<ClientTls, String> {
+    const AS_KEY: &str = "ssl.truststore.location";
+    let value = |key: &str| (key == AS_KEY).then(|| path.to_owned());
+    let read = |path: &str| read_secrets(path).map_err(io::Error::other);
+    let settings =
+        Settings { value: &value, read: &read, revocation_lists: &[], clock: wall_clock };
+    ClientTls::new(&settings, "")
+        .map_err(|why| why.to_string().replace(AS_KEY, "flowstone.tiered.s3.ca.location"))
+}
+
+fn keyring(tiered: &Tiered) -> Result<Keyring, String> {
+    let mut pairs = BTreeMap::new();
+    for files in &tiered.key_pairs {
+        match key_pair(files) {
+            Ok(pair) => drop(pairs.insert(files.id.clone(), pair)),
+            // The plugin starts then, too. A read of an encrypted segment names the pair that it lacks.
+            Err(_) if !tiered.plugin.encrypts => {}
+            Err(why) => return Err(format!("rsm.config.encryption.key.pairs.{}: {why}", files.id)),
+        }
+    }
+    let active = tiered.plugin.key_pair_id.clone().filter(|_| tiered.plugin.encrypts);
+    Keyring::new(pairs, active).map_err(|why| why.to_string())
+}
+
+fn key_pair(files: &KeyPairFiles) -> Result<RsaKeyPair, String> {
+    let read = |path: &str| read_secrets(path).map_err(|why| format!("cannot read {path}: {why}"));
+    RsaKeyPair::parse(&read(&files.private)?, Some(&read(&files.public)?))
+        .map_err(|why| why.to_string())
+}
