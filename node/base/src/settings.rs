@@ -23,8 +23,6 @@ pub struct TopicSettings {
     pub topic: Arc<str>,
     /// Whether it is an internal topic.
     pub is_internal: bool,
-    /// Whether older records of the topic are in tiered storage.
-    pub is_tiered: bool,
     /// The settings of tiered storage, if the topic uses it.
     pub tiering: Option<TopicTiering>,
     /// `remote.log.delete.on.disable`.
@@ -94,7 +92,6 @@ impl TopicSettings {
         Self {
             topic: Arc::clone(topic),
             is_internal: internal,
-            is_tiered: tiering.is_some(),
             tiering,
             deletes_on_disable: config.remote_delete_on_disable,
             log: Arc::new(log),

@@ -11,14 +11,15 @@ use crate::partition::shell::{Ack, Shell};
 use crate::replication::work::Work;
 use crate::store_room::StoreRoom;
 use crate::traffic::add;
+use flowstone_base::Base;
 use flowstone_base::cluster_view::ClusterView;
-use flowstone_base::node::Node;
 use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
 use flowstone_controller::told_directory;
 use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
 use flowstone_partition::stalls::Timing;
+use flowstone_remote::Tier;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
@@ -55,11 +56,14 @@ pub struct Replicas {
     pub to_open: OpenQueue,
     /// Ids for the fetch sessions of this shard's clients.
     pub session_ids: SessionIds,
+    /// Tiered storage, if this broker has a store.
+    pub tier: Option<Rc<Tier>>,
 }
 
 impl Replicas {
-    /// No replicas yet, on shard `index` of `node`.
-    pub fn new(index: usize, node: &Node, room: StoreRoom) -> Self {
+    /// No replicas yet.
+    pub fn new(base: &Rc<Base>, room: StoreRoom) -> Self {
+        let (index, node) = (base.index, &base.node);
         let throttles = Arc::clone(&node.status.throttles);
         Self {
             open: RefCell::default(),
@@ -74,6 +78,7 @@ impl Replicas {
             room,
             to_open: OpenQueue::default(),
             session_ids: SessionIds::new(index, node.shards),
+            tier: Tier::new(base),
         }
     }
 
@@ -164,7 +169,8 @@ impl Replicas {
             return None;
         }
         let shell = Shell::new(me, id, rules(view, &settings), Rc::clone(&self.work));
-        let opened = if settings.is_tiered {
+        let lacks_store = self.lacks_store_for(&settings);
+        let opened = if lacks_store {
             Err(StorageError::Tiered)
         } else {
             store.open(spec, Rc::clone(&shell) as Rc<dyn Watcher>).await
@@ -174,8 +180,7 @@ impl Replicas {
             Err(why) => {
                 self.opening.borrow_mut().remove(&id);
                 // Lack of space or file descriptors may pass, and a config may change. All else waits for a restart.
-                let known =
-                    self.offline.borrow_mut().insert(id, why.may_pass() || settings.is_tiered);
+                let known = self.offline.borrow_mut().insert(id, why.may_pass() || lacks_store);
                 self.work.place(id);
                 if known.is_none() {
                     let topic = &*topic.name;
@@ -197,9 +202,15 @@ impl Replicas {
         let partition = Rc::new(Partition::open(id, Arc::clone(&topic.name), log, shell));
         if let Ok(settings) = view.settings(id.topic) {
             partition.throttle(me, &settings);
+            partition.follow_tiering(self.tier.as_ref(), &settings);
         }
         self.open.borrow_mut().insert(id, Rc::clone(&partition));
         Some(partition)
+    }
+
+    /// Whether a topic is tiered, and this broker has no store. Its replicas stay offline.
+    pub fn lacks_store_for(&self, settings: &TopicSettings) -> bool {
+        settings.tiering.is_some() && self.tier.is_none()
     }
 
     /// Takes a partition out for another shard, if its log is paused and no task uses it. `number` is called for each produce that
@@ -224,8 +235,13 @@ impl Replicas {
         partition: DetachedPartition,
         ack: impl FnMut(u64) -> Ack,
     ) {
-        let partition = partition.attach(me, store, &self.work, ack);
-        let before = self.open.borrow_mut().insert(partition.id, Rc::new(partition));
+        let partition = Rc::new(partition.attach(me, store, &self.work, ack));
+        if let Some(tier) = &self.tier
+            && let Ok(settings) = tier.base.view.settings(partition.id.topic)
+        {
+            partition.follow_tiering(Some(tier), &settings);
+        }
+        let before = self.open.borrow_mut().insert(partition.id, partition);
         assert!(before.is_none(), "a partition has one owner");
     }
 

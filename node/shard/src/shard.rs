@@ -68,7 +68,7 @@ impl Shard {
         let shard = Rc::new(Self {
             mail,
             store,
-            replicas: Rc::new(Replicas::new(index, node, room)),
+            replicas: Rc::new(Replicas::new(&base, room)),
             connections: Connections::new(node),
             coordinators: AllCoordinators::new(&base, coordinator_memory),
             shares: Shares::default(),

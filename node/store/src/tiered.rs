@@ -21,6 +21,7 @@ use crate::home::write_file;
 use crate::load::remove;
 use crate::log::{Health, Inner, Log, State};
 use crate::retention::date;
+use crate::scan::SegmentScan;
 use crate::transactions;
 use crate::truncation::producers_at;
 
@@ -51,6 +52,7 @@ pub struct SegmentCopy {
 pub struct SegmentReader {
     base: Offset,
     end: Offset,
+    file_bytes: u64,
     scanner: Scanner,
     /// The bytes that the next batch needs, as far as that is known.
     needed_bytes: usize,
@@ -123,17 +125,24 @@ impl Log {
         };
         let mut epochs = self.with_epochs(Epochs::clone);
         epochs.truncate_from_end(end);
-        let scanner = Scanner::new(base, 0, base, segment.bytes, true);
+        let bytes = batch_bytes(log, &segment, end, indexes.index.last_position().into()).await?;
+        let scanner = Scanner::new(base, 0, base, bytes, true);
         Ok(SegmentCopy {
             end,
-            bytes: segment.bytes,
+            bytes,
             largest_timestamp: indexes.times.last().map_or(segment.modified, |it| it.timestamp),
             offset_index: indexes.index.encode(),
             time_index: indexes.times.encode(),
             transaction_index,
             snapshot,
             epochs,
-            reader: SegmentReader { base, end, scanner, needed_bytes: 0 },
+            reader: SegmentReader {
+                base,
+                end,
+                file_bytes: segment.bytes,
+                scanner,
+                needed_bytes: 0,
+            },
         })
     }
 
@@ -172,7 +181,7 @@ impl SegmentReader {
         let _reading = log.tasks.begin(Activity::Read).await;
         let (from, bytes) = (self.scanner.position(), self.scanner.file_bytes());
         let (segment, end) = log.state.borrow().sealed_at(self.base)?;
-        if (segment.bytes, end) != (bytes, self.end) {
+        if (segment.bytes, end) != (self.file_bytes, self.end) {
             return Err(ReadError::NotLocal(self.base)); // It was compacted or truncated.
         }
         if from == bytes {
@@ -250,6 +259,24 @@ impl State {
         let found = sealed.binary_search_by_key(&base, |segment| segment.base).ok();
         found.map(|at| sealed[at]).zip(self.core.locate(base).next).ok_or(ReadError::NotLocal(base))
     }
+}
+
+/// The size of a sealed segment without the zeros that an interrupted recovery may have left behind its last offset.
+async fn batch_bytes(
+    log: &Inner,
+    segment: &Segment,
+    end: Offset,
+    near_end: u64,
+) -> Result<u64, StorageError> {
+    let (base, bytes) = (segment.base, segment.bytes);
+    let file = log.shard.file(log, base, false).await?;
+    let mut scan = SegmentScan::open(
+        file,
+        log.log_path(base),
+        Scanner::new(base, near_end, base, bytes, false),
+    );
+    while scan.next().await?.is_some() {}
+    Ok(if scan.next_offset() == end { scan.ended().1 } else { bytes })
 }
 
 /// Stores the log's remote part, after extending it to the segment at `base`.

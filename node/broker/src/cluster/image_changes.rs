@@ -405,13 +405,14 @@ fn reconfigure_topic(shard: &Shard, topic: &Topic) {
     }
 }
 
-fn reconfigure_partition(shard: &Shard, partition: &Partition) {
+fn reconfigure_partition(shard: &Shard, partition: &Rc<Partition>) {
     if let Ok(settings) = shard.view.settings(partition.id.topic) {
-        if settings.is_tiered {
+        if shard.replicas.lacks_store_for(&settings) {
             return partition.log.take_offline(&StorageError::Tiered);
         }
         partition.log.reconfigure(Arc::clone(&settings.log));
         partition.reconfigure(replicas::rules(&shard.view, &settings));
         partition.throttle(shard.node.id, &settings);
+        partition.follow_tiering(shard.replicas.tier.as_ref(), &settings);
     }
 }

@@ -113,6 +113,10 @@ async fn open_logs(shard: &Rc<Shard>, quorum: &MetadataQuorum) {
     let is_repair_pending = shard.view.config().settings.repair_pending;
     strays::clear(&shard.node, &shard.view.image(), quorum, is_repair_pending, was_flushed).await;
     kept_logs::start(shard);
+    if let Some(tier) = &shard.replicas.tier {
+        let shard = Rc::clone(shard);
+        tier.follow_topics(quorum, move || !shard.cluster.membership.is_replaced.get()).await;
+    }
     quorum_task::open_logs(shard).await;
 }
 

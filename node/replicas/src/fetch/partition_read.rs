@@ -33,6 +33,8 @@ pub struct PartitionRead {
     pub diverging: Option<EpochEnd>,
     /// The replica that the consumer should read from instead (KIP-392).
     pub elsewhere: Option<NodeId>,
+    /// Whether a follower gets OFFSET_MOVED_TO_TIERED_STORAGE. Apache Kafka needs the log start offset with that error.
+    pub is_moved: bool,
     /// For a follower of a compacted partition that is behind.
     pub expired: Option<ExpiredBelow>,
     /// Whether the follower is answered without records, too.
@@ -55,7 +57,11 @@ impl PartitionRead {
 
     /// Whether the reader must be told something at once, even without records.
     pub fn is_urgent(&self) -> bool {
-        self.diverging.is_some() || self.elsewhere.is_some() || self.has_news || self.has_more
+        self.diverging.is_some()
+            || self.elsewhere.is_some()
+            || self.is_moved
+            || self.has_news
+            || self.has_more
     }
 }
 
@@ -161,6 +167,7 @@ fn check<K>(
         log_start: partition.log.log_start(),
         diverging: None,
         elsewhere: None,
+        is_moved: false,
         expired: None,
         has_news: false,
         is_at_rest: false,
@@ -169,6 +176,7 @@ fn check<K>(
     match may_read {
         MayRead::Diverging(parted) => read.diverging = Some(parted),
         MayRead::Elsewhere(replica) => read.elsewhere = Some(replica),
+        MayRead::Moved => read.is_moved = true,
         MayRead::Next(next) => {
             read.has_news = next.has_news;
             read.is_at_rest =

@@ -52,6 +52,8 @@ pub enum MayRead {
     Next(NextData),
     /// Nothing here. This replica is nearer (KIP-392).
     Elsewhere(NodeId),
+    /// Nothing: a follower does not copy what is only in tiered storage (KIP-405).
+    Moved,
 }
 
 impl Reader {
@@ -163,6 +165,7 @@ impl Reader {
                 };
                 Ok(match partition.follower_reads(&fetch, *is_new)? {
                     FollowerAnswer::Diverging(parted) => MayRead::Diverging(parted),
+                    FollowerAnswer::Next(_) if partition.has_moved(offset) => MayRead::Moved,
                     FollowerAnswer::Next(next) => MayRead::Next(next),
                 })
             }

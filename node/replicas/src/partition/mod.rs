@@ -11,6 +11,7 @@ mod mirrored;
 pub mod shell;
 mod stalls;
 mod throttled;
+mod tiered;
 pub mod transactions;
 mod truncated;
 
@@ -123,12 +124,14 @@ impl Partition {
             if led != matches!(replica.role(), Role::Leader(_)) {
                 shell.leadership_changed();
             }
+            shell.wake_remote();
         });
         self.shell.set_alarm();
     }
 
     /// Applies changed brokers. They decide which replicas may join the ISR.
     pub fn brokers_changed(&self, image: &Arc<Image>) {
+        self.shell.wake_remote(); // The last broker of Apache Kafka may have left.
         // During a truncation, the metadata that makes it the leader may wait.
         if !self.is_led() && !self.is_truncating() {
             return;

@@ -12,10 +12,12 @@ use crate::replication::work::{Class, Source, Work};
 use crate::wakes::Wake;
 use bytes::Bytes;
 use flowstone_base::throttles::Throttles;
+use flowstone_log::{ProducerState, RemotePart};
 use flowstone_partition::{
     Acks, Changes, Compacted, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, On, Refused,
     Replica, Role, Rules, WhyCopyAgain,
 };
+use flowstone_remote::RemoteLog;
 use flowstone_runtime::{local, now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
@@ -55,6 +57,9 @@ pub struct Shell {
     source: Cell<Option<Source>>,
     /// The fetches that want to know of the next change.
     pub(super) watches: RefCell<Watches>,
+    pub(super) remote: OnceCell<Rc<RemoteLog>>,
+    /// For the [`Effect::StartAt`] of the current input: the remote records that the new log continues.
+    pub(super) skipped: Cell<Option<Box<(RemotePart, ProducerState)>>>,
     pub(super) work: Rc<Work>,
 }
 
@@ -92,6 +97,8 @@ impl Shell {
             is_listed: Cell::new(false),
             source: Cell::new(None),
             watches: RefCell::default(),
+            remote: OnceCell::new(),
+            skipped: Cell::new(None),
             work,
         })
     }
@@ -329,9 +336,13 @@ impl Shell {
     }
 
     fn start_at(&self, base: Offset, log_start: Offset) -> Option<DiskWork> {
+        let skipped = self.skipped.take();
         self.disk_work(async move |work, log| {
             truncated::save(work, log, log_start).await;
-            log.start_at(base, log_start).await
+            match skipped.map(|it| *it) {
+                Some((part, producers)) => log.start_behind(part, producers).await,
+                None => log.start_at(base, log_start).await,
+            }
         })
     }
 
@@ -444,12 +455,22 @@ impl Shell {
         self.work.leadership_changed(self.id);
     }
 
+    /// Has tiered storage look at this replica.
+    pub fn wake_remote(&self) {
+        if let Some(remote) = self.remote.get() {
+            remote.wake();
+        }
+    }
+
     /// Takes the replica offline, also during disk work. Requests that wait for it fail.
     pub fn end(&self, end: impl FnOnce(&mut Core, &mut Effects)) {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.clear(); // They have no effect on an offline replica.
         }
         self.run(end);
+        if let Some(remote) = self.remote.get() {
+            remote.close();
+        }
         self.tell_fetcher();
         self.work.set_deadline(self.id, self.alarm.replace(Instant::NEVER), Instant::NEVER);
     }
@@ -490,7 +511,12 @@ impl Watcher for Shell {
         self.tell_fetcher();
     }
 
+    fn segment_stored(&self) {
+        self.wake_remote();
+    }
+
     fn start_raised(&self) {
+        self.wake_remote();
         if self.holds_inputs() {
             return; // The next fetch tells the log start offset, and finds it.
         }

@@ -19,6 +19,9 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartiti
     match ErrorCode::from_number(answer.error_code) {
         Some(ErrorCode::None) => {}
         Some(ErrorCode::OffsetOutOfRange) => return fail(FetchError::OffsetOutOfRange),
+        Some(ErrorCode::OffsetMovedToTieredStorage) if partition.remote().is_some() => {
+            return fail(FetchError::OffsetOutOfRange);
+        }
         Some(ErrorCode::FencedLeaderEpoch) => return fail(FetchError::FencedLeaderEpoch),
         Some(
             ErrorCode::NotLeaderOrFollower
@@ -55,10 +58,14 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartiti
             Expired::Untold { has_old_gaps: has_gaps && partition.log.is_older_than_tombstones() }
         }
     };
+    let mut log_start = Offset(answer.log_start_offset);
+    if log_start > asked.log_start && partition.leader_hides_remote_records() {
+        log_start = asked.log_start;
+    }
     let fetched = Fetched {
         diverging,
         high_watermark: Offset(answer.high_watermark),
-        log_start: Offset(answer.log_start_offset),
+        log_start,
         expired,
         batches,
     };

@@ -252,7 +252,8 @@ fn an_offset_among_100_000_segments_takes_a_few_calls() {
     let even: fn(i64) -> i64 = |at| at * 1000;
     let growing: fn(i64) -> i64 = |at| at + (at - 50_000).max(0) * 1_000_000;
     let shrinking: fn(i64) -> i64 = |at| at + at.min(50_000) * 1_000_000;
-    for (base, calls_max) in [(even, 3), (growing, 16), (shrinking, 16)] {
+    // Where segments become a million times larger or smaller, the search is a bisection of 20 steps.
+    for (base, calls_max) in [(even, 3), (growing, 24), (shrinking, 24)] {
         let mut sut = Sut::with((0..100_000).map(|at| (base(at), base(at + 1))));
         for at in [0, 400, 49_999, 50_000, 50_100, 77_777, 99_999] {
             (sut.catalogue, sut.calls) = (Catalogue::default(), 0);

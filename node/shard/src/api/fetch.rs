@@ -340,6 +340,7 @@ fn respond(
 
 fn outcome(read: &ReadResult) -> Outcome {
     match read {
+        Ok(read) if read.is_moved => Outcome::Refused,
         Ok(read) if read.is_at_rest => Outcome::Rests,
         Ok(read) if read.is_left_out() => Outcome::LeftOut,
         Ok(_) => Outcome::GoesOn,
@@ -374,6 +375,9 @@ fn partition_data(index: i32, read: ReadResult, isolation: Isolation) -> Partiti
     data.aborted_transactions = (isolation == Isolation::ReadCommitted).then(|| aborted.collect());
     if let Some(expired) = read.expired {
         expired.add_to(&mut data.unknown_tags);
+    }
+    if read.is_moved {
+        data.error_code = ErrorCode::OffsetMovedToTieredStorage as i16;
     }
     if let Some(near) = read.elsewhere {
         data.preferred_read_replica = BrokerId(near.0);

@@ -92,6 +92,7 @@ fn both_starts_survive_a_power_cut_at_any_moment() {
     let allowed: [&[(i64, i64)]; 4] =
         [&[(0, 0), (0, 4)], &[(0, 4), (1, 4)], &[(1, 4), (1, 1), (1, 8)], &[(1, 8)]];
     let (moments, mut rng) = (world.recorded(machine), Rng::new(1));
+    drop(world);
     assert_eq!(moments.last().unwrap().mark, 4);
     for moment in moments.iter().filter(|moment| moment.mark > 0) {
         let allowed = allowed[moment.mark as usize - 1];
@@ -187,5 +188,22 @@ fn an_upload_rebuilds_a_missing_snapshot_and_stops_at_a_damaged_batch() {
         segment.write_at(vec![bytes.into()], 0).await.unwrap();
         let mut copy = log.segment_copy(Offset(2)).await.unwrap();
         assert!(matches!(copy.reader.read(&log).await, Err(ReadError::Corrupt { .. })));
+    });
+}
+
+/// A replay of the journal that is interrupted leaves such a byte.
+#[test]
+fn an_upload_leaves_out_a_zero_behind_the_last_batch() {
+    live_in(1, |_, _| async {
+        let store = start().await;
+        let log = filled(&store).await;
+        let file = Path::new(HOME).join(names::segment_file(Offset(2), FileKind::Log));
+        let batches = fs::read(&file).await.unwrap();
+        fs::write_atomic(&file, [&batches[..], &[0]].concat()).await.unwrap();
+        assert!(store.delete_or_keep(log, Some(0)).await.unwrap());
+        let (log, _) = open(&store, config()).await;
+        let mut copy = log.segment_copy(Offset(2)).await.unwrap();
+        assert_eq!(copy.bytes, batches.len() as u64);
+        assert_eq!(copy.reader.read(&log).await.unwrap(), batches);
     });
 }

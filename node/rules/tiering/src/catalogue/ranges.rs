@@ -11,14 +11,14 @@ pub(super) const END: Offset = Offset(i64::MAX);
 pub(super) struct ListedRanges {
     /// In order. They neither overlap nor touch.
     ranges: Vec<Range<Offset>>,
-    /// The offsets that the last full page covered.
+    /// The offsets that the last full page covered. A page that ran into listed offsets says little about the gap before them.
     page_span: Option<i64>,
 }
 
 impl ListedRanges {
     pub fn add(&mut self, mut new: Range<Offset>) {
         assert!(!new.is_empty(), "a listing makes progress");
-        if new.end < END {
+        if new.end < END && self.ranges.iter().all(|it| !new.contains(&it.start)) {
             self.page_span = Some(new.end.0 - new.start.0);
         }
         let from = self.ranges.partition_point(|it| it.end < new.start);

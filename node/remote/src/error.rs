@@ -1,0 +1,67 @@
+//! Why tiered storage cannot do something now. No such error means that records are deleted.
+
+use flowstone_objects::ObjectError;
+use flowstone_store::{ReadError, StorageError};
+use flowstone_types::Offset;
+use std::fmt::Display;
+
+/// An error of tiered storage. All are retriable.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RemoteError {
+    /// A call to the store has failed.
+    #[error(transparent)]
+    Store(#[from] ObjectError),
+    /// No segment of the log's history has this offset.
+    #[error(
+        "tiered storage has no segment with offset {0}. If that lasts, run `flowstone tiered verify`, and restore the objects or \
+         delete the records up to the next segment"
+    )]
+    Hole(Offset),
+    /// An object cannot be decoded.
+    #[error("the object {key} cannot be read: {what}")]
+    Damaged {
+        /// Its name.
+        key: String,
+        /// What is wrong.
+        what: String,
+    },
+    /// The store lacks the object that names this cluster.
+    #[error("{0}")]
+    Unmarked(String),
+    /// The local log, or another broker, has failed.
+    #[error("{0}")]
+    Local(String),
+    /// The replica was closed or moved, or has another role now.
+    #[error("the replica has changed meanwhile")]
+    Closed,
+}
+
+impl RemoteError {
+    pub(crate) fn damaged(key: &str, what: impl Display) -> Self {
+        Self::Damaged { key: key.to_owned(), what: what.to_string() }
+    }
+}
+
+impl From<ReadError> for RemoteError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Closed | ReadError::NotLocal(_) | ReadError::OutOfRange { .. } => {
+                Self::Closed
+            }
+            ReadError::Storage(error) => error.into(),
+            ReadError::Corrupt { .. } | ReadError::OldFormat { .. } => {
+                Self::Local(error.to_string())
+            }
+        }
+    }
+}
+
+impl From<StorageError> for RemoteError {
+    fn from(error: StorageError) -> Self {
+        if matches!(error, StorageError::Closed) {
+            Self::Closed
+        } else {
+            Self::Local(error.to_string())
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! What a follower needs to skip the remote records: the leader epochs and the producer snapshot at a segment's end (KIP-405).
+
+use crate::error::RemoteError;
+use crate::log::RemoteLog;
+use bytes::Bytes;
+use flowstone_base::remote_counters::RemoteWork;
+use flowstone_log::{Epochs, ProducerState, RemotePart};
+use flowstone_objects::ObjectError;
+use flowstone_runtime::{offload, wall_clock};
+use flowstone_segments::{Decoder, Manifest, Part};
+use flowstone_tiering::{RemoteSegment, Summary, Wanted};
+use flowstone_types::{LeaderEpoch, Offset};
+use std::ops::Range;
+
+impl RemoteLog {
+    /// The state behind a segment that reaches at least to the end of `skipped`, which begins at the leader's log start.
+    /// `leader_end_of` tells where an epoch ends in the leader's log, or `None` if that lacks the epoch.
+    pub async fn state_behind(
+        &self,
+        skipped: Range<Offset>,
+        leader_end_of: impl AsyncFn(LeaderEpoch) -> Result<Option<Offset>, String>,
+    ) -> Result<(RemotePart, ProducerState), RemoteError> {
+        let _turn = self.tier.chores.acquire().await;
+        let find = async {
+            let mut denied = Vec::new();
+            loop {
+                let segment = self.search(skipped.end.plus(-1), Wanted::AnyExcept(&denied)).await?;
+                let manifest = self.manifest(&segment).await?;
+                let end = leader_end_of(Summary::of(&manifest).last_epoch()).await;
+                if end.map_err(RemoteError::Local)? >= Some(segment.end) {
+                    return self.read_state(skipped.start, &segment, &manifest).await;
+                }
+                denied.push(segment.segment_id()); // It is of a history that an unclean election has ended.
+            }
+        };
+        let (counters, work) = (&self.tier.counters, RemoteWork::AuxState);
+        let found = Box::pin(find).await.inspect_err(|_| counters.failed(&self.topic, work))?;
+        counters.succeeded(&self.topic, work, 0);
+        Ok(found)
+    }
+
+    async fn read_state(
+        &self,
+        log_start: Offset,
+        segment: &RemoteSegment,
+        manifest: &Manifest,
+    ) -> Result<(RemotePart, ProducerState), RemoteError> {
+        let (tier, key) = (&self.tier, self.key(segment, Part::Indexes));
+        let (owned, keyring) = (manifest.clone(), tier.settings.keyring.clone());
+        let decoder = offload(move || Decoder::new(&owned, &keyring)).await;
+        let decoder = decoder.map_err(|what| RemoteError::damaged(&key, what))?;
+        let read = async |range: &Range<u64>| -> Result<Bytes, RemoteError> {
+            if range.is_empty() {
+                return Ok(Bytes::new());
+            }
+            let stored = tier.call(tier.store.get(&key, Some(range.clone()))).await;
+            if matches!(stored, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
+                self.list_again(segment);
+            }
+            decoder.index(range, stored?).map_err(|what| RemoteError::damaged(&key, what))
+        };
+        let epochs = read(&manifest.indexes.leader_epoch).await?;
+        let epochs = Epochs::decode(&String::from_utf8_lossy(&epochs));
+        let epochs = epochs.map_err(|what| RemoteError::damaged(&key, what))?;
+        let part = RemotePart::new(log_start, segment.end, epochs);
+        if part.epochs.latest() != Some(Summary::of(manifest).last_epoch()) {
+            return Err(RemoteError::damaged(
+                &key,
+                "its leader epochs differ from those of the manifest",
+            ));
+        }
+        let snapshot = read(&manifest.indexes.producer_snapshot).await?;
+        let producers = ProducerState::load(&snapshot, segment.end, wall_clock());
+        Ok((part, producers.map_err(|what| RemoteError::damaged(&key, what))?))
+    }
+}

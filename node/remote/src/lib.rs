@@ -1,0 +1,28 @@
+//! Performs what node/rules/tiering decides. Each shard has one [`Tier`], and each tiered replica a [`RemoteLog`].
+//!
+//! | file | contents |
+//! |---|---|
+//! | `tier.rs` | the store, whether it is available, and the limits of a shard |
+//! | `log.rs`, `lookup.rs` | one replica; listings and manifests for its catalogue |
+//! | `tasks.rs` | when a replica's work runs, and is tried again |
+//! | `upload.rs`, `offload.rs` | one upload; uploads and local retention |
+//! | `expiry.rs` | total retention, start markers and deletions |
+//! | `follower.rs` | the epochs and producers for a follower that skips the remote records |
+//! | `topics/` | the cluster's object, and the objects of deleted topics |
+//!
+//! Invariant: no task holds a log while it waits for the store.
+
+mod error;
+mod expiry;
+mod follower;
+mod log;
+mod lookup;
+mod offload;
+mod tasks;
+mod tier;
+mod topics;
+mod upload;
+
+pub use error::RemoteError;
+pub use log::{Leadership, RemoteLog, Status};
+pub use tier::Tier;

@@ -1,0 +1,207 @@
+//! The remote side of one replica. All of it is derived from the store, so a move to another shard or disk loses nothing.
+
+use crate::error::RemoteError;
+use crate::tier::Tier;
+use flowstone_base::settings::TopicSettings;
+use flowstone_runtime::guarded_clock;
+use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_segments::{Part, names};
+use flowstone_store::Log;
+use flowstone_tiering::{Catalogue, Extent, History, LocalSegments, RemoteSegment};
+use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+/// What a [`RemoteLog`] asks of its replica.
+pub trait Leadership {
+    /// The leader epoch, if this broker leads.
+    fn led_epoch(&self) -> Option<LeaderEpoch>;
+    /// Whether the in-sync replicas confirm by `until` that this broker leads.
+    fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>>;
+}
+
+/// What a leader knows of its remote segments.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Status {
+    /// The offset after the last tiered record.
+    pub tiered_end: Option<Offset>,
+    /// Bytes of batches from the log start on. Each offset counts once.
+    pub bytes: u64,
+    /// Their segments.
+    pub segments: u64,
+    /// Whether all segments are counted.
+    pub is_complete: bool,
+    /// Bytes that wait for their upload.
+    pub copy_lag_bytes: u64,
+    /// Their segments.
+    pub copy_lag_segments: u64,
+    /// Bytes that wait for their deletion.
+    pub delete_lag_bytes: u64,
+    /// Their segments.
+    pub delete_lag_segments: u64,
+}
+
+/// What a replica has found out in one role and under one setting. A change of either begins anew.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub term: Term,
+    /// Where the next upload continues.
+    pub tiered_end: Option<Offset>,
+    pub extent: Option<Extent>,
+}
+
+/// A replica's role and setting.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Term {
+    pub led_epoch: Option<LeaderEpoch>,
+    pub is_tiered: bool,
+    /// Tiered storage was turned off with `remote.log.delete.on.disable` (KIP-950).
+    pub deletes_all: bool,
+    pub is_read_only: bool,
+}
+
+/// The remote segments of one replica.
+pub struct RemoteLog {
+    /// The tiered storage of its shard.
+    pub tier: Rc<Tier>,
+    /// Its partition.
+    pub id: PartitionId,
+    /// The topic's name.
+    pub topic: Arc<str>,
+    /// No other one of the shard has this number.
+    pub number: u64,
+    pub(crate) prefix: String,
+    pub(crate) replica: Weak<dyn Leadership>,
+    pub(crate) catalogue: RefCell<Catalogue>,
+    /// Held by the task that lists, or reads manifests, for the catalogue.
+    pub(crate) looking: Semaphore,
+    pub(crate) is_cache_read: Cell<bool>,
+    /// Until then, an offset without a segment causes no new search.
+    pub(crate) next_search: Cell<Instant>,
+    /// Old temporary files of a directory store.
+    pub(crate) leftovers: RefCell<Vec<String>>,
+    pub(crate) progress: Cell<Progress>,
+    pub(crate) changed: Notify,
+    log: RefCell<Weak<Log>>,
+}
+
+impl RemoteLog {
+    /// Starts the work of a replica. It keeps neither the log nor the replica alive.
+    pub fn start(tier: &Rc<Tier>, log: &Rc<Log>, replica: Weak<dyn Leadership>) -> Rc<Self> {
+        let remote = Rc::new(Self {
+            tier: Rc::clone(tier),
+            id: log.id(),
+            topic: Arc::clone(log.topic()),
+            number: tier.next_number.replace(tier.next_number.get() + 1),
+            prefix: names::partition_prefix(log.topic(), log.id()),
+            replica,
+            catalogue: RefCell::default(),
+            looking: Semaphore::new(1),
+            is_cache_read: Cell::new(false),
+            next_search: Cell::default(),
+            leftovers: RefCell::default(),
+            progress: Cell::default(),
+            changed: Notify::new(),
+            log: RefCell::new(Rc::downgrade(log)),
+        });
+        remote.spawn_tasks();
+        remote
+    }
+
+    /// The replica's role, configs, segments or log start have changed.
+    pub fn wake(&self) {
+        self.changed.notify_all();
+    }
+
+    /// Ends its work.
+    pub fn close(&self) {
+        self.log.take();
+        self.wake();
+    }
+
+    /// The local log. It must not be held during a call to the store.
+    pub fn log(&self) -> Result<Rc<Log>, RemoteError> {
+        self.log.borrow().upgrade().filter(|_| !self.tier.is_stopping()).ok_or(RemoteError::Closed)
+    }
+
+    /// The name of an object of a segment.
+    pub fn key(&self, segment: &RemoteSegment, part: Part) -> String {
+        segment.segment_id().key(&self.prefix, part)
+    }
+
+    /// What is known without a call. All zero for a follower.
+    pub fn status(&self) -> Status {
+        let (Ok(log), Ok(settings), Ok(Term { led_epoch: Some(_), .. })) =
+            (self.log(), self.settings(), self.term())
+        else {
+            return Status::default();
+        };
+        let (progress, start) = (self.progress.get(), log.log_start());
+        let tiered_end = progress.tiered_end.unwrap_or(start).max(log.local_start());
+        let copy_lag =
+            |config| local_segments(&log, |it| it.copy_lag(tiered_end, &config, guarded_clock()));
+        let (copy_lag_segments, copy_lag_bytes) = settings.tiering.map_or((0, 0), copy_lag);
+        let (delete_lag_segments, delete_lag_bytes) = self.catalogue.borrow().size_below(start);
+        let extent = progress.extent.unwrap_or(Extent::at(start));
+        Status {
+            tiered_end: (tiered_end > start).then_some(tiered_end),
+            bytes: extent.bytes,
+            segments: extent.segments,
+            is_complete: extent.end >= log.local_start(),
+            copy_lag_bytes,
+            copy_lag_segments,
+            delete_lag_bytes,
+            delete_lag_segments,
+        }
+    }
+
+    pub(crate) fn settings(&self) -> Result<Rc<TopicSettings>, RemoteError> {
+        self.tier.base.view.settings(self.id.topic).map_err(|_| RemoteError::Closed)
+    }
+
+    /// The current term. In a new one, all listings are outdated: another broker may have changed the store.
+    pub(crate) fn term(&self) -> Result<Term, RemoteError> {
+        self.log()?;
+        let settings = self.settings()?;
+        let term = Term {
+            led_epoch: self.replica.upgrade().and_then(|replica| replica.led_epoch()),
+            is_tiered: settings.tiering.is_some(),
+            deletes_all: settings.tiering.is_none()
+                && settings.deletes_on_disable
+                && !self.tier.base.view.config().settings.repair_pending,
+            is_read_only: self.tier.is_read_only(),
+        };
+        if term != self.progress.get().term {
+            self.progress.set(Progress { term, ..Progress::default() });
+            self.catalogue.borrow_mut().outdate();
+        }
+        Ok(term)
+    }
+
+    /// The local log, if this term still lasts.
+    pub(crate) fn log_in(&self, term: Term) -> Result<Rc<Log>, RemoteError> {
+        if self.term()? == term { self.log() } else { Err(RemoteError::Closed) }
+    }
+
+    /// Asks the catalogue, with the log's epochs.
+    pub(crate) fn ask<T>(
+        &self,
+        question: impl FnOnce(&Catalogue, History<'_>) -> T,
+    ) -> Result<T, RemoteError> {
+        let (log, catalogue) = (self.log()?, self.catalogue.borrow());
+        let end = log.log_end();
+        Ok(log
+            .with_epochs(|epochs| question(&catalogue, History { epochs: epochs.entries(), end })))
+    }
+}
+
+/// Asks about the local segments of a log.
+pub(crate) fn local_segments<T>(log: &Log, question: impl FnOnce(&LocalSegments<'_>) -> T) -> T {
+    question(&LocalSegments {
+        segments: &log.local_segments(),
+        end: log.log_end(),
+        decided: log.decided_end(),
+    })
+}

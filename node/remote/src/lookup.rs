@@ -1,0 +1,268 @@
+//! Finds segments: makes the calls that the catalogue asks for, until it has an answer.
+
+use crate::error::RemoteError;
+use crate::log::{Progress, RemoteLog, Term};
+use crate::tier::Tier;
+use flowstone_objects::ObjectError;
+use flowstone_runtime::{guarded_clock, now, offload};
+use flowstone_segments::{Manifest, Object, Part, SegmentId, names};
+use flowstone_store::gather;
+use flowstone_tiering::{
+    ABANDONED_AFTER_MS, Catalogue, Depth, History, Listed, Missing, RemoteSegment, Summary, Wanted,
+};
+use flowstone_types::{Offset, PartitionId};
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::{debug, warn};
+
+/// The most segments of one [`RemoteLog::segments_from`].
+const SEGMENTS_AT_ONCE: usize = 1024;
+/// After a search that finds nothing, the next one waits ten times as long as it took, within these bounds.
+const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(500);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Temporary files that wait for their deletion. A later listing finds the others.
+const LEFTOVERS_MAX: usize = 16;
+
+impl RemoteLog {
+    /// The segment with this offset, if that needs no call.
+    pub fn known_at(&self, offset: Offset) -> Option<RemoteSegment> {
+        self.ask(|it, history| it.known_at(offset, Wanted::Records, history)).ok()?
+    }
+
+    /// The segment with this offset.
+    pub async fn segment_at(&self, offset: Offset) -> Result<RemoteSegment, RemoteError> {
+        if offset < self.log()?.log_start() {
+            return Err(RemoteError::Hole(offset));
+        }
+        self.search(offset, Wanted::Records).await
+    }
+
+    /// The segment with this offset and some that follow it, up to the local start. Empty from the local start on.
+    pub async fn segments_from(&self, offset: Offset) -> Result<Vec<RemoteSegment>, RemoteError> {
+        let local_start = self.log()?.local_start();
+        if offset >= local_start {
+            return Ok(Vec::new());
+        }
+        let first = self.segment_at(offset).await?;
+        let next = |last: &RemoteSegment| {
+            (last.end < local_start).then(|| self.known_at(last.end)).flatten()
+        };
+        Ok(std::iter::successors(Some(first), next).take(SEGMENTS_AT_ONCE).collect())
+    }
+
+    /// The whole manifest of a segment.
+    pub async fn manifest(&self, segment: &RemoteSegment) -> Result<Rc<Manifest>, RemoteError> {
+        let key = self.key(segment, Part::Manifest);
+        let manifest =
+            read_manifest(Rc::clone(&self.tier), self.id, segment.segment_id(), key).await;
+        if matches!(manifest, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
+            self.list_again(segment);
+        }
+        manifest
+    }
+
+    /// An object of this segment was not found. Another segment may have replaced it, or a former leader has deleted it.
+    pub fn list_again(&self, segment: &RemoteSegment) {
+        let mut catalogue = self.catalogue.borrow_mut();
+        catalogue.forget(&[segment.segment_id()]);
+        catalogue.outdate();
+        self.wake();
+    }
+
+    /// The offset after the last tiered record. `None` if no record is tiered.
+    pub async fn tiered_end(&self) -> Result<Option<Offset>, RemoteError> {
+        let term = self.term()?;
+        let end = match self.progress.get().tiered_end {
+            Some(end) => end,
+            None => self.find_tiered_end(term).await?,
+        };
+        Ok((end > self.log()?.log_start()).then_some(end))
+    }
+
+    /// The first offset from the local start on that has no copy.
+    pub(crate) async fn find_tiered_end(&self, term: Term) -> Result<Offset, RemoteError> {
+        let mut end = self.log()?.local_start();
+        while term.is_tiered && end < self.log()?.log_end() {
+            let Some(copy) = self.find(end, Wanted::Copy, Depth::Near).await? else { break };
+            end = copy.end;
+        }
+        self.log_in(term)?;
+        if term.led_epoch.is_some() && self.progress.get().tiered_end != Some(end) {
+            self.progress.update(|it| Progress { tiered_end: Some(end), ..it });
+            self.wake();
+        }
+        Ok(end)
+    }
+
+    /// Finds a segment that must exist. If the listings so far lack it, all is listed again.
+    pub(crate) async fn search(
+        &self,
+        offset: Offset,
+        wanted: Wanted<'_>,
+    ) -> Result<RemoteSegment, RemoteError> {
+        let mut found = self.find(offset, wanted, Depth::Near).await?;
+        let began = now();
+        if found.is_none() && began >= self.next_search.get() {
+            self.outdate(Catalogue::outdate).await;
+            found = self.find(offset, wanted, Depth::Near).await?;
+            if found.is_none() {
+                found = self.find(offset, wanted, Depth::All).await?;
+            }
+            if found.is_none() {
+                let pause = (now().since(began) * 10).clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX);
+                self.next_search.set(now().after(pause));
+            }
+        }
+        found.ok_or(RemoteError::Hole(offset))
+    }
+
+    pub(crate) async fn find(
+        &self,
+        offset: Offset,
+        wanted: Wanted<'_>,
+        depth: Depth,
+    ) -> Result<Option<RemoteSegment>, RemoteError> {
+        self.resolve(|it, history| it.find(offset, wanted, depth, history)).await
+    }
+
+    /// Outdates listings, also one that is under way.
+    pub(crate) async fn outdate(&self, outdate: impl FnOnce(&mut Catalogue)) {
+        let _looking = self.looking.acquire().await;
+        outdate(&mut self.catalogue.borrow_mut());
+    }
+
+    /// Asks the catalogue until it misses nothing. Tasks take turns call by call, so a long search delays no reader.
+    pub(crate) async fn resolve<T>(
+        &self,
+        question: impl Fn(&Catalogue, History<'_>) -> Result<T, Missing>,
+    ) -> Result<T, RemoteError> {
+        loop {
+            if let Ok(answer) = self.ask(&question)? {
+                return Ok(answer);
+            }
+            let _looking = self.looking.acquire().await;
+            if let Err(missing) = self.ask(&question)? {
+                Box::pin(self.supply(missing)).await?;
+            }
+        }
+    }
+
+    async fn supply(&self, missing: Missing) -> Result<(), RemoteError> {
+        match missing {
+            _ if !self.is_cache_read.get() => self.read_cache().await,
+            Missing::Listing(from) => self.list(from).await,
+            Missing::Manifests(ids) => self.read_manifests(ids).await,
+        }
+    }
+
+    /// Reads one page, or more if it has only objects of one base offset, or ends among the markers.
+    async fn list(&self, from: Offset) -> Result<(), RemoteError> {
+        let (tier, prefix, began) = (&self.tier, &self.prefix, guarded_clock());
+        let after = names::before_offset(prefix, from);
+        let (mut objects, mut token) = (Vec::new(), None::<String>);
+        let end = loop {
+            let page = tier.call(tier.store.list(prefix, Some(&after), token.as_deref())).await?;
+            for it in page.objects {
+                let name = it.key.strip_prefix(prefix).unwrap_or_default();
+                if let Some(object) = Object::parse(name) {
+                    objects.push(Listed { object, bytes: it.bytes, modified: it.modified });
+                } else if is_temporary(name)
+                    && began.0.saturating_sub(it.modified.0) > ABANDONED_AFTER_MS
+                    && self.leftovers.borrow().len() < LEFTOVERS_MAX
+                {
+                    self.leftovers.borrow_mut().push(it.key);
+                }
+            }
+            token = page.next;
+            match objects.last().map(|last| last.object) {
+                _ if token.is_none() => break Offset(i64::MAX),
+                Some(Object::Segment(last, _)) if last.start > from => break last.start,
+                Some(_) | None => {}
+            }
+        };
+        debug!(prefix, %from, %end, objects = objects.len(), "listed remote segments");
+        self.catalogue.borrow_mut().listed(from..end, &objects, began);
+        Ok(())
+    }
+
+    async fn read_manifests(&self, ids: Vec<SegmentId>) -> Result<(), RemoteError> {
+        let read = |id: SegmentId| {
+            read_manifest(Rc::clone(&self.tier), self.id, id, id.key(&self.prefix, Part::Manifest))
+        };
+        let mut failures = Vec::new();
+        for (id, manifest) in ids.iter().zip(gather(ids.clone(), read).await) {
+            let summary = match manifest {
+                Ok(manifest) => Some(Summary::of(&manifest)),
+                Err(RemoteError::Store(ObjectError::NotFound(_))) => None,
+                Err(
+                    error @ (RemoteError::Damaged { .. }
+                    | RemoteError::Store(ObjectError::Damaged(_))),
+                ) => {
+                    self.tier
+                        .lines
+                        .line(|left_out| warn!(left_out, "a remote segment is not used: {error}"));
+                    None
+                }
+                Err(error) => {
+                    failures.push(error);
+                    continue;
+                }
+            };
+            self.catalogue.borrow_mut().read(*id, summary);
+        }
+        // The answer may not need those that have failed.
+        if failures.len() == ids.len() { Err(failures.remove(0)) } else { Ok(()) }
+    }
+
+    async fn read_cache(&self) -> Result<(), RemoteError> {
+        let file = self.log()?.read_manifest_cache().await;
+        if let Some(bytes) = file
+            && let Some(catalogue) = offload(move || Catalogue::from_cache(&bytes)).await
+        {
+            self.catalogue.replace(catalogue);
+        }
+        self.is_cache_read.set(true);
+        Ok(())
+    }
+
+    /// Writes the cache file, if that is due.
+    pub(crate) async fn write_cache(&self) {
+        let bytes = self.catalogue.borrow_mut().take_cache();
+        if let (Some(bytes), Ok(log)) = (bytes, self.log())
+            && let Err(error) = log.write_manifest_cache(bytes).await
+        {
+            debug!(%error, "the manifests are not cached, and the next start reads them again");
+        }
+    }
+}
+
+async fn read_manifest(
+    tier: Rc<Tier>,
+    partition: PartitionId,
+    id: SegmentId,
+    key: String,
+) -> Result<Rc<Manifest>, RemoteError> {
+    if let Some(known) = tier.manifests.borrow_mut().get((partition, id)) {
+        return Ok(Rc::clone(known));
+    }
+    let json = tier.call(tier.store.get(&key, None)).await?;
+    let manifest = Manifest::parse_of(&json, partition, id);
+    let manifest = Rc::new(manifest.map_err(|what| RemoteError::damaged(&key, what))?);
+    let chunks = &manifest.chunks;
+    let listed_chunks =
+        if chunks.is_compressed() { chunks.segment_bytes() / chunks.alignment() } else { 0 };
+    let mut known = tier.manifests.borrow_mut();
+    known.put(
+        (partition, id),
+        Rc::clone(&manifest),
+        json.len() + listed_chunks as usize * size_of::<u32>(),
+    );
+    while known.excess().is_some() {}
+    Ok(manifest)
+}
+
+/// Whether a directory store has begun an object under this name.
+fn is_temporary(name: &str) -> bool {
+    let unfinished = name.strip_suffix(".tmp").and_then(|name| name.rsplit_once('.'));
+    unfinished.is_some_and(|(object, _)| Object::parse(object).is_some())
+}

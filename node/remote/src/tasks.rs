@@ -1,0 +1,78 @@
+//! The two tasks of a replica. Each runs a round after a change, and at each retention check. An idle round makes no call.
+//!
+//! They are two, so that neither a slow upload nor a long count of segments delays the other.
+
+use crate::error::RemoteError;
+use crate::expiry::Expiry;
+use crate::log::RemoteLog;
+use crate::offload::Offload;
+use flowstone_runtime::{deadline, now, sleep, spawn, yield_now};
+use flowstone_types::Instant;
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::warn;
+
+/// The pause after a failed round. It doubles with each failure.
+const RETRY_MIN: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The shortest time between two retention checks.
+const CHECK_MS_MIN: i64 = 500;
+
+impl RemoteLog {
+    pub(crate) fn spawn_tasks(self: &Rc<Self>) {
+        let (mut offload, mut expiry) = (Offload::default(), Expiry::default());
+        let what = "upload segments, or delete their local copies";
+        spawn(run(Rc::clone(self), what, async move |it, is_check| {
+            offload.round(it, is_check).await
+        }));
+        let what = "apply retention to remote segments";
+        spawn(run(Rc::clone(self), what, async move |it, is_check| {
+            expiry.round(it, is_check).await
+        }));
+    }
+
+    fn check_interval(&self) -> Duration {
+        let settings = &self.tier.base.node.config.settings;
+        let ms = settings.log_retention_check_interval_ms.min(settings.remote_task_interval_ms);
+        Duration::from_millis(ms.max(CHECK_MS_MIN).unsigned_abs())
+    }
+}
+
+/// `round` is told whether a retention check is due. It returns when it wants to run again.
+async fn run(
+    remote: Rc<RemoteLog>,
+    what: &'static str,
+    mut round: impl AsyncFnMut(&RemoteLog, bool) -> Result<Instant, RemoteError>,
+) {
+    let (mut next_check, mut pause) = (now(), RETRY_MIN);
+    while remote.log().is_ok() {
+        let (changed, is_check) = (remote.changed.notified(), now() >= next_check);
+        if is_check {
+            next_check = now().after(remote.check_interval());
+        }
+        // Boxed, so that an idle replica takes little memory.
+        let result = Box::pin(round(&remote, is_check)).await;
+        Box::pin(remote.write_cache()).await;
+        match result {
+            Ok(next) => {
+                pause = RETRY_MIN;
+                yield_now().await;
+                deadline(next.min(next_check), changed).await;
+            }
+            // The tier has logged its outage, and fails rounds without a call.
+            Err(error) if matches!(error, RemoteError::Closed) || remote.tier.is_down() => {
+                sleep(RETRY_MIN).await;
+            }
+            Err(error) => {
+                let (topic, partition) = (&*remote.topic, remote.id.index);
+                remote.tier.lines.line(|left_out| {
+                    warn!(topic, partition, left_out, "cannot {what}; will try again: {error}");
+                });
+                let until = now().after(pause);
+                pause = RETRY_MAX.min(pause * 2);
+                sleep(RETRY_MIN).await;
+                deadline(until, changed).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The store as one shard uses it.
+//!
+//! At the start and after a failed call, one task reads the object that names the cluster. The replicas make no calls until
+//! that succeeds, so an outage costs the same however many they are.
+
+use crate::error::RemoteError;
+use flowstone_base::Base;
+use flowstone_base::life::Stage;
+use flowstone_base::peer_log::PeerLog;
+use flowstone_base::remote_counters::RemoteCounters;
+use flowstone_metadata::features::{self, TIERED};
+use flowstone_objects::{ObjectError, ObjectStore};
+use flowstone_remote_settings::RemoteSettings;
+use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::{sleep, spawn};
+use flowstone_segments::{Manifest, SegmentId, names};
+use flowstone_store::Lru;
+use flowstone_types::{NodeId, PartitionId};
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// Uploads of a shard at once. Each holds two pieces of a MiB, or of a chunk.
+const UPLOADS_AT_ONCE: usize = 4;
+/// Replicas of a shard that list or delete at once, other than for a reader.
+const CHORES_AT_ONCE: usize = 8;
+/// The manifests that a shard keeps whole: about a thousand.
+const MANIFEST_BYTES_MAX: usize = 1 << 20;
+/// The pause between two checks of a store that is down.
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Availability {
+    Unknown,
+    Probing,
+    Down,
+    Up,
+}
+
+/// The tiered storage of one shard.
+pub struct Tier {
+    /// The store.
+    pub store: ObjectStore,
+    /// Where it is, and how segments are encoded.
+    pub settings: RemoteSettings,
+    /// The node, and the cluster's metadata.
+    pub base: Rc<Base>,
+    /// Counters for metrics.
+    pub counters: RemoteCounters,
+    /// The same store, for the object that names the cluster.
+    pub(crate) unguarded: ObjectStore,
+    pub(crate) uploads: Semaphore,
+    pub(crate) chores: Semaphore,
+    pub(crate) manifests: RefCell<Lru<(PartitionId, SegmentId), Rc<Manifest>>>,
+    pub(crate) lines: PeerLog,
+    pub(crate) next_number: Cell<u64>,
+    this: Weak<Self>,
+    availability: Cell<Availability>,
+    problem: RefCell<Option<RemoteError>>,
+    probed: Notify,
+}
+
+impl Tier {
+    /// `None` if the node has no store. It makes no call yet.
+    pub fn new(base: &Rc<Base>) -> Option<Rc<Self>> {
+        let settings = base.node.tiered.clone()?;
+        let unguarded = ObjectStore::new(&settings.location);
+        Some(Rc::new_cyclic(|this| Self {
+            store: unguarded.guarded_by(names::CLUSTER),
+            settings,
+            base: Rc::clone(base),
+            counters: RemoteCounters::default(),
+            unguarded,
+            uploads: Semaphore::new(UPLOADS_AT_ONCE),
+            chores: Semaphore::new(CHORES_AT_ONCE),
+            manifests: RefCell::new(Lru::new(MANIFEST_BYTES_MAX)),
+            lines: PeerLog::default(),
+            next_number: Cell::new(0),
+            this: Weak::clone(this),
+            availability: Cell::new(Availability::Unknown),
+            problem: RefCell::default(),
+            probed: Notify::new(),
+        }))
+    }
+
+    /// Why the store counts as down, or what it has last refused.
+    pub fn problem(&self) -> Option<RemoteError> {
+        self.problem.borrow().clone()
+    }
+
+    /// Whether nothing may be uploaded or deleted. Apache Kafka would not know of it, and repaired metadata may be wrong.
+    pub fn is_read_only(&self) -> bool {
+        let (image, config) = (self.base.view.image(), self.base.view.config());
+        config.settings.repair_pending
+            || image.brokers.values().any(|broker| !features::is_flowstone(&broker.features))
+    }
+
+    /// Whether a broker can tell the log start of a tiered partition. A release without tiered storage tells its local start.
+    pub fn is_known_to(&self, broker: NodeId) -> bool {
+        self.base
+            .view
+            .image()
+            .brokers
+            .get(&broker)
+            .is_some_and(|it| features::serves(&it.features, TIERED))
+    }
+
+    /// Notes the result of a call.
+    pub fn note<T>(&self, result: &Result<T, ObjectError>) {
+        match result {
+            Ok(_) if self.is_up() => drop(self.problem.take()),
+            Ok(_) | Err(ObjectError::NotFound(_) | ObjectError::Damaged(_)) => {}
+            Err(error) => {
+                self.problem.replace(Some(error.clone().into()));
+                self.probe();
+            }
+        }
+    }
+
+    /// Makes a call, unless the store counts as down.
+    pub(crate) async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, ObjectError>>,
+    ) -> Result<T, RemoteError> {
+        self.check().await?;
+        let result = Box::pin(call).await;
+        self.note(&result);
+        Ok(result?)
+    }
+
+    /// An error if the store counts as down.
+    pub(crate) async fn check(&self) -> Result<(), RemoteError> {
+        loop {
+            match self.availability.get() {
+                Availability::Unknown => self.probe(),
+                Availability::Probing => self.probed.notified().await,
+                Availability::Down => return Err(self.problem().expect("a probe has failed")),
+                Availability::Up => return Ok(()),
+            }
+        }
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.availability.get() == Availability::Up
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        self.availability.get() == Availability::Down
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.base.life.stage() >= Stage::Stopping
+    }
+
+    fn probe(&self) {
+        if matches!(self.availability.get(), Availability::Unknown | Availability::Up) {
+            self.availability.set(Availability::Probing);
+            let this = self.this.upgrade().expect("it is in use");
+            spawn(async move { this.probe_until_up().await });
+        }
+    }
+
+    async fn probe_until_up(&self) {
+        // One failure is not logged: the cluster's object may be on its way.
+        const LOGGED_FROM: u64 = 2;
+        let (mut failures, shard) = (0, self.base.index);
+        while let Err(error) = Box::pin(self.read_cluster()).await {
+            failures += 1;
+            if failures == LOGGED_FROM {
+                warn!(
+                    shard,
+                    "tiered storage is unavailable, so segments stay on the local disks: {error}"
+                );
+            }
+            self.problem.replace(Some(error));
+            self.availability.set(Availability::Down);
+            self.probed.notify_all();
+            if self.is_stopping() {
+                return;
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+        if failures >= LOGGED_FROM {
+            info!(shard, "tiered storage is available again");
+        }
+        // A store may allow this read and refuse writes.
+        let has_passed = |it: &mut RemoteError| {
+            failures > 0 || !matches!(it, RemoteError::Store(ObjectError::Refused(_)))
+        };
+        self.problem.borrow_mut().take_if(has_passed);
+        self.availability.set(Availability::Up);
+        self.probed.notify_all();
+    }
+
+    /// Checks that the store is this cluster's.
+    pub(crate) async fn read_cluster(&self) -> Result<(), RemoteError> {
+        let (store, key, ours) =
+            (&self.settings.location, names::CLUSTER, &self.base.node.cluster_id);
+        match self.unguarded.get(key, None).await {
+            Ok(named) if named.trim_ascii() == ours.as_bytes() => Ok(()),
+            Ok(_) => Err(RemoteError::Unmarked(format!(
+                "the object {key} in {store} does not name this cluster, {ours}. Give each cluster its own rsm.config.key.prefix"
+            ))),
+            Err(ObjectError::NotFound(_)) => Err(RemoteError::Unmarked(format!(
+                "{store} lacks the object {key}. Check that it is the right place, and that it is mounted. For a new store or one \
+                 of Apache Kafka, run `flowstone tiered verify --adopt`"
+            ))),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Connects a partition with tiered storage (KIP-405).
+
+use super::Partition;
+use flowstone_base::settings::TopicSettings;
+use flowstone_log::{ProducerState, RemotePart};
+use flowstone_remote::{Leadership, RemoteLog, Tier};
+use flowstone_runtime::spawn;
+use flowstone_store::Log;
+use flowstone_types::{Instant, LeaderEpoch, Offset};
+use std::fmt::Display;
+use std::pin::Pin;
+use std::rc::Rc;
+
+impl Partition {
+    /// Its remote segments, if it is tiered or has been.
+    #[inline]
+    pub fn remote(&self) -> Option<Rc<RemoteLog>> {
+        self.shell.remote.get().cloned()
+    }
+
+    /// Whether only tiered storage has this offset of the log.
+    #[inline]
+    pub fn has_moved(&self, offset: Offset) -> bool {
+        self.shell.remote.get().is_some() && offset < self.log.local_start()
+    }
+
+    /// Applies the topic's settings for tiered storage. Remote records stay readable if the config is only missing, as it may be
+    /// after a repair of the metadata.
+    pub fn follow_tiering(self: &Rc<Self>, tier: Option<&Rc<Tier>>, settings: &TopicSettings) {
+        let has_remote_part = self.log.has_remote_part();
+        match tier {
+            Some(tier)
+                if settings.tiering.is_some() || settings.deletes_on_disable || has_remote_part =>
+            {
+                let replica = Rc::downgrade(self);
+                self.shell.remote.get_or_init(|| RemoteLog::start(tier, &self.log, replica));
+            }
+            None if settings.tiering.is_none()
+                && settings.deletes_on_disable
+                && has_remote_part =>
+            {
+                let log = Log::clone(&self.log);
+                // After a failure, the next start does it again.
+                spawn(async move { drop(log.advance_log_start(log.local_start()).await) });
+            }
+            Some(_) | None => {}
+        }
+        self.shell.wake_remote();
+    }
+
+    /// Whether its leader runs a release that takes the local start for the log start. No follower may adopt that.
+    pub(crate) fn leader_hides_remote_records(&self) -> bool {
+        self.shell.remote.get().is_some_and(|remote| {
+            self.log.config().is_tiered
+                && self.leader().is_some_and(|it| !remote.tier.is_known_to(it))
+        })
+    }
+
+    /// Has this follower continue behind `part`, if it still asks the leader of `epoch` where to continue.
+    pub(crate) fn skip_tiered(
+        &self,
+        epoch: LeaderEpoch,
+        part: RemotePart,
+        producers: ProducerState,
+    ) {
+        if !self.shell.holds_inputs() {
+            let (log_start, base) = (part.start, part.end);
+            self.shell.skipped.set(Some(Box::new((part, producers))));
+            self.shell.run(|replica, effects| replica.skip_tiered(epoch, log_start, base, effects));
+            self.shell.skipped.set(None);
+        }
+    }
+
+    /// That is not possible now.
+    pub(crate) fn cannot_skip_tiered(&self, epoch: LeaderEpoch, why: impl Display) {
+        if self.replica().asks_range(epoch) {
+            self.shell
+                .cannot_copy(format_args!("the leader has moved them to tiered storage: {why}"));
+            self.leader_range_failed(epoch);
+        }
+    }
+}
+
+impl Leadership for Partition {
+    fn led_epoch(&self) -> Option<LeaderEpoch> {
+        self.is_led().then(|| self.leader_epoch())
+    }
+
+    fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>> {
+        Box::pin(async move { self.confirm_leadership(until).await.is_ok() })
+    }
+}

@@ -1,0 +1,259 @@
+"""What tiered storage uploads and deletes, and how replicas continue behind it. The store is a directory."""
+
+import json
+import os
+import shutil
+import time
+
+import pytest
+from harness import wire
+from harness.batch import batch
+from harness.broker import Kafka, chosen
+from harness.command import PATIENT, Command
+from harness.places import RELEASED
+from harness.requests import fetch, produce
+from harness.site import Site
+from harness.tiered import Directory
+from harness.until import until
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
+
+OFFSET_OUT_OF_RANGE = 1
+OLD = RELEASED / "743f2ae5" / "flowstoned"
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Directory(tmp_path / "store")
+
+
+class Topic:
+    """One partition. Each record ends the segment before it, and only the active segment stays local."""
+
+    def __init__(self, broker, store, options="-p 1"):
+        self.flowstone, self.values = Command(broker.bootstrap, *PATIENT), []
+        self.timestamp = int(time.time() * 1000) - 600_000
+        configs = "-c remote.storage.enable=true -c segment.ms=1 -c local.retention.bytes=1"
+        self.folder = store.root / f"t-{self.flowstone(f'topics create t {options} {configs}')['id']}" / "0"
+
+    def set(self, configs):
+        self.flowstone(f"configs set --topic t {configs}")
+
+    def send(self, broker, records):
+        """The offset of the batch."""
+
+        def attempt():
+            with wire.Connection(broker.port) as connection:
+                error, offset = produce(connection, "t", records)
+            return not error and [offset]
+
+        return until(attempt, what="a produce")[0]
+
+    def write(self, broker, count, **fields):
+        """Returns the last batch."""
+        for _ in range(count):
+            self.timestamp += 10
+            records = batch([b"%d" % self.timestamp], timestamp=self.timestamp, **fields)
+            assert self.send(broker, records) == len(self.values)
+            self.values.append(str(self.timestamp))
+        return records
+
+    def move_to(self, broker):
+        self.flowstone(f"partitions move t --partition 0 --replicas {broker.number} --yes")
+        until(lambda: self.flowstone("topics describe t")[0]["partitions"][0]["leader"] == broker.number, what="the move", pause=0.2)
+
+    def remote(self):
+        return sorted({int(file.name[:20]) for file in self.folder.glob("0*")})
+
+    def markers(self):
+        return [int(file.name.split("-")[1]) for file in self.folder.glob("start-*")]
+
+    def until_offloaded(self, *brokers):
+        until(lambda: all(local(broker) == [len(self.values) - 1] for broker in brokers), what="local retention")
+
+    def check(self, start):
+        assert self.flowstone.run("consume t --from beginning --exit").stdout.split() == self.values[start:]
+
+
+def local(broker):
+    return sorted(int(file.stem) for file in (broker.data / "t-0").glob("*.log"))
+
+
+def test_deleted_records_leave_the_store_and_stay_deleted(new_broker, store):
+    """KAFKA-15351, KAFKA-15352: the marker gives a leader the log start that its own files lack. KAFKA-15047: a quiet partition uploads its end."""
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    size = len(topic.write(broker, 12))
+    topic.until_offloaded(broker)
+    before = {file: file.read_bytes() for file in (broker.data / "log-start-offset-checkpoint", broker.data / "t-0/flowstone-tiered")}
+    topic.flowstone("topics trim t -p 0 --before 2 --yes")
+    until(lambda: (topic.remote()[0], topic.markers()) == (2, [2]), what="DeleteRecords")
+    topic.set(f"retention.bytes={7 * size}")
+    until(lambda: (topic.remote()[0], topic.markers()) == (5, [5]), what="retention by size")
+    topic.set("retention.bytes=-1 local.retention.ms=1000")
+    until(lambda: local(broker) == [12], what="the upload of the active segment")
+
+    broker.kill()
+    for file, content in before.items():
+        file.write_bytes(content)
+    broker.start()
+    with wire.Connection(broker.port) as connection:
+        until(lambda: fetch(connection, "t", 4)[0] == OFFSET_OUT_OF_RANGE, what="the marked log start")
+    topic.check(5)
+    topic.set("retention.ms=1000")
+    until(lambda: (topic.remote(), topic.markers()) == ([], [12]), what="retention by time")
+
+
+def test_tiering_is_paused_turned_off_and_turned_on_again(new_broker, store):
+    """KIP-950."""
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 3)
+    topic.until_offloaded(broker)
+    topic.set("local.retention.bytes=-2")
+    topic.write(broker, 2)
+    until(lambda: len(list(topic.folder.glob("*.rsm-manifest"))) == 4, what="the uploads")
+    topic.set("remote.log.copy.disable=true")
+    topic.write(broker, 2)
+    topic.check(0)
+    assert (topic.remote(), local(broker)) == ([0, 1, 2, 3], [2, 3, 4, 5, 6])
+    topic.set("remote.storage.enable=false remote.log.delete.on.disable=true")
+    until(lambda: not topic.remote(), what="the deletion")
+    topic.check(2)
+    topic.set("remote.storage.enable=true remote.log.copy.disable=false local.retention.bytes=1")
+    topic.until_offloaded(broker)
+    topic.check(2)
+
+
+def test_a_deleted_topic_leaves_the_store_once_it_cannot_be_undeleted(new_broker, store):
+    """RP 10315: the deletion outlives an outage and the process."""
+    broker = new_broker(settings=store.settings | {"flowstone.undelete.ms": "3600000", "flowstone.undelete.free.percent": "0"}).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 3)
+    topic.until_offloaded(broker)
+    topic.flowstone("topics delete t")
+    until(lambda: "deleted" in (broker.data / "flowstone-tiered-topics").read_text(), what="the note of the deletion")
+    topic.flowstone("topics undelete t")
+    topic.check(0)
+    broker.settings["flowstone.undelete.ms"] = "0"
+    with store.outage():
+        broker.stop()
+        broker.start()
+        topic.write(broker, 2)
+        until(lambda: "tiered storage is unavailable" in broker.log_tail(), what="the warning")
+        assert local(broker) == [2, 3, 4]
+        topic.flowstone("topics delete t")
+        broker.kill()
+    broker.start()
+    until(lambda: not topic.remote(), what="the sweep")
+
+
+@pytest.mark.whole
+@pytest.mark.skipif(not OLD.exists(), reason="needs the released programs")
+def test_an_upgrade_after_a_rollback_finds_the_remote_records_again(new_broker, store, monkeypatch):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 2)
+    broker.stop()
+    topic.write(broker.start(), 3)
+    topic.until_offloaded(broker)
+    broker.stop()
+    with monkeypatch.context() as rollback:
+        rollback.setattr("harness.broker.FLOWSTONED", OLD)
+        rollback.setattr(broker, "settings", {})
+        topic.write(broker.start(), 2)
+        topic.check(4)
+        broker.stop()
+    topic.until_offloaded(broker.start())
+    topic.check(0)
+
+
+@pytest.mark.timing
+def test_a_start_with_100_000_segments_in_one_partition_serves_any_of_them_within_two_seconds(new_broker, store, request):
+    request.addfinalizer(lambda: shutil.rmtree(store.root))
+    broker, count = new_broker(settings=store.settings).start(), 100_000
+    topic, home = Topic(broker, store), broker.data / "t-0"
+    topic.write(broker, 2)
+    topic.until_offloaded(broker)
+    broker.stop()
+    # Copies of the first segment save 100,000 rolls.
+    indexes, log, manifest = (file.read_bytes() for file in sorted(topic.folder.iterdir()))
+    upload, fields = min(topic.folder.iterdir()).stem[20:], json.loads(manifest)
+    metadata = fields["remoteLogSegmentMetadata"]
+    for offset in range(1, count):
+        metadata |= {"startOffset": offset, "endOffset": offset, "segmentLeaderEpochs": dict.fromkeys(metadata["segmentLeaderEpochs"], offset)}
+        for suffix, content in (("indexes", indexes), ("log", wire.int64(offset) + log[8:]), ("rsm-manifest", json.dumps(fields).encode())):
+            (topic.folder / f"{offset:020}{upload}.{suffix}").write_bytes(content)
+    for file in home.glob("0*"):
+        file.unlink()
+    (home / f"{count:020}.log").touch()
+    os.sync()
+
+    seconds = {}
+    for offset in (0, 54_321, count - 1):
+        (home / "flowstone-remote").unlink(missing_ok=True)
+        began = time.monotonic()
+        with wire.Connection(broker.start().port) as connection:
+            records = until(lambda at=offset: fetch(connection, "t", at, max_bytes=1)[2], what="a record", pause=0.02)
+        seconds[offset] = round(time.monotonic() - began, 2)
+        assert records == wire.int64(offset) + log[8:]
+        broker.stop()
+    print(f"seconds from the start to the record at each offset: {seconds}")
+    assert max(seconds.values()) < 2
+
+
+@pytest.fixture
+def site(run_folder, name, store):
+    site = Site(run_folder / name, None, ["broker,controller", "broker", "broker"], store.settings)
+    try:
+        site.set_up(site.brokers)
+        yield site
+    finally:
+        site.close()
+
+
+def test_a_new_replica_takes_epochs_and_producers_from_the_store(site, store):
+    """KIP-405, and KIP-1023 for the second move."""
+    first, second, third = site.brokers
+    topic = Topic(first, store, "--replica-assignment 1")
+    once = topic.write(first, 1, producer=7, epoch=0, sequence=0)
+    topic.write(first, 3)
+    topic.until_offloaded(first)
+    topic.set("local.retention.bytes=-2")
+    topic.write(first, 2)
+    topic.move_to(second)
+    assert (topic.send(second, once), local(second)) == (0, [3, 4, 5])
+
+    topic.flowstone("configs set --broker 3 follower.fetch.last.tiered.offset.enable=true")
+    topic.flowstone("topics trim t -p 0 --before 1 --yes")
+    topic.write(second, 2)
+    until(lambda: list(topic.folder.glob(f"{6:020}*.rsm-manifest")), what="the uploads")
+    topic.move_to(third)
+    assert (topic.send(third, once), local(third)) == (0, [7])
+    topic.check(1)
+
+
+@pytest.mark.whole
+def test_an_unclean_leader_serves_and_uploads_its_own_history(site, store):
+    """KAFKA-15241. The former leader diverges below its local start, and must not lose the log start over that."""
+    first, second, third = site.brokers
+    topic = Topic(first, store, "--replica-assignment 2:3 -c min.insync.replicas=1")
+    topic.write(second, 3)
+    topic.until_offloaded(second, third)
+    third.stop()
+    topic.write(second, 4)
+    topic.until_offloaded(second)
+    second.stop()
+    third.start()
+    until(lambda: topic.flowstone.run("partitions elect t --partition 0 --unclean --yes").returncode == 0, what="the election")
+    del topic.values[3:]
+    topic.write(third, 3)
+    topic.until_offloaded(third)
+    topic.check(0)
+    second.start()
+    topic.move_to(second)
+    topic.write(second, 3)
+    topic.until_offloaded(second)
+    topic.check(0)
+    topic.flowstone("topics trim t -p 0 --before 7 --yes")
+    until(lambda: topic.remote() == [7], what="the deletion of both histories")
