@@ -17,6 +17,7 @@ mod mirror;
 mod mutate;
 mod quorum;
 mod store;
+mod tiered;
 mod tls;
 mod wire;
 
@@ -207,6 +208,14 @@ pub const TARGETS: &[Target] = &[
         backup::objects,
     ),
     target_of("s3", "the XML of S3, and a credentials file", (512, 16 * KIB), 64 * KIB, backup::s3),
+    // zstd yields up to 32 KiB for a byte, and a manifest lists up to 2 MiB of chunk sizes.
+    target_of(
+        "tiered",
+        "a remote segment's name, manifest and chunks",
+        (32 * KIB, 8 * MIB),
+        64 * KIB,
+        tiered::objects,
+    ),
     target_of("tls", "TLS records, encrypted or not", (64, MIB), 32 * KIB, tls::records),
     target_of("config", "server.properties", (KIB, MIB), 64 * KIB, config::properties),
     target_of(

@@ -90,7 +90,7 @@ macro_rules! targets {
 targets! {
     frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
     json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3, tls,
-    config, group_records, group_requests,
+    tiered, config, group_records, group_requests,
 }
 
 #[test]
