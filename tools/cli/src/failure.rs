@@ -72,7 +72,7 @@ Exit status:
   2  wrong usage
   3  the broker or the active controller cannot be reached
   4  the broker refused: the message has Kafka's error code
-  5  files are damaged (log dump, audit verify, backup)
+  5  files are damaged (log dump, audit verify, backup, tiered)
   78 the FIPS build has no usable module";
 
 impl From<Error> for Failure {

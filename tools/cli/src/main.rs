@@ -25,6 +25,7 @@ mod random;
 mod record_json;
 mod size;
 mod survey;
+mod tiered;
 mod units;
 
 use std::io;
@@ -183,6 +184,9 @@ enum Command {
     /// Back up topics to a directory or to S3, and restore them
     #[command(subcommand)]
     Backup(backup::Backup),
+    /// Show and verify tiered storage
+    #[command(subcommand)]
+    Tiered(tiered::Tiered),
     /// Read a node's files (never changes them)
     #[command(subcommand)]
     Log(commands::log::Log),
@@ -276,6 +280,7 @@ fn main() -> ExitCode {
         Command::Console(console) => console.run(&common),
         Command::Mirror(mirror) => mirror.run(&common),
         Command::Backup(backup) => backup.run(&common),
+        Command::Tiered(tiered) => tiered.run(&common),
         Command::Log(log) => log.run(&common),
         Command::Audit(audit) => audit.run(&common),
         Command::Fips(fips) => fips.run(&common),
