@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars omb python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
+#   base kcat kerberos jars omb aiven python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -58,7 +58,7 @@ declare_packages() {
         want krb5-kdc "a KDC that the tests start on loopback" test -x /usr/sbin/krb5kdc
         want krb5-admin-server "kadmin.local makes its principals" test -x /usr/sbin/kadmin.local
         want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e /usr/lib/x86_64-linux-gnu/sasl2/libgssapiv2.so ;;
-      jars | omb)
+      jars | omb | aiven)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
       python) want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
@@ -130,6 +130,16 @@ bring_omb() {
   say "the libraries of the OpenMessaging Benchmark from Maven Central into $clients/omb"
   rm -rf "$clients/omb"
   copy_jars "$clients/omb"
+  mark_done "$stamp"
+}
+
+bring_aiven() {
+  local pom=$here/aiven-pom.xml
+  local stamp=aiven-$(sum_of "$pom")
+  done_before "$stamp" && return
+  say "the libraries of Aiven's tiered storage plugin from Maven Central into $clients/aiven"
+  rm -rf "$clients/aiven"
+  copy_jars "$clients/aiven"
   mark_done "$stamp"
 }
 
