@@ -273,12 +273,13 @@ impl<N: Network> Session<'_, N> {
 
 /// The cleaner of Apache Kafka 3 removes even the last batch of a log (KAFKA-17076). Such a broker sends a batch whenever
 /// there is one (KIP-74), so its empty response shows that none is left. Only Kafka 3 has `message.format.version`.
+/// For a topic that is tiered now, an empty response may also mean that the store is slow.
 fn may_end_without_batch(topic: &Topic) -> bool {
-    let is_kafka_3 = [&topic.defaults, &topic.configs]
-        .iter()
-        .any(|it| it.contains_key("message.format.version"));
+    let value = |key: &str| topic.configs.get(key).or(topic.defaults.get(key));
+    let is_kafka_3 = value("message.format.version").is_some();
     let is_flowstone = topic.defaults.keys().any(|key| key.starts_with("flowstone."));
-    is_kafka_3 && !is_flowstone && !topic.compactions.is_empty()
+    let is_tiered = value("remote.storage.enable").is_some_and(|it| it == "true");
+    is_kafka_3 && !is_flowstone && !is_tiered && !topic.compactions.is_empty()
 }
 
 fn rotate<T>(items: &mut [T], steps: usize) {

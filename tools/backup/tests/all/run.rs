@@ -198,7 +198,10 @@ fn the_low_high_watermark_of_a_new_leader_does_not_end_a_partition() {
 #[test]
 fn only_a_compacted_log_of_kafka_3_may_lack_its_last_batch() {
     const BOTH: Configs = &[("cleanup.policy", "compact"), ("message.format.version", "3.0-IV1")];
-    for (configs, succeeds) in [(BOTH, true), (&BOTH[..1], false), (&BOTH[1..], false)] {
+    const TIERED: Configs = &[BOTH[0], BOTH[1], ("remote.storage.enable", "true")];
+    for (configs, succeeds) in
+        [(BOTH, true), (TIERED, false), (&BOTH[..1], false), (&BOTH[1..], false)]
+    {
         assert_eq!(once(configs, &[(4, log(0..2))]), (succeeds, 2));
     }
 }

@@ -15,7 +15,7 @@ use crate::survey;
 
 /// The records of one page.
 const RECORDS_MAX: usize = 25;
-/// The fetches for one page. A response may have only markers, or one large batch.
+/// The fetches for one page. A response may have only markers, or one large batch, or nothing while tiered storage is slow.
 const FETCHES_MAX: usize = 10;
 /// What is shown of a key, a value or a header.
 const BYTES_MAX: usize = 2_048;
@@ -77,6 +77,9 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             }
         }
         p.note { "The partition starts at " (count(start)) " and ends at " (count(end)) ". Records of aborted transactions are shown too." }
+        @if records.len() < wanted && next < end {
+            p.note { b { "The broker has not sent the records from offset " (count(next)) " on yet." } " Tiered storage may be slow. Continue with Later." }
+        }
         (table(&rows))
         p.pages {
             @if from > start { a href=(at(start)) { "First" } a href=(at(from - page)) { "Earlier" } }
