@@ -1,4 +1,4 @@
-//! Finds records by their timestamps, for ListOffsets.
+//! Finds local records by their timestamps, for ListOffsets.
 
 use bytes::Bytes;
 use flowstone_log::Activity;
@@ -26,9 +26,9 @@ impl Log {
         look: impl AsyncFn() -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         loop {
-            let start = self.log_start();
+            let start = self.local_start();
             let found = look().await;
-            if found.is_ok() || self.log_start() == start {
+            if found.is_ok() || self.local_start() == start {
                 return found;
             }
         }
@@ -40,12 +40,12 @@ impl Log {
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
         let log = &self.0;
-        let mut from = log.state.borrow().core.start();
+        let mut from = log.state.borrow().core.local_start();
         loop {
             // The first segment that holds such a timestamp, and where in it to start.
             let (located, start) = {
                 let state = log.state.borrow();
-                (state.core.locate(from), state.core.start())
+                (state.core.locate(from), state.core.local_start())
             };
             let times = log.times_of(located).await?;
             let largest = times.last();
@@ -79,16 +79,22 @@ impl Log {
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
         let _reading = self.0.tasks.begin(Activity::Read).await;
-        let look = async || match self.largest_timestamp().await? {
+        let look = async || match self.find_largest().await? {
             Some(largest) => self.find_timestamp(largest, below).await,
             None => Ok(None),
         };
         self.despite_retention(look).await
     }
 
-    /// A batch that compaction has emptied does not count, although it keeps its timestamp and its index entry.
-    async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
-        let (mut from, mut segments) = (Some(self.log_start()), Vec::new());
+    /// That record's timestamp.
+    pub async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
+        let _reading = self.0.tasks.begin(Activity::Read).await;
+        self.despite_retention(async || self.find_largest().await).await
+    }
+
+    /// A batch that is deleted, or that compaction has emptied, does not count, although it keeps its index entry.
+    async fn find_largest(&self) -> Result<Option<Timestamp>, ReadError> {
+        let (mut from, mut segments) = (Some(self.local_start()), Vec::new());
         while let Some(located) = from.map(|from| self.0.state.borrow().core.locate(from)) {
             let times = self.0.times_of(located).await?;
             segments.extend(times.last().map(|last| (last, times.floor(last.timestamp), located)));
@@ -99,13 +105,13 @@ impl Log {
         while let Some((last, before, located)) =
             segments.pop_if(|it| Some(it.0.timestamp) > largest)
         {
-            if !self.is_in_empty_batch(last.offset).await? {
+            if !self.is_removed(last.offset).await? {
                 return Ok(Some(last.timestamp));
             }
             // No batch before an index entry is later than that entry.
-            let from = if self.is_in_empty_batch(before).await? { located.base } else { before };
+            let from = if self.is_removed(before).await? { located.base } else { before };
             let (mut at, end) =
-                (from.max(self.log_start()), located.next.unwrap_or(self.log_end()));
+                (from.max(self.local_start()), located.next.unwrap_or(self.log_end()));
             while at < end {
                 let out = self.read_on(at, end).await?;
                 at = if out.bytes == 0 { end } else { out.next };
@@ -119,15 +125,17 @@ impl Log {
         Ok(largest)
     }
 
-    async fn is_in_empty_batch(&self, offset: Offset) -> Result<bool, ReadError> {
-        let is_there = (self.log_start()..self.log_end()).contains(&offset);
-        Ok(is_there && self.read_on(offset, offset.plus(1)).await?.has_empty_batch)
+    async fn is_removed(&self, offset: Offset) -> Result<bool, ReadError> {
+        if offset < self.local_start() {
+            return Ok(true);
+        }
+        Ok(offset < self.log_end() && self.read_on(offset, offset.plus(1)).await?.has_empty_batch)
     }
 }
 
 /// Looks through whole batches for the first record at or after `timestamp` and not before `start`:
 /// the record, or the offset after the last batch; `None` where records do not decode.
-fn record_at(
+pub fn record_at(
     batches: &Bytes,
     timestamp: Timestamp,
     start: Offset,

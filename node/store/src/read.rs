@@ -66,7 +66,8 @@ impl ReadOut {
         Self { parts, bytes, next, held_bytes, left_out: 0, has_empty_batch: false }
     }
 
-    pub(crate) fn nothing(from: Offset) -> Self {
+    /// No batch.
+    pub fn nothing(from: Offset) -> Self {
         Self::of(Vec::new(), from, 0)
     }
 

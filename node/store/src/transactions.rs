@@ -61,7 +61,8 @@ impl Log {
         self.0.state.borrow().core.producers.first_open_seen()
     }
 
-    /// The aborted transactions that reach into `range`, of which the log has all.
+    /// The aborted transactions that begin before the end of `range`, and have their markers from its start on. The start must be
+    /// local. For remote records, it is above the end.
     pub async fn aborted(
         &self,
         range: Range<Offset>,
@@ -82,6 +83,7 @@ impl Log {
         &self,
         range: &Range<Offset>,
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
+        self.must_have(range.start)?;
         let (mut found, log) = (Vec::new(), &self.0);
         let stored: Vec<Located> = {
             let state = log.state.borrow();
@@ -133,11 +135,7 @@ impl Log {
 
     /// Retention may have taken a segment, and its index, since its records were read.
     fn must_have(&self, offset: Offset) -> Result<(), ReadError> {
-        let (start, end) = (self.log_start(), self.log_end());
-        if offset < start {
-            return Err(ReadError::OutOfRange { offset, start, end });
-        }
-        Ok(())
+        self.0.state.borrow().must_have(offset)
     }
 }
 

@@ -91,10 +91,21 @@ impl TransactionIndex {
     /// began before the range's end were decided here.
     #[must_use]
     pub fn collect(&self, range: &Range<Offset>, found: &mut Vec<AbortedTransaction>) -> bool {
-        let from = self.0.partition_point(|aborted| aborted.last < range.start);
-        for aborted in &self.0[from..] {
-            found.extend((aborted.first < range.end).then_some(*aborted));
-            if aborted.last_stable >= range.end {
+        self.collect_marked(&(range.start..Offset(i64::MAX)), range.end, found)
+    }
+
+    /// The same for the transactions that begin below `end`, and have their markers at these offsets.
+    #[must_use]
+    pub fn collect_marked(
+        &self,
+        markers: &Range<Offset>,
+        end: Offset,
+        found: &mut Vec<AbortedTransaction>,
+    ) -> bool {
+        let from = self.0.partition_point(|aborted| aborted.last < markers.start);
+        for aborted in self.0[from..].iter().take_while(|aborted| aborted.last < markers.end) {
+            found.extend((aborted.first < end).then_some(*aborted));
+            if aborted.last_stable >= end {
                 return true;
             }
         }
