@@ -1,8 +1,10 @@
 //! Why tiered storage cannot do something now. No such error means that records are deleted.
 
+use flowstone_base::refusal::Refusal;
 use flowstone_objects::ObjectError;
 use flowstone_store::{ReadError, StorageError};
 use flowstone_types::Offset;
+use flowstone_wire::ErrorCode;
 use std::fmt::Display;
 
 /// An error of tiered storage. All are retriable.
@@ -39,6 +41,26 @@ pub enum RemoteError {
 impl RemoteError {
     pub(crate) fn damaged(key: &str, what: impl Display) -> Self {
         Self::Damaged { key: key.to_owned(), what: what.to_string() }
+    }
+}
+
+/// No code makes a consumer reset its offset. The names of objects are only in the broker's log.
+impl From<RemoteError> for Refusal {
+    fn from(error: RemoteError) -> Self {
+        let code = match error {
+            RemoteError::Damaged { .. } | RemoteError::Store(ObjectError::Damaged(_)) => {
+                ErrorCode::CorruptMessage
+            }
+            RemoteError::Store(_)
+            | RemoteError::Hole(_)
+            | RemoteError::Unmarked(_)
+            | RemoteError::Local(_) => ErrorCode::KafkaStorageError,
+            RemoteError::Closed => return ErrorCode::NotLeaderOrFollower.into(),
+        };
+        Self::new(
+            code,
+            "The records cannot be read from tiered storage. The broker's log has the reason.",
+        )
     }
 }
 

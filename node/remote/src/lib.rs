@@ -8,6 +8,7 @@
 //! | `upload.rs`, `offload.rs` | one upload; uploads and local retention |
 //! | `expiry.rs` | total retention, start markers and deletions |
 //! | `follower.rs` | the epochs and producers for a follower that skips the remote records |
+//! | `read/` | records, aborted transactions and searches by time, for consumers |
 //! | `topics/` | the cluster's object, and the objects of deleted topics |
 //!
 //! Invariant: no task holds a log while it waits for the store.
@@ -18,6 +19,7 @@ mod follower;
 mod log;
 mod lookup;
 mod offload;
+mod read;
 mod tasks;
 mod tier;
 mod topics;
@@ -25,4 +27,5 @@ mod upload;
 
 pub use error::RemoteError;
 pub use log::{Leadership, RemoteLog, Status};
+pub use read::{Aborts, ConsumerId, Reads, RemoteFetch, RemoteRecords};
 pub use tier::Tier;

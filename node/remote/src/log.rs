@@ -3,8 +3,8 @@
 use crate::error::RemoteError;
 use crate::tier::Tier;
 use flowstone_base::settings::TopicSettings;
-use flowstone_runtime::guarded_clock;
 use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::{guarded_clock, now};
 use flowstone_segments::{Part, names};
 use flowstone_store::Log;
 use flowstone_tiering::{Catalogue, Extent, History, LocalSegments, RemoteSegment};
@@ -73,6 +73,7 @@ pub struct RemoteLog {
     /// No other one of the shard has this number.
     pub number: u64,
     pub(crate) prefix: String,
+    pub(crate) started: Instant,
     pub(crate) replica: Weak<dyn Leadership>,
     pub(crate) catalogue: RefCell<Catalogue>,
     /// Held by the task that lists, or reads manifests, for the catalogue.
@@ -96,6 +97,7 @@ impl RemoteLog {
             topic: Arc::clone(log.topic()),
             number: tier.next_number.replace(tier.next_number.get() + 1),
             prefix: names::partition_prefix(log.topic(), log.id()),
+            started: now(),
             replica,
             catalogue: RefCell::default(),
             looking: Semaphore::new(1),

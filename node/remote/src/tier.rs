@@ -4,6 +4,7 @@
 //! that succeeds, so an outage costs the same however many they are.
 
 use crate::error::RemoteError;
+use crate::read::Reads;
 use flowstone_base::Base;
 use flowstone_base::life::Stage;
 use flowstone_base::peer_log::PeerLog;
@@ -48,6 +49,8 @@ pub struct Tier {
     pub base: Rc<Base>,
     /// Counters for metrics.
     pub counters: RemoteCounters,
+    /// What consumers read.
+    pub reads: Reads,
     /// The same store, for the object that names the cluster.
     pub(crate) unguarded: ObjectStore,
     pub(crate) uploads: Semaphore,
@@ -71,6 +74,7 @@ impl Tier {
             settings,
             base: Rc::clone(base),
             counters: RemoteCounters::default(),
+            reads: Reads::new(base.node.memory.remote_bytes),
             unguarded,
             uploads: Semaphore::new(UPLOADS_AT_ONCE),
             chores: Semaphore::new(CHORES_AT_ONCE),

@@ -4,8 +4,12 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::Isolation;
 use flowstone_replicas::fetch::reader::isolation;
+use flowstone_replicas::fetch::tiered::{
+    ConsumerId, offset_for_timestamp, offset_of_max_timestamp,
+};
 use flowstone_replicas::partition::{Partition, known_epoch};
-use flowstone_types::{AclOperation, AclResource, LeaderEpoch, Offset, Timestamp, Uuid};
+use flowstone_runtime::{deadline, now};
+use flowstone_types::{AclOperation, AclResource, Instant, LeaderEpoch, Offset, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
@@ -13,6 +17,7 @@ use flowstone_wire::messages::list_offsets_response::{
 use flowstone_wire::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use std::collections::HashSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The end offset of what consumers may read.
 const LATEST: i64 = -1;
@@ -22,7 +27,7 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 /// The first offset on local disks (KIP-405). Without tiered storage, it is the log start offset.
 const EARLIEST_LOCAL: i64 = -4;
-/// The last offset in tiered storage (KIP-1005). There is none.
+/// The last offset in tiered storage (KIP-1005).
 const LATEST_TIERED: i64 = -5;
 /// The first offset that is not yet in tiered storage (KIP-1023). Without tiered storage there is none.
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
@@ -42,6 +47,9 @@ const CONSUMER: i32 = -1;
 /// The replica id of a tool that asks any replica.
 const DEBUGGER: i32 = -2;
 
+/// How long a new leader waits to learn where the tiered records end. After that it answers that it knows of none, as Kafka does at once.
+const LISTING_WAIT_MAX: Duration = Duration::from_secs(2);
+
 /// The question for one partition.
 #[derive(Clone, Copy)]
 struct Question {
@@ -50,6 +58,9 @@ struct Question {
     /// `None` for a replica: it also sees what is not committed.
     isolation: Option<Isolation>,
     leader_only: bool,
+    consumer: ConsumerId,
+    /// The end of a search in a tiered partition (KIP-1075).
+    until: Instant,
 }
 
 /// What was found. The epoch and the timestamp are -1 in the cases in which Kafka returns -1.
@@ -68,6 +79,11 @@ impl Respond for ListOffsetsRequest {
         let mut seen = HashSet::new();
         let replica = request.replica_id.0;
         let isolation = (replica == CONSUMER).then(|| isolation(request.isolation_level));
+        let timeout_ms = match request.timeout_ms {
+            ms @ 1.. => ms as u64,
+            _ => shard.view.config().settings.remote_list_offsets_timeout_ms as u64,
+        };
+        let until = now().after(Duration::from_millis(timeout_ms));
         let topics = request.topics.into_iter().map(|topic| {
             let allowed =
                 permissions.check(AclOperation::Describe, AclResource::Topic, &topic.name);
@@ -87,6 +103,8 @@ impl Respond for ListOffsetsRequest {
                     current_leader_epoch: partition.current_leader_epoch,
                     isolation,
                     leader_only: replica != DEBUGGER,
+                    consumer: ConsumerId::Connection(client.connection.0),
+                    until,
                 };
                 (id, question)
             });
@@ -148,15 +166,50 @@ async fn find(partition: Rc<Partition>, question: Question) -> Result<Found, Ref
     let latest = question.isolation.map_or(Ok(end), |it| partition.latest_offset(known, it));
     let found = match question.timestamp {
         LATEST => return Ok(Found { epoch: partition.leader_epoch(), ..at(latest?) }),
-        EARLIEST | EARLIEST_LOCAL => return Ok(at(log.log_start())),
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(nothing),
-        MAX_TIMESTAMP => log.offset_of_max_timestamp(end).await?,
-        time => log.offset_for_timestamp(Timestamp(time), end).await?,
+        EARLIEST => return Ok(at(log.log_start())),
+        EARLIEST_LOCAL => return Ok(at(log.local_start())),
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
+            return Ok(Box::pin(tiered_offset(&partition, question)).await.map_or(nothing, at));
+        }
+        _ => search(&partition, question, end).await?,
     };
     match found {
         Some(found) => Ok(found.into()),
         None => latest.map(|_| nothing),
     }
+}
+
+/// The offset for [`LATEST_TIERED`] or [`EARLIEST_PENDING_UPLOAD`].
+async fn tiered_offset(partition: &Partition, question: Question) -> Option<Offset> {
+    let (remote, until) = (partition.remote()?, question.until.min(now().after(LISTING_WAIT_MAX)));
+    let end = deadline(until, remote.tiered_end()).await.and_then(Result::ok).flatten();
+    let start = partition.log.log_start();
+    match (question.timestamp, end) {
+        (LATEST_TIERED, end) => end.map(|end| end.plus(-1)),
+        (_, Some(end)) => Some(end.max(start)),
+        (_, None) => (start == partition.log.local_start()).then_some(start),
+    }
+}
+
+/// Finds a record by its timestamp, below `end`.
+async fn search(
+    partition: &Partition,
+    question: Question,
+    end: Offset,
+) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, Refusal> {
+    let found = Box::pin(async {
+        match question.timestamp {
+            MAX_TIMESTAMP => offset_of_max_timestamp(partition, end, question.consumer).await,
+            time => offset_for_timestamp(partition, Timestamp(time), end, question.consumer).await,
+        }
+    });
+    if partition.remote().is_none() {
+        return found.await;
+    }
+    let found = deadline(question.until, found).await;
+    // The store may take long enough for another broker to lead.
+    partition.check_epoch(known_epoch(question.current_leader_epoch), question.leader_only)?;
+    found.unwrap_or_else(|| Err(ErrorCode::RequestTimedOut.into()))
 }
 
 impl From<(Offset, Timestamp, LeaderEpoch)> for Found {

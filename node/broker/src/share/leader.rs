@@ -6,6 +6,7 @@ use crate::cluster::quorum_task::wait_for_metadata;
 use flowstone_base::life::Stage;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::{Isolation, On, WaitKey};
+use flowstone_replicas::fetch::tiered::{ConsumerId, offset_for_timestamp};
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::Wake;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
@@ -133,7 +134,10 @@ async fn first_offset(shard: &Rc<Shard>, led: &Led) -> Result<Offset, Refusal> {
         Reset::Latest => end,
         Reset::ByDuration(ms) => {
             let since = Timestamp(began.0.saturating_sub(ms).max(0));
-            log.offset_for_timestamp(since, end).await?.map_or(end, |(offset, ..)| offset)
+            let group = ConsumerId::ShareGroup(led.group_hash());
+            offset_for_timestamp(&led.partition, since, end, group)
+                .await?
+                .map_or(end, |(offset, ..)| offset)
         }
     })
 }
@@ -230,7 +234,7 @@ async fn watch(shard: &Rc<Shard>, led: &Led) -> Result<Infallible, Refusal> {
             add(&shard.shares.expired, expired as u64);
             led.changed.notify_all();
         }
-        if led.next_offset()?.is_some() {
+        if led.next_offset()?.is_some() && !led.awaits_store.get() {
             wake_fetches(shard, led);
         }
         let state = led.with(|core| (core.next_expiry(), core.version()))?;

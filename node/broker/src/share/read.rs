@@ -12,13 +12,15 @@ use flowstone_replicas::fetch::memory::{
 use flowstone_replicas::fetch::partition_read::{Again, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
+use flowstone_replicas::fetch::tiered::{ConsumerId, wake_later};
 use flowstone_replicas::traffic::add;
-use flowstone_runtime::now;
+use flowstone_runtime::{local, now};
 use flowstone_shard::share::partitions::Led;
 use flowstone_share::{Acquired, Ask, LogBatch};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 
 /// The most that is read of one partition for one response, unless its first batch is larger.
 pub const READ_BYTES_MAX: usize = 8 << 20;
@@ -47,7 +49,7 @@ pub struct Records {
 
 /// Acquires records as far as `budget` allows, and takes them from it.
 pub async fn acquire(
-    led: &Led,
+    led: &Rc<Led>,
     budget: &mut Budget,
     memory: &mut Allowance,
 ) -> Result<Records, Refusal> {
@@ -62,11 +64,23 @@ pub async fn acquire(
     let expected =
         records.saturating_mul(led.record_bytes.get()).saturating_add(DISK_READ_BYTES_MIN);
     let wanted = wanted(led, from, expected.min(READ_BYTES_MAX));
-    let reader = Reader::Consumer { isolation: delivery.isolation, rack: None, racks: None };
+    let id = ConsumerId::ShareGroup(led.group_hash());
+    let reader = Reader::Consumer { id, isolation: delivery.isolation, rack: None, racks: None };
     let room = Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true };
     let attempt = read_partition(&led.partition, &wanted, &reader, room, memory).await;
     if let Again::WithMemory(lack) = attempt.again {
         budget.lack = Some(lack);
+    }
+    led.awaits_store.set(attempt.awaits_store());
+    if attempt.awaits_store() {
+        let waiting = Rc::downgrade(led);
+        wake_later(&led.partition, &reader, move || {
+            if let Some(led) = waiting.upgrade() {
+                led.awaits_store.set(false);
+                led.changed.notify_all();
+            }
+        });
+        return Ok(Records::default());
     }
     let read = match attempt.result {
         // Retention has just deleted the offset. The next read begins at the new log start offset.
@@ -112,8 +126,9 @@ pub async fn copy(
     bytes: usize,
     budgets: &ResponseBudgets,
 ) -> Result<(Bytes, i64, Held), Refusal> {
+    let id = ConsumerId::DeadLetters(led.group_hash());
     let reader =
-        Reader::Consumer { isolation: Isolation::ReadUncommitted, rack: None, racks: None };
+        Reader::Consumer { id, isolation: Isolation::ReadUncommitted, rack: None, racks: None };
     let (room, mut needed) = (Room { bytes, is_empty: true, is_its_turn: true }, memory_for(bytes));
     loop {
         let mut memory = budgets.response_with(needed).await;
@@ -127,6 +142,14 @@ pub async fn copy(
         .await;
         if let Again::WithMemory(lack) = attempt.again {
             needed += lack;
+            continue;
+        }
+        if attempt.awaits_store() {
+            drop(memory);
+            let (wake, woken) = local::oneshot::<()>();
+            wake_later(&led.partition, &reader, move || drop(wake));
+            woken.await;
+            led.with(|_| ())?;
             continue;
         }
         let read = attempt.result?;

@@ -8,5 +8,6 @@ pub mod partition_read;
 pub mod places;
 pub mod reader;
 pub mod session;
+pub mod tiered;
 mod wanted;
 pub mod watch;

@@ -4,6 +4,7 @@ use super::empty_batches::for_consumer;
 use super::memory::{Allowance, DISK_READ_BYTES_MIN};
 use super::reader::{MayRead, Reader};
 use super::session::{Said, Wanted};
+use super::tiered::{self, NotRead};
 use crate::partition::Partition;
 use crate::traffic::add;
 use bytes::Bytes;
@@ -21,6 +22,8 @@ pub struct PartitionRead {
     pub bytes: usize,
     /// Whether a limit kept further records out.
     pub has_more: bool,
+    /// Whether those records are on their way from tiered storage. The reader then calls [`tiered::wake_later`].
+    pub awaits_store: bool,
     /// The high watermark at the time of the read.
     pub high_watermark: Offset,
     /// The last stable offset at the time of the read.
@@ -61,7 +64,7 @@ impl PartitionRead {
             || self.elsewhere.is_some()
             || self.is_moved
             || self.has_news
-            || self.has_more
+            || (self.has_more && !self.awaits_store)
     }
 }
 
@@ -101,6 +104,21 @@ impl Attempt {
     /// An attempt that needs no other.
     pub fn last(result: ReadResult) -> Self {
         Self { result, again: Again::No }
+    }
+
+    /// Whether its records are on their way from tiered storage.
+    #[inline]
+    pub fn awaits_store(&self) -> bool {
+        self.result.as_ref().is_ok_and(|read| read.awaits_store)
+    }
+
+    #[cold]
+    fn without_records(read: PartitionRead, why: NotRead) -> Self {
+        Self::last(match why {
+            NotRead::Coming => Ok(PartitionRead { awaits_store: true, ..read }),
+            NotRead::Moved => Ok(read),
+            NotRead::Refused(refusal) => Err(refusal),
+        })
     }
 }
 
@@ -161,6 +179,7 @@ fn check<K>(
         parts: Vec::new(),
         bytes: 0,
         has_more: false,
+        awaits_store: false,
         high_watermark: partition.high_watermark(),
         last_stable_offset: partition.readable_end(Isolation::ReadCommitted),
         aborted: Vec::new(),
@@ -200,6 +219,10 @@ async fn read_records<K>(
     let (log, from) = (&partition.log, Offset(wanted.offset));
     let mut most = usize::try_from(wanted.max_bytes).unwrap_or(0);
     read.has_more = true;
+    let local_start = log.local_start();
+    if from < local_start && tiered::is_coming(partition, reader, &(from..end)) {
+        return Attempt::without_records(read, NotRead::Coming);
+    }
     if !room.is_its_turn {
         let has = log.bytes_between(from, end).min(most);
         // With a limit of 0, the partition may still give the response its first batch.
@@ -221,18 +244,35 @@ async fn read_records<K>(
     }
     let (mut next, mut bytes_max) = (from, most.min(memory.record_bytes()));
     let mut records = loop {
-        let records = match log.read_for_fetch(next, end, bytes_max).await {
-            Ok(records) if records.has_empty_batch && !reader.is_follower() => {
-                Box::pin(for_consumer(log, records, end, bytes_max)).await
-            }
-            other => other,
+        let records = if next < local_start {
+            let remote = Box::pin(tiered::read(partition, reader, next..end, bytes_max)).await;
+            remote.map(|(records, aborted)| {
+                read.aborted = aborted;
+                records
+            })
+        } else {
+            let local = match log.read_for_fetch(next, end, bytes_max).await {
+                Ok(records) if records.has_empty_batch && !reader.is_follower() => {
+                    Box::pin(for_consumer(log, records, end, bytes_max)).await
+                }
+                other => other,
+            };
+            local.map_err(NotRead::from)
         };
         match records {
             Ok(first) if first.left_out > 0 && room.is_empty => {
                 (next, bytes_max) = (first.next, first.left_out);
             }
+            // The remote records end with a gap.
+            Ok(gap)
+                if gap.bytes == 0
+                    && next < local_start
+                    && (next.plus(1)..end).contains(&gap.next) =>
+            {
+                next = gap.next;
+            }
             Ok(records) => break records,
-            Err(error) => return Attempt::last(Err(error.into())),
+            Err(why) => return Attempt::without_records(read, why),
         }
         // A first batch beyond the limits gets its memory before it is read. Many consumers may ask for one at once.
         if memory.bytes() < bytes_max {
@@ -240,10 +280,10 @@ async fn read_records<K>(
         }
     };
     memory.spend(&mut records);
-    if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 {
-        match log.aborted(from..records.next).await {
+    if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 && next >= local_start {
+        match log.aborted(from.max(local_start)..records.next).await {
             Ok(aborted) => read.aborted = aborted,
-            Err(error) => return Attempt::last(Err(error.into())),
+            Err(error) => return Attempt::without_records(read, error.into()),
         }
     }
     read.has_more = records.next < end;

@@ -71,6 +71,8 @@ pub enum Outcome {
     GoesOn,
     /// No room for its records.
     LeftOut,
+    /// Its records are on their way from tiered storage.
+    AwaitsStore,
     /// An error.
     Refused,
 }
@@ -206,14 +208,19 @@ impl<K> Places<K> {
     }
 
     /// A response was made, with these outcomes for the partitions that are due. In a session, the next response begins with the
-    /// first partition that had no room.
+    /// partitions that await the store, and then the first one that had no room.
     pub fn answered(&mut self, outcomes: &[Outcome], is_session: bool) {
         let (mut outcomes, mut kept, mut first) = (outcomes.iter(), 0, None);
+        let mut awaiting = Vec::new();
         self.due.retain(|slot| {
             let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
             match outcomes.next().expect("each has an outcome") {
                 Outcome::Rests => place.is_due = !is_session,
-                Outcome::GoesOn => {}
+                Outcome::AwaitsStore if is_session => {
+                    awaiting.push(*slot);
+                    return false;
+                }
+                Outcome::GoesOn | Outcome::AwaitsStore => {}
                 Outcome::LeftOut => first = first.or(Some(kept)),
                 // A follower that is refused does not count as fetching.
                 Outcome::Refused => {
@@ -225,6 +232,9 @@ impl<K> Places<K> {
         });
         if is_session {
             self.due.rotate_left(first.unwrap_or(0));
+            if !awaiting.is_empty() {
+                self.due.splice(..0, awaiting);
+            }
         } else if !self.are_kept {
             *self = Self::default();
         }
@@ -395,6 +405,8 @@ pub(super) mod tests {
         assert_eq!(due(&places), "ceb");
         places.answered(&[GoesOn; 3], true);
         assert_eq!(due(&places), "ceb", "there was room for all");
+        places.answered(&[GoesOn, Outcome::AwaitsStore, LeftOut], true);
+        assert_eq!(due(&places), "ebc");
     }
 
     #[test]

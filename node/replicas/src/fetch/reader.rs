@@ -8,6 +8,7 @@ use flowstone_metadata::Image;
 use flowstone_partition::{
     ConsumerAnswer, ConsumerRead, EpochEnd, FollowerAnswer, FollowerFetch, Isolation, NextData,
 };
+use flowstone_remote::ConsumerId;
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use flowstone_wire::StrBytes;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ pub fn isolation(level: i8) -> Isolation {
 pub enum Reader {
     /// A consumer.
     Consumer {
+        /// Who it is, for its turns at tiered storage.
+        id: ConsumerId,
         /// Which records it may get.
         isolation: Isolation,
         /// Its rack. `None` before Fetch v11; then only leaders answer.
@@ -62,6 +65,14 @@ impl Reader {
         match self {
             Self::Consumer { isolation, .. } => *isolation,
             Self::Follower { .. } => Isolation::ReadUncommitted,
+        }
+    }
+
+    /// Which consumer it is.
+    pub fn consumer(&self) -> Option<ConsumerId> {
+        match self {
+            Self::Consumer { id, .. } => Some(*id),
+            Self::Follower { .. } => None,
         }
     }
 
@@ -135,7 +146,7 @@ impl Reader {
         let (offset, leader_epoch) = (Offset(wanted.offset), epoch(wanted.current_leader_epoch));
         let last_fetched_epoch = epoch(wanted.last_fetched_epoch);
         match self {
-            Self::Consumer { isolation, rack, racks } => {
+            Self::Consumer { isolation, rack, racks, .. } => {
                 if let (Some(rack), Some(image)) = (rack, racks)
                     && let Some(near) = partition.preferred_read_replica(rack, offset, image)
                 {

@@ -115,7 +115,7 @@ impl WatchRef {
     }
 
     /// Notes a change. Returns the fetch that must be woken.
-    fn changed(&self) -> Option<FetchKey> {
+    pub(crate) fn changed(&self) -> Option<FetchKey> {
         if self.has_ended() {
             return None;
         }

@@ -370,6 +370,12 @@ impl Partition {
         self.shell.watches.borrow_mut().add_for_high_watermark(watch);
     }
 
+    /// Returns a function that tells this watch alone of a change.
+    pub fn waker_of(&self, watch: &WatchRef) -> impl FnOnce() + use<> {
+        let (watch, work) = (watch.clone(), Rc::clone(&self.shell.work));
+        move || watch.changed().into_iter().for_each(|fetch| work.waiting.wake(fetch))
+    }
+
     /// Leaves a follower's watch until the next append, or until the ISR, the log start offset or the replica's role changes.
     pub fn watch_log_end(&self, follower: NodeId, watch: &WatchRef) {
         let heard = |node, at| self.shell.waits(|replica| replica.follower_repeated(node, at));

@@ -19,8 +19,10 @@ mod retention;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 pub use catalogue::{ABANDONED_AFTER_MS, Catalogue, Depth, Listed, Missing, Wanted};
 pub use local::{LocalSegments, Undated};
 pub use retention::{Extent, Retention};
 pub use segment::{History, RemoteSegment, Summary};
+pub use walk::{Found, Walk};

@@ -22,6 +22,7 @@ use flowstone_replicas::fetch::reader::{Reader, isolation};
 use flowstone_replicas::fetch::session::{
     Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
 };
+use flowstone_replicas::fetch::tiered::ConsumerId;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, wall_clock};
 use flowstone_security::permissions::Permissions;
@@ -218,6 +219,7 @@ fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
     let is_near_offered =
         !request.rack_id.is_empty() && shard.view.config().settings.reads_from_near_replicas();
     Reader::Consumer {
+        id: ConsumerId::Connection(client.connection.0),
         isolation: isolation(request.isolation_level),
         // A copy: a slice would keep the request's frame in memory.
         rack: (client.version >= FOLLOWERS_ANSWER_SINCE_VERSION).then(|| string(&*request.rack_id)),
@@ -342,6 +344,7 @@ fn outcome(read: &ReadResult) -> Outcome {
     match read {
         Ok(read) if read.is_moved => Outcome::Refused,
         Ok(read) if read.is_at_rest => Outcome::Rests,
+        Ok(read) if read.awaits_store => Outcome::AwaitsStore,
         Ok(read) if read.is_left_out() => Outcome::LeftOut,
         Ok(_) => Outcome::GoesOn,
         Err(_) => Outcome::Refused,

@@ -2,7 +2,7 @@
 //!
 //! Each round reads the partitions that are due: all of a request without a session, and of a session those that were named
 //! or have changed. It leaves a watch at each partition without records. If there are too few bytes, the next round starts
-//! when a partition changes, until the time is over. Nothing polls. With `fetch.min.bytes`, a round first counts the bytes
+//! when a partition changes, until the time is over. Only reads from tiered storage poll. With `fetch.min.bytes`, a round first counts the bytes
 //! by their positions, and reads only if they are enough.
 //!
 //! Partitions of this shard are read directly. The other shards that own a partition that is due are asked at the same time.
@@ -25,6 +25,7 @@ use flowstone_replicas::fetch::partition_read::{
 use flowstone_replicas::fetch::places::{Found, Place, Places, Standpoint};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::PartitionKey;
+use flowstone_replicas::fetch::tiered::wake_later;
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::now;
@@ -54,6 +55,18 @@ pub struct FetchLimits {
     pub reader: Reader,
     /// Whether it has a session. Its partitions then need their watches after the response, too.
     pub is_session: bool,
+}
+
+impl FetchLimits {
+    /// As in Kafka, a fetch waits `remote.fetch.max.wait.ms` for remote records even if it asks for no wait.
+    #[cold]
+    fn extend_for_store(&mut self, shard: &Shard, now: Instant) {
+        let wait =
+            Duration::from_millis(shard.view.config().settings.remote_fetch_wait_ms_max as u64);
+        let asked = if self.min_bytes.min(self.max_bytes) == 0 { now } else { self.until };
+        self.until = asked.max(now.after(wait));
+        (self.min_bytes, self.max_bytes) = (self.min_bytes.max(1), self.max_bytes.max(1));
+    }
 }
 
 /// What a fetch has read.
@@ -117,6 +130,7 @@ pub async fn read(
     let mut unknown_at_first = is_follower.then_some(0);
     let mut yields_at =
         if limits.has_many_partitions { now().after(CROWDED_WAIT_MAX) } else { Instant::NEVER };
+    let mut is_extended = false;
     loop {
         places.refresh(standpoint(shard, permissions, &limits.reader, follower_may));
         if !is_follower && permissions.needs_foresight() {
@@ -145,12 +159,23 @@ pub async fn read(
             settled: nothing_to_wait_for || yields || !waiting.may_wait() || now >= limits.until,
             in_turn: Vec::new(),
             lack: None,
+            awaits_store: false,
             memory: budgets.response(),
         };
         // A client that has gone must not keep memory for a read that hangs.
         or(round.read(budgets), waiting.over()).await;
         if waiting.is_over() {
             return None;
+        }
+        if round.awaits_store
+            && !is_extended
+            && round.found == 0
+            && !round.results.iter().any(ends_the_wait)
+        {
+            drop(round);
+            limits.extend_for_store(shard, now);
+            is_extended = true;
+            continue;
         }
         if round.is_last() {
             let found = places.due().filter_map(|place| place.found().ok());
@@ -254,6 +279,8 @@ struct Round<'a> {
     in_turn: Vec<(usize, usize)>,
     /// The first partition with records, and the memory that it lacks.
     lack: Option<(usize, usize)>,
+    /// Whether records are on their way from tiered storage.
+    awaits_store: bool,
     memory: ResponseMemory,
 }
 
@@ -389,6 +416,9 @@ impl Round<'_> {
                     let attempt =
                         read_partition(&partition, wanted, reader, room, &mut allowance).await;
                     self.memory.give_back(allowance);
+                    if needs_watch && attempt.awaits_store() {
+                        wake_later(&partition, reader, partition.waker_of(watch));
+                    }
                     attempt
                 }
             };
@@ -419,6 +449,7 @@ impl Round<'_> {
                     self.found += read.bytes;
                     self.first_found = self.first_found.min(place);
                 }
+                self.awaits_store |= attempt.awaits_store();
                 self.settled |= ends_the_wait(&attempt.result);
             }
         }

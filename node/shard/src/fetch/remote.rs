@@ -6,6 +6,7 @@ use flowstone_replicas::fetch::memory::{Allowance, ResponseMemory, memory_for};
 use flowstone_replicas::fetch::partition_read::{Attempt, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
+use flowstone_replicas::fetch::tiered::wake_later;
 use flowstone_replicas::fetch::watch::WatchRef;
 use flowstone_types::PartitionId;
 use std::collections::BTreeMap;
@@ -121,7 +122,11 @@ async fn read_here(
                 {
                     reader.watch(&partition, &wanted, watch);
                 }
-                read_partition(&partition, &wanted, &reader, room, &mut memory).await
+                let attempt = read_partition(&partition, &wanted, &reader, room, &mut memory).await;
+                if let Some(watch) = watch.as_ref().filter(|_| attempt.awaits_store()) {
+                    wake_later(&partition, &reader, partition.waker_of(watch));
+                }
+                attempt
             }
             Err(refusal) => Attempt::last(Err(refusal)),
         };

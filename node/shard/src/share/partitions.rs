@@ -14,6 +14,7 @@ use flowstone_types::LeaderEpoch;
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Deref;
 use std::rc::Rc;
 
@@ -71,6 +72,8 @@ pub struct Led {
     pub settled: Notify,
     /// Held during a read. Two reads at once would find the same records.
     pub reading: Semaphore,
+    /// Whether its next records are on their way from tiered storage.
+    pub awaits_store: Cell<bool>,
     /// The average size of a record in the last read.
     pub record_bytes: Cell<usize>,
     /// The number of its [`InUse`] values.
@@ -135,6 +138,7 @@ impl Led {
             changed: Rc::default(),
             settled: Notify::new(),
             reading: Semaphore::new(1),
+            awaits_store: Cell::new(false),
             record_bytes: Cell::new(RECORD_BYTES_ASSUMED),
             requests: Cell::new(0),
         }
@@ -183,6 +187,11 @@ impl Led {
         }
         self.leader_epoch.set(epoch);
         Ok(())
+    }
+
+    /// Stands for its group in the turns at tiered storage.
+    pub fn group_hash(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(&*self.key.group)
     }
 
     /// Lets `act` use the share partition. `None` while it is being loaded.

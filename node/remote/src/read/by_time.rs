@@ -1,0 +1,195 @@
+//! Finds records by their timestamps in both tiers. The results are those of an untiered log.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use flowstone_base::budget::Budget;
+use flowstone_base::refusal::Refusal;
+use flowstone_log::windows::headers;
+use flowstone_runtime::offload;
+use flowstone_store::record_at;
+use flowstone_tiering::RemoteSegment;
+use flowstone_types::{LeaderEpoch, Offset, Timestamp};
+
+use super::batches::Bookmark;
+use super::source::{BLOCK_BYTES_MAX, Content, Item, Source};
+use super::{ConsumerId, ahead};
+use crate::{RemoteError, RemoteLog};
+
+/// The offset and the timestamp of a record, and the epoch of its batch.
+type Hit = (Offset, Timestamp, LeaderEpoch);
+
+/// How many bytes of batches are looked at together.
+const STEP_BYTES: usize = BLOCK_BYTES_MAX as usize / 4;
+/// How much a search reads ahead once its first step has found nothing.
+const SCAN_AHEAD_BYTES: u64 = 8 * BLOCK_BYTES_MAX;
+
+impl RemoteLog {
+    /// The first record at or after `timestamp`, below the offset `below`.
+    pub async fn offset_for_timestamp(
+        self: &Rc<Self>,
+        timestamp: Timestamp,
+        below: Offset,
+        consumer: ConsumerId,
+    ) -> Result<Option<Hit>, Refusal> {
+        let (share, mut at) = (&self.tier.reads.consumer(consumer).memory, Offset::ZERO);
+        loop {
+            let remote = self.remote_offsets(at)?;
+            at = remote.start;
+            if at >= below {
+                return Ok(None);
+            }
+            if remote.is_empty() {
+                let log = self.log()?;
+                let found = log.offset_for_timestamp(timestamp, below).await?;
+                if log.local_start() <= at {
+                    return Ok(found);
+                }
+                continue;
+            }
+            let search = async {
+                for (segment, offsets) in self.next_segments(at..remote.end.min(below)).await? {
+                    if segment.largest_timestamp >= timestamp {
+                        let source = Source::open(self, segment).await?;
+                        if let Some(hit) =
+                            source.first_at(timestamp, offsets.clone(), share).await?
+                        {
+                            return Ok(Some(hit));
+                        }
+                    }
+                    at = offsets.end;
+                }
+                Ok(None)
+            };
+            let found = search.await;
+            if let Some(hit) = self.unless_deleted(at, found)?.flatten() {
+                return Ok(Some(hit));
+            }
+        }
+    }
+
+    /// The largest timestamp of a record.
+    pub async fn largest_timestamp(
+        self: &Rc<Self>,
+        consumer: ConsumerId,
+    ) -> Result<Option<Timestamp>, Refusal> {
+        let (share, mut at) = (&self.tier.reads.consumer(consumer).memory, Offset::ZERO);
+        // The local segments come first, because they become remote and never return.
+        let mut largest = self.log()?.largest_timestamp().await?;
+        loop {
+            let remote = self.remote_offsets(at)?;
+            if remote.is_empty() {
+                return Ok(largest);
+            }
+            let search = async {
+                let (mut segments, mut largest) =
+                    (self.next_segments(remote.clone()).await?, largest);
+                let end = segments.last().map_or(remote.end, |it| it.1.end);
+                segments.sort_by_key(|it| it.0.largest_timestamp);
+                while let Some((segment, offsets)) =
+                    segments.pop_if(|it| Some(it.0.largest_timestamp) > largest)
+                {
+                    let source = Source::open(self, segment).await?;
+                    largest = largest.max(source.largest_in(offsets, share).await?);
+                }
+                Ok((end, largest))
+            };
+            if let Some(found) = self.unless_deleted(remote.start, search.await)? {
+                (at, largest) = found;
+            }
+        }
+    }
+
+    /// The offsets from `from` on that are only in the store.
+    fn remote_offsets(&self, from: Offset) -> Result<Range<Offset>, RemoteError> {
+        self.log().map(|log| from.max(log.log_start())..log.local_start())
+    }
+
+    /// Segments for the first of `offsets`, each with the offsets for which it counts.
+    async fn next_segments(
+        self: &Rc<Self>,
+        mut offsets: Range<Offset>,
+    ) -> Result<Vec<(RemoteSegment, Range<Offset>)>, RemoteError> {
+        let segments =
+            Box::pin(self.segments_from(offsets.start)).await?.into_iter().map(|segment| {
+                (
+                    segment,
+                    std::mem::replace(&mut offsets.start, segment.end)
+                        ..segment.end.min(offsets.end),
+                )
+            });
+        Ok(segments.filter(|it| !it.1.is_empty()).collect())
+    }
+
+    /// `None` if the log start offset has passed `at` during the search, which must then be repeated.
+    fn unless_deleted<T>(
+        &self,
+        at: Offset,
+        found: Result<T, RemoteError>,
+    ) -> Result<Option<T>, RemoteError> {
+        if at < self.log()?.log_start() {
+            return Ok(None);
+        }
+        found.map(Some).inspect_err(|error| self.report_read(at, error))
+    }
+}
+
+impl Source {
+    async fn first_at(
+        &self,
+        timestamp: Timestamp,
+        offsets: Range<Offset>,
+        share: &Rc<Budget>,
+    ) -> Result<Option<Hit>, RemoteError> {
+        let floor = |content: &Content| match content {
+            Content::Times(index) => Some(index.floor(timestamp)),
+            _ => None,
+        };
+        let (start, mut bookmark) = (offsets.start, None);
+        let mut from = start.max(self.with_index(Item::Times, share, floor).await?);
+        while from < offsets.end
+            && let Some(batches) =
+                self.batches(from..offsets.end, STEP_BYTES, bookmark, share).await?
+        {
+            let parts = batches.parts.clone();
+            // Beside the shard: a batch may inflate to gigabytes.
+            let found =
+                offload(move || record_at(&Bytes::from(parts.concat()), timestamp, start)).await;
+            if let Ok(hit) = found.ok_or_else(|| self.damage_at(batches.position))? {
+                return Ok(Some(hit));
+            }
+            (from, bookmark) = self.scan_on(batches.end);
+        }
+        Ok(None)
+    }
+
+    /// Where the next step begins.
+    fn scan_on(&self, end: Bookmark) -> (Offset, Option<Bookmark>) {
+        ahead::begin(self, end.position..end.position + SCAN_AHEAD_BYTES, false);
+        (end.next, Some(end))
+    }
+
+    /// The manifest's timestamp may be that of a deleted record, of a lost history, or of a batch without records.
+    async fn largest_in(
+        &self,
+        mut offsets: Range<Offset>,
+        share: &Rc<Budget>,
+    ) -> Result<Option<Timestamp>, RemoteError> {
+        if let Some(hit) =
+            self.first_at(self.segment.largest_timestamp, offsets.clone(), share).await?
+        {
+            return Ok(Some(hit.1).filter(|it| *it > Timestamp::NONE));
+        }
+        let (mut largest, mut bookmark) = (None, None);
+        while !offsets.is_empty()
+            && let Some(batches) =
+                self.batches(offsets.clone(), STEP_BYTES, bookmark, share).await?
+        {
+            let with_records = headers(&batches.parts).filter(|it| it.1.count > 0);
+            largest = largest.max(with_records.map(|it| it.1.max_timestamp).max());
+            (offsets.start, bookmark) = self.scan_on(batches.end);
+        }
+        Ok(largest.filter(|it| *it > Timestamp::NONE))
+    }
+}
