@@ -318,13 +318,9 @@ impl Journal {
         }
     }
 
-    async fn write_zeros(&self, file: &File, from: u64, to: u64) -> io::Result<()> {
-        let step = to.saturating_sub(from).min(ZERO_STEP_BYTES) as usize;
-        let mut zeros = Buffer::with_capacity(step);
-        zeros.extend_with_zeros(step);
-        let zeros = zeros.freeze();
+    async fn write_zeros(&self, file: &File, zeros: &Bytes, from: u64, to: u64) -> io::Result<()> {
         for at in (from..to).step_by(ZERO_STEP_BYTES as usize) {
-            let pages = zeros.slice(..step.min((to - at) as usize));
+            let pages = zeros.slice(..ZERO_STEP_BYTES.min(to - at) as usize);
             self.dir.drive().write_in_steps(file, pages, at).await?;
         }
         Ok(())
@@ -444,7 +440,8 @@ impl Journal {
         // Behind the new first frame, which makes the old frames void: a gap among them would look like damage.
         if let (Ok(generation), Some(to)) = (&begun, erase_to) {
             let generation = *generation;
-            begun = self.write_zeros(&file, PAGE_BYTES as u64, to).await.map(|()| generation);
+            begun =
+                self.write_zeros(&file, &zeros(), PAGE_BYTES as u64, to).await.map(|()| generation);
         }
         self.changed.notify_all();
         let mut books = self.books.borrow_mut();
@@ -505,6 +502,13 @@ impl Books {
         };
         self.files.iter().enumerate().map(used).sum::<u64>() > self.bytes() / 2
     }
+}
+
+/// The zeros of one write.
+fn zeros() -> Bytes {
+    let mut zeros = Buffer::with_capacity(ZERO_STEP_BYTES as usize);
+    zeros.extend_with_zeros(ZERO_STEP_BYTES as usize);
+    zeros.freeze()
 }
 
 /// Whether the disk was only full, or the system short of something.

@@ -16,7 +16,7 @@ use flowstone_runtime::{
     File, OpenOptions, PAGE_BYTES, deadline, fs, now, random_u64, shard_count, shard_index, spawn,
 };
 
-use super::{Journal, JournalFile, PREPARE_RETRY, ZERO_STEP_BYTES, begin, remove};
+use super::{Journal, JournalFile, PREPARE_RETRY, ZERO_STEP_BYTES, begin, remove, zeros};
 use crate::dir::lock;
 
 /// Zeros are written this many times as fast as frames. The journal doubles when half of it is left, so 2 would be just in time.
@@ -84,25 +84,25 @@ impl Journal {
             direct: self.direct_io,
             ..OpenOptions::default()
         };
-        let zeros = File::open(path, options).await?;
-        zeros.allocate(0, bytes).await.or_else(|error| match error.kind() {
+        let file = File::open(path, options).await?;
+        file.allocate(0, bytes).await.or_else(|error| match error.kind() {
             io::ErrorKind::Unsupported => Ok(()),
             _ => Err(error),
         })?;
-        let appended = self.books.borrow().appended_bytes;
+        let (zeros, appended) = (zeros(), self.books.borrow().appended_bytes);
         for from in (0..bytes).step_by(ZERO_STEP_BYTES as usize) {
             self.pause_until_appended(appended + from / ZEROS_FACTOR).await;
             if self.books.borrow().closed {
                 return Ok(None);
             }
             let to = bytes.min(from + ZERO_STEP_BYTES);
-            self.write_zeros(&zeros, from, to).await?;
+            self.write_zeros(&file, &zeros, from, to).await?;
             self.prepared_bytes.update(|prepared| prepared + to - from);
             if to == bytes || to.is_multiple_of(UNFLUSHED_BYTES_MAX) {
-                zeros.sync().await?;
+                file.sync().await?;
             }
         }
-        drop(zeros);
+        drop(file);
         fs::sync_dir(self.dir()).await?;
         let file = File::open(path, OpenOptions { dsync: true, ..options }).await?;
         Ok(Some(JournalFile {
