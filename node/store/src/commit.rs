@@ -273,6 +273,7 @@ impl Committer {
             Route::Journal => self.through_journal(members, files_at_once).await,
             Route::Segments => self.in_segments(members, files_at_once).await,
         }
+        shard.shrink_cache();
         self.running[lane].set(None);
         let ended = now();
         let nanos = ended.since(began).as_nanos() as u64;

@@ -69,30 +69,28 @@ impl Run {
     /// Copies batches into pages, stamped with their offsets and epochs. `before` is what the first
     /// page holds in front of `start`. The zeros at the end make sure that recovery finds nothing
     /// behind the last batch, whatever the disk held there.
-    pub fn build(
+    pub fn build<'a>(
         segment: Offset,
         start: u64,
         before: &[u8],
-        batches: &[Waiting],
+        batches: impl Iterator<Item = &'a Waiting> + Clone,
         tail: &Tail,
     ) -> Self {
-        let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
-            unreachable!("a write has something to write");
-        };
-        let bytes = before.len() + batches.iter().map(|batch| batch.bytes.len()).sum::<usize>();
-        let mut pages = tail.buffer(bytes);
+        let first = batches.clone().next().expect("a write has something to write").begins;
+        let bytes = before.len() + batches.clone().map(|batch| batch.bytes.len()).sum::<usize>();
+        let (mut pages, mut next) = (tail.buffer(bytes), first);
         pages.extend_from_slice(before);
         for batch in batches {
             let at = pages.len();
             pages.extend_from_slice(&batch.bytes);
             flowstone_batch::stamp(&mut pages[at..], batch.base, batch.epoch);
+            next = batch.last.plus(1);
         }
         pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
         let pages_at = start - before.len() as u64;
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
-        let (first, next) = (first.begins, last.last.plus(1));
-        let end = pages_at + bytes as u64;
-        Self { segment, first, next, start, end, pages_at, pages: pages.freeze(), built: now() }
+        let (end, built) = (pages_at + bytes as u64, turn_began());
+        Self { segment, first, next, start, end, pages_at, pages: pages.freeze(), built }
     }
 
     /// The run's batches.

@@ -80,12 +80,17 @@ impl Tails {
 impl Shard {
     /// Notes that a log's tail has changed and holds `memory` bytes.
     pub fn tail_used(&self, log: u64, memory: usize) {
+        self.count_tail(log, memory);
+        self.shrink_cache();
+    }
+
+    /// The same, but nothing is evicted yet.
+    pub fn count_tail(&self, log: u64, memory: usize) {
         let rank = self.logs.borrow().get(&log).and_then(|Log(inner)| {
             let tail = &inner.state.borrow().tail;
             Some((if tail.is_read() { Class::Read } else { Class::Unread }, tail.oldest()?))
         });
         self.tails.borrow_mut().set(log, rank, memory);
-        self.shrink_cache();
     }
 
     /// Evicts runs while the tails take more than `room`.

@@ -59,16 +59,12 @@ impl State {
         if count == 0 { Next::Nothing } else { Next::Batches(count, bytes) }
     }
 
-    /// Takes `count` batches that [`State::next`] saw; fewer where the log was given up meanwhile.
-    fn take(&mut self, count: usize) -> Vec<Waiting> {
-        let mut batches = Vec::with_capacity(count);
-        while batches.len() < count
-            && let Some(Pending::Batch(_)) = self.pending.front()
-            && let Some(Pending::Batch(batch)) = self.pending.pop_front()
-        {
-            batches.push(batch);
-        }
-        batches
+    /// The `count` batches that [`State::next`] saw; fewer where the log was given up meanwhile.
+    fn batches(&self, count: usize) -> impl Iterator<Item = &Waiting> + Clone {
+        self.pending.iter().take(count).map_while(|pending| match pending {
+            Pending::Batch(batch) => Some(batch),
+            Pending::Seal(_) | Pending::Move(_) => None,
+        })
     }
 
     /// Bytes that are built and not in their segment.
@@ -124,8 +120,7 @@ impl Inner {
             return None;
         }
         let before = state.page_in_memory()?;
-        let batches = state.take(count);
-        Some(self.built(&mut state, &before, &batches))
+        Some(self.built(&mut state, &before, count))
     }
 
     /// Builds the pages of what waits, at most one write's worth; ends segments that come before it.
@@ -151,15 +146,17 @@ impl Inner {
                 None => self.read_page().await?,
             };
             let mut state = self.state.borrow_mut();
-            let batches = state.take(count);
-            if !batches.is_empty() {
-                return Ok(Some(self.built(&mut state, &before, &batches)));
+            let count = state.batches(count).count();
+            if count > 0 {
+                return Ok(Some(self.built(&mut state, &before, count)));
             }
         }
     }
 
-    fn built(&self, state: &mut State, before: &[u8], batches: &[Waiting]) -> Run {
+    fn built(&self, state: &mut State, before: &[u8], count: usize) -> Run {
+        let batches = state.batches(count);
         let run = Run::build(state.writer.base, state.writer.built, before, batches, &state.tail);
+        state.pending.drain(..count);
         // What was appended before the disk was full is in no room any more.
         let bytes = run.len().min(state.room_waiting);
         state.room_waiting -= bytes;

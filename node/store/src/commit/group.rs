@@ -178,7 +178,7 @@ impl Committer {
         let is_chosen = self.router.borrow_mut().took(route, bytes);
         let diverted = u64::from(is_chosen && route == Route::Segments);
         *self.stats.borrow_mut() += CommitStats { bytes, diverted, ..CommitStats::default() };
-        log.shard.tail_used(log.id, memory);
+        log.shard.count_tail(log.id, memory);
         if has_more {
             log.queue();
         }

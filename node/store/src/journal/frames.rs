@@ -86,9 +86,8 @@ pub(super) fn frame(pieces: &[Piece], stamp: Stamp, parts: &mut Vec<Bytes>) {
         let content = Content { bytes, checksum: piece.checksum, end };
         piece.place().write_head(&content, |part| head.extend_from_slice(part));
     }
-    let (small, large): (Vec<_>, Vec<_>) =
-        pieces.iter().map(|piece| &piece.run).partition(|run| run.len() < PAGED_BYTES_MIN);
-    for run in small {
+    let runs = || pieces.iter().map(|piece| &piece.run);
+    for run in runs().filter(|run| run.len() < PAGED_BYTES_MIN) {
         head.extend_from_slice(run.batches());
     }
     head.extend_with_zeros(padded);
@@ -99,7 +98,7 @@ pub(super) fn frame(pieces: &[Piece], stamp: Stamp, parts: &mut Vec<Bytes>) {
         pieces.len() as u32,
     );
     parts.push(head.freeze());
-    parts.extend(large.into_iter().map(|run| run.pages.clone()));
+    parts.extend(runs().filter(|run| run.len() >= PAGED_BYTES_MIN).map(|run| run.pages.clone()));
 }
 
 impl Piece {
