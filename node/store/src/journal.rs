@@ -2,7 +2,7 @@
 //!
 //! A group of thirty small batches for sixteen logs costs sixteen writes and sixteen flushes in their segments,
 //! and one write here. The segments are written later, in large pieces. The files take turns. When half of the journal
-//! is used, it gets another file (`journal/growth.rs`), or its full files are emptied.
+//! is used, it gets another file (`journal/growth.rs`), or its full files are emptied (`journal/settle.rs`).
 //!
 //! Invariants:
 //! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
@@ -18,6 +18,7 @@ mod erase;
 mod frames;
 mod growth;
 pub(crate) mod pieces;
+mod settle;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -40,7 +41,6 @@ use crate::error::{Action, StorageError, is_exhausted, out_of_space};
 use crate::keep::keep_of;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
-use crate::write_back::settle_all;
 use erase::Erasure;
 use frames::{frame, framed_bytes, split};
 
@@ -73,6 +73,8 @@ pub(crate) struct Journal {
     dir_bytes_max: u64,
     /// Held while the logs of a file are flushed. Most logs of the next file then need no flush.
     settling: Semaphore,
+    /// Held while the last frame of a use is written. The next use must not begin before that write has ended.
+    ending: Semaphore,
     prepared_bytes: Cell<u64>,
     books: RefCell<Books>,
     changed: Notify,
@@ -121,6 +123,8 @@ struct JournalFile {
     /// The oldest segment of each log that a frame of this use may name, also one whose write failed.
     oldest_segments: BTreeMap<u64, Offset>,
     emptying: bool,
+    /// A task waits until it is empty.
+    is_awaited: bool,
 }
 
 impl Journal {
@@ -131,6 +135,7 @@ impl Journal {
             direct_io,
             dir_bytes_max,
             settling: Semaphore::new(1),
+            ending: Semaphore::new(1),
             prepared_bytes: Cell::new(0),
             books: RefCell::default(),
             changed: Notify::new(),
@@ -293,6 +298,7 @@ impl Journal {
                 return Err(StorageError::Closed);
             }
             for at in naming {
+                self.books.borrow_mut().files[at].is_awaited = true;
                 self.empty_soon(at);
             }
             deadline(now().after(EMPTY_RETRY), changed).await;
@@ -339,7 +345,7 @@ impl Journal {
 
     /// Adds an empty frame to a file that the commits have left. Without it, damage to its last append would look like a torn write.
     async fn end_use(self: Rc<Self>, at: usize, generation: u64) {
-        let _settling = self.settling.acquire().await; // The next use must not begin before this write has ended.
+        let _ending = self.ending.acquire().await;
         let mut parts = Vec::new();
         let (file, position) = match self.books.borrow_mut().files.get_mut(at) {
             Some(file) if file.generation == generation && !file.emptying => {
@@ -381,14 +387,11 @@ impl Journal {
                     Some(file) => file.logs.values().cloned().collect(),
                     None => return, // Closed.
                 };
-                let settling = journal.settling.acquire().await;
-                let settled = settle_all(&logs).await;
-                drop(settling);
+                let left = journal.settle(logs).await;
+                drop(journal.ending.acquire().await);
                 if journal.books.borrow().closed {
                     return;
                 }
-                let left = logs.iter().zip(settled).filter(|(_, settled)| settled.is_err());
-                let left: Vec<&Rc<Inner>> = left.map(|((log, _), _)| log).collect();
                 let is_empty = left.is_empty() || journal.set_aside(at, &left).await;
                 if is_empty && journal.use_again(at).await {
                     sleep(pause).await;
@@ -404,14 +407,14 @@ impl Journal {
 
     /// Moves what a file has of logs that are offline, each alone, to a file for the next start: others wait for this one to be
     /// empty. Returns `false` where that cannot be done now.
-    async fn set_aside(&self, at: usize, logs: &[&Rc<Inner>]) -> bool {
-        let is_offline = |log: &&Rc<Inner>| matches!(log.state.borrow().health, Health::Failed(_));
+    async fn set_aside(&self, at: usize, logs: &[Rc<Inner>]) -> bool {
+        let is_offline = |log: &Rc<Inner>| matches!(log.state.borrow().health, Health::Failed(_));
         if self.dir.failure().is_some() || !logs.iter().all(is_offline) {
             return false;
         }
         let path = self.books.borrow().files.get(at).map(|file| file.path.clone());
         let Some(path) = path else { return false }; // Closed.
-        let name = |log: &&Rc<Inner>| {
+        let name = |log: &Rc<Inner>| {
             let PartitionId { topic, index } = log.partition;
             (log.topic.to_string(), index, topic)
         };
@@ -449,7 +452,7 @@ impl Journal {
             (Ok(generation), Some(file)) => {
                 file.logs.clear();
                 file.oldest_segments.clear();
-                (file.generation, file.frames) = (generation, 1);
+                (file.generation, file.frames, file.is_awaited) = (generation, 1, false);
                 file.position = PAGE_BYTES as u64;
                 if erase_to.is_some() {
                     (file.used, file.is_to_erase) = (file.position, false);

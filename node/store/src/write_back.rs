@@ -9,19 +9,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use flowstone_log::Activity;
-use flowstone_log::scheduling::Class;
 use flowstone_runtime::spawn;
-use flowstone_types::Offset;
 
-use crate::error::StorageError;
-use crate::gather::gather;
 use crate::log::Inner;
 use crate::store::Shard;
 
 /// Logs of one log directory that are written back at once.
 const LOGS_AT_ONCE: usize = 16;
-/// Bytes from which on no further log is added to those that are written at once to empty a journal file.
-const SETTLE_BYTES_AT_ONCE: u64 = 1 << 20;
 /// Write-back begins when unwritten batches take one in so many bytes of the store's memory.
 const UNWRITTEN_SHARE: usize = 8;
 
@@ -94,32 +88,6 @@ impl WriteBack {
         log.state.borrow_mut().write_back.journaled = false;
         Some(log)
     }
-}
-
-/// Has each log flushed in its segment up to its offset, a few at a time. Returns the outcomes in the same order.
-pub async fn settle_all(logs: &[(Rc<Inner>, Offset)]) -> Vec<Result<(), StorageError>> {
-    let mut outcomes = Vec::with_capacity(logs.len());
-    while outcomes.len() < logs.len() {
-        let mut bytes = 0;
-        let fits = |(log, _): &&(Rc<Inner>, Offset)| {
-            let fits = bytes < SETTLE_BYTES_AT_ONCE;
-            bytes += log.state.borrow().unwritten_bytes();
-            fits
-        };
-        let next = logs[outcomes.len()..].iter().take(LOGS_AT_ONCE).take_while(fits);
-        let next: Vec<_> = next.cloned().collect();
-        outcomes.extend(gather(next, |(log, end)| settle_in_turn(log, end)).await);
-    }
-    outcomes
-}
-
-async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Result<(), StorageError> {
-    if log.state.borrow().ends.flushed() >= end {
-        return Ok(());
-    }
-    let bytes = log.state.borrow().unwritten_bytes() as usize;
-    let turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
-    turn.run(log.clone().settle(end)).await
 }
 
 /// Starts to write what is journaled to its segment.

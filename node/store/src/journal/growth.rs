@@ -117,6 +117,7 @@ impl Journal {
             logs: BTreeMap::new(),
             oldest_segments: BTreeMap::new(),
             emptying: false,
+            is_awaited: false,
         }))
     }
 

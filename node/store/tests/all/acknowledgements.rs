@@ -83,6 +83,55 @@ fn a_light_load_reuses_a_small_journal() {
 }
 
 #[test]
+fn a_flush_that_hangs_keeps_only_its_own_file_of_the_journal() {
+    live_in(1, |control, machine| async move {
+        let (_dir, store) = store_in(Path::new(DATA)).await;
+        let stuck = open_at(&store, "stuck", 0, LogConfig::default()).await;
+        let log = open(&store, LogConfig::default()).await;
+        while store.usage().commits.journaled == 0 {
+            commit(&stuck, 10).await;
+        }
+        control.hang(machine, "stuck-0/");
+        for _ in 0..2_000 {
+            commit(&log, 10).await;
+            sleep(PAUSE).await;
+        }
+        // The whole journal takes 1,024 commits.
+        assert!(store.usage().commits.journaled >= 1_900, "{:?}", store.usage().commits);
+    });
+}
+
+#[test]
+fn the_logs_of_a_journal_file_are_flushed_one_after_each_commit() {
+    live_in(1, |control, machine| async move {
+        let (_dir, store) = store_with(Path::new(DATA), |it| it.journal_bytes = 1 << 20).await;
+        let latency = (PAUSE / 100, PAUSE / 100);
+        control.set_disk_faults(machine, DiskFaults { latency, ..DiskFaults::default() });
+        let (busy, mut segments) = (open(&store, LogConfig::default()).await, Vec::new());
+        while store.usage().commits.journaled == 0 {
+            commit(&busy, 10).await;
+        }
+        for index in 0..4 {
+            let log = open_at(&store, "quiet", index, LogConfig::default()).await;
+            commit(&log, 10).await;
+            segments.push(log.0.path().join("00000000000000000000.log"));
+        }
+        let mut counts = Vec::new();
+        for _ in 0..300 {
+            commit(&busy, 10).await;
+            sleep(PAUSE / 5).await;
+            let mut written = 0;
+            for path in &segments {
+                written += usize::from(fs::read(path).await.unwrap()[..64] != [0; 64]);
+            }
+            counts.push(written);
+        }
+        counts.dedup();
+        assert_eq!(counts, [0, 1, 2, 3, 4]);
+    });
+}
+
+#[test]
 fn the_only_busy_shard_of_64_flushes_no_segment_for_its_journal() {
     let world = World::new(1);
     let (control, machine) = (world.control(), world.machine("node"));

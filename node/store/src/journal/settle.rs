@@ -1,0 +1,98 @@
+//! Flushes the logs of a journal file in their segments, so that the file can be used again.
+//!
+//! Many flushes at once would delay a commit by milliseconds. So they follow the commits: at least one log after each, and more
+//! if the journal fills quickly. A flush that hangs keeps only the files that name its log.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_log::scheduling::Class;
+use flowstone_runtime::local::{Semaphore, oneshot};
+use flowstone_runtime::{deadline, now, spawn};
+use flowstone_types::Offset;
+
+use super::Journal;
+use crate::gather::gather;
+use crate::log::Inner;
+
+/// The most logs of one step, and the bytes from which on it takes no further log.
+const STEP_LOGS_MAX: usize = 16;
+const STEP_BYTES: u64 = 1 << 20;
+/// A step that takes longer goes on beside the next ones.
+const STEP_PATIENCE: Duration = Duration::from_millis(500);
+const STEPS_AT_ONCE: usize = 4;
+/// Without a commit for this long, a full step begins.
+const PAUSE_MAX: Duration = Duration::from_millis(10);
+/// All logs are due once one in this many bytes of the journal has been appended.
+const DUE_SHARE: u64 = 16;
+
+impl Journal {
+    /// Has each log flushed up to its offset. Returns the logs for which that has failed.
+    pub(super) async fn settle(&self, logs: Vec<(Rc<Inner>, Offset)>) -> Vec<Rc<Inner>> {
+        let settling = self.settling.acquire().await;
+        let (count, appended) = (logs.len(), self.books.borrow().appended_bytes);
+        let mut logs = logs.into_iter().filter(|(log, end)| !is_settled(log, *end)).peekable();
+        let places = Semaphore::new(STEPS_AT_ONCE);
+        let (mut begun, mut late, mut failed) = (0, Vec::new(), Vec::new());
+        while logs.peek().is_some() {
+            let place = places.acquire().await;
+            let due = self.next_due(count, appended).await.saturating_sub(begun);
+            let (mut step, mut bytes) = (Vec::new(), 0);
+            while step.len() < due.clamp(1, STEP_LOGS_MAX)
+                && bytes < STEP_BYTES
+                && let Some((log, end)) = logs.next()
+            {
+                bytes += log.state.borrow().unwritten_bytes();
+                step.push((log, end));
+            }
+            begun += step.len();
+            let (done, ended) = oneshot();
+            spawn(async move {
+                let _ = done.send(gather(step, |(log, end)| settle_in_turn(log, end)).await);
+                drop(place);
+            });
+            let mut ended = Box::pin(async { ended.await.expect("a step tells its end") });
+            match deadline(now().after(STEP_PATIENCE), ended.as_mut()).await {
+                Some(logs) => failed.extend(logs.into_iter().flatten()),
+                None => late.push(ended),
+            }
+        }
+        drop(settling);
+        for ended in late {
+            failed.extend(ended.await.into_iter().flatten());
+        }
+        failed
+    }
+
+    /// Waits for the end of a commit. Returns how many of `count` logs are due, if the first was due at `appended` bytes.
+    async fn next_due(&self, count: usize, appended: u64) -> usize {
+        let is_urgent = {
+            let books = self.books.borrow();
+            !books.had_room || books.files.iter().any(|file| file.is_awaited)
+        };
+        let due = || {
+            let books = self.books.borrow();
+            let bytes = (books.bytes() / DUE_SHARE).max(1);
+            (count as u64 * (books.appended_bytes - appended).min(bytes) / bytes) as usize
+        };
+        if is_urgent || due() == count {
+            return count;
+        }
+        deadline(now().after(PAUSE_MAX), self.changed.notified()).await.map_or(count, |()| due())
+    }
+}
+
+fn is_settled(log: &Inner, end: Offset) -> bool {
+    log.state.borrow().ends.flushed() >= end
+}
+
+/// Returns the log if it has failed.
+async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Option<Rc<Inner>> {
+    if is_settled(&log, end) {
+        return None;
+    }
+    let bytes = log.state.borrow().unwritten_bytes() as usize;
+    let turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
+    let settled = turn.run(log.clone().settle(end)).await;
+    settled.is_err().then_some(log)
+}
