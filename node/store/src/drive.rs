@@ -1,6 +1,6 @@
-//! Makes the tasks of all shards wait for a log directory's drive, as `flowstone_log::scheduling` decides.
+//! Makes the tasks of all shards wait for a log directory's drive, as `flowstone_log::scheduling` and `flowstone_log::pacing` decide.
 //!
-//! A commit takes no lock here. It only tells its bytes.
+//! A commit waits for no lock here. It only tells its bytes and its time.
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::scheduling::{Class, Commits, Scheduler, Ticket};
-use flowstone_runtime::{File, Mailer, deadline, mailbox, now};
+use flowstone_log::pacing::{Pacer, Work};
+use flowstone_log::scheduling::{Class, Commits, REQUEST_BYTES_MIN, Scheduler, Ticket};
+use flowstone_runtime::{File, Mailer, deadline, mailbox, now, sleep_until, turn_began};
+use flowstone_types::Instant;
 
 use crate::dir::lock;
 
@@ -17,11 +19,14 @@ use crate::dir::lock;
 const COMMITS_EXPECTED_FOR: Duration = Duration::from_millis(200);
 /// A request counts as in flight for at most this long. One that hangs, as on a bad sector, must not stop those of other logs.
 const TURN_MAX: Duration = Duration::from_millis(500);
+/// Requests that are in flight can extend a pause. A task follows that only so often, so that others cannot starve it.
+const PAUSES_MAX: usize = 2;
 
 /// The drive of one log directory.
 #[derive(Default)]
 pub(crate) struct Drive {
     scheduler: Mutex<Scheduler<Mailer<()>>>,
+    pacer: Mutex<Pacer>,
     commit_bytes: AtomicUsize,
     /// Until when commits are expected, on the monotonic clock.
     commits_until: AtomicU64,
@@ -30,16 +35,25 @@ pub(crate) struct Drive {
 
 /// A request counts as in flight until this is dropped.
 #[must_use]
-pub(crate) struct Turn<'a>(&'a Drive, Ticket);
+pub(crate) struct Turn<'a> {
+    drive: &'a Drive,
+    ticket: Ticket,
+    class: Class,
+    bytes: usize,
+}
 
-/// The same for a group commit of so many bytes.
+/// The same for a group commit.
 #[must_use]
-pub(crate) struct Committing<'a>(&'a Drive, usize);
+pub(crate) struct Committing<'a> {
+    drive: &'a Drive,
+    bytes: usize,
+    began: Instant,
+}
 
 impl Drive {
     pub fn commit(&self, bytes: usize) -> Committing<'_> {
         self.commit_bytes.fetch_add(bytes, Relaxed);
-        Committing(self, bytes)
+        Committing { drive: self, bytes, began: turn_began() }
     }
 
     /// Waits until a request of `bytes` may begin. Cancel-safe. With the turn, a task must not wait for another of its class.
@@ -50,11 +64,27 @@ impl Drive {
             admission = Some(mailbox);
             mailer
         };
-        let turn = Turn(self, lock(&self.scheduler).ask(class, bytes, self.commits(), wait));
+        let ticket = lock(&self.scheduler).ask(class, bytes, self.commits(), wait);
+        let turn = Turn { drive: self, ticket, class, bytes };
         if let Some(mut admission) = admission {
             admission.recv().await;
         }
+        for _ in 0..PAUSES_MAX {
+            let until = class.work().map(|work| lock(&self.pacer).paused_until(work));
+            let Some(until) = until.filter(|until| *until > turn_began()) else { break };
+            sleep_until(until).await;
+        }
         turn
+    }
+
+    /// Notes the end of a request, and returns the pause before the next one. Any thread may call it.
+    pub fn worked(&self, work: Work, bytes: usize, took: Duration) -> Duration {
+        if self.commits() == Commits::Idle {
+            return Duration::ZERO;
+        }
+        let (mut pacer, now) = (lock(&self.pacer), now());
+        pacer.worked(work, bytes.max(REQUEST_BYTES_MIN), now.before(took), now);
+        pacer.paused_until(work).since(now)
     }
 
     /// The size of a request of background work now: whole pages.
@@ -98,8 +128,11 @@ impl Drive {
 impl Turn<'_> {
     /// Performs the request. The turn ends with it, or after [`TURN_MAX`].
     pub async fn run<T>(self, request: impl Future<Output = T>) -> T {
-        let mut request = pin!(request);
-        if let Some(result) = deadline(now().after(TURN_MAX), request.as_mut()).await {
+        let (mut request, began) = (pin!(request), now());
+        if let Some(result) = deadline(began.after(TURN_MAX), request.as_mut()).await {
+            if let Some(work) = self.class.work() {
+                self.drive.worked(work, self.bytes, now().since(began));
+            }
             return result;
         }
         drop(self);
@@ -109,8 +142,8 @@ impl Turn<'_> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let drive = self.0;
-        lock(&drive.scheduler).end(&self.1);
+        let drive = self.drive;
+        lock(&drive.scheduler).end(&self.ticket);
         let admit = || lock(&drive.scheduler).admit(drive.commits());
         while let Some(waiter) = admit() {
             waiter.send(()).expect("a request is admitted once");
@@ -120,7 +153,11 @@ impl Drop for Turn<'_> {
 
 impl Drop for Committing<'_> {
     fn drop(&mut self) {
-        self.0.commits_until.store(now().after(COMMITS_EXPECTED_FOR).0, Relaxed);
-        self.0.commit_bytes.fetch_sub(self.1, Relaxed);
+        let (drive, now) = (self.drive, now());
+        drive.commits_until.store(now.after(COMMITS_EXPECTED_FOR).0, Relaxed);
+        drive.commit_bytes.fetch_sub(self.bytes, Relaxed);
+        if let Ok(mut pacer) = drive.pacer.try_lock() {
+            pacer.committed(self.bytes, self.began, now);
+        }
     }
 }

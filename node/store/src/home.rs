@@ -22,6 +22,7 @@ pub(crate) async fn create(
     topic: &str,
     index: i32,
     id: Uuid,
+    class: Class,
 ) -> Result<(), StorageError> {
     // A deleted partition of this name may have left offsets. With a log start above this log's end, recovery
     // would delete the log.
@@ -34,7 +35,7 @@ pub(crate) async fn create(
             fs::create_dir_all(path).await.map_err(StorageError::io(Action::Make, path))?;
             write_partition_metadata(path, id).await
         };
-        dir.drive().turn(Class::Background, 0).await.run(make).await
+        dir.drive().turn(class, 0).await.run(make).await
     };
     let made = made.await;
     if made.is_err() {

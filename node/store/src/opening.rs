@@ -10,6 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
+use flowstone_log::scheduling::Class;
 use flowstone_log::{Log as Core, Opened, names};
 use flowstone_runtime::local::{Permit, Semaphore, oneshot};
 use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
@@ -102,7 +103,7 @@ impl Store {
         let (shard, dir) = (&self.0, &self.0.config.dirs[at]);
         let LogSpec { topic, id, config, leader_epoch, whereabouts: _ } = spec;
         shard.committers[at].journal.release_deleted(id, || !shard.closed.get()).await?;
-        let _permit = shard.turn_to_open(at, id).await;
+        let (_permit, class) = shard.turn_to_open(at, id).await;
         if shard.closed.get() {
             return Err(StorageError::Closed);
         }
@@ -151,7 +152,7 @@ impl Store {
                 }
                 loaded?
             } else {
-                home::create(dir, &path, &topic, id.index, id.topic).await?;
+                home::create(dir, &path, &topic, id.index, id.topic, class).await?;
                 let (opened, writer) = (Opened::empty(wall_clock()), Writer::new(Offset::ZERO));
                 let (unstored, cleaned) = (Vec::new(), Checkpoint::default());
                 load::Loaded {
@@ -230,15 +231,15 @@ impl Store {
 }
 
 impl Shard {
-    /// Waits until a log may be opened in this log directory.
-    async fn turn_to_open(&self, at: usize, id: PartitionId) -> Permit {
+    /// Waits until a log may be opened in this log directory. Also returns how urgent that is.
+    async fn turn_to_open(&self, at: usize, id: PartitionId) -> (Permit, Class) {
         let disk = &self.disks[at];
         let (hurry, hurried) = oneshot();
         self.to_open.borrow_mut().insert(id, hurry);
-        let mut in_turn = pin!(disk.opening.acquire());
+        let mut in_turn = pin!(async { (disk.opening.acquire().await, Class::Background) });
         let mut first = pin!(async {
             hurried.await;
-            disk.opening_first.acquire().await
+            (disk.opening_first.acquire().await, Class::Flush)
         });
         let permit = poll_fn(|context| match in_turn.as_mut().poll(context) {
             Poll::Pending => first.as_mut().poll(context),

@@ -8,24 +8,37 @@
 
 use alloc::collections::BTreeMap;
 
+use crate::pacing::Work;
+
 /// Bytes in flight beside small commits: a quarter of a millisecond of an NVMe drive.
 const BESIDE_COMMITS_BYTES: usize = 1 << 20;
 /// Bytes in flight on a drive without commits.
 const ALONE_BYTES: usize = 32 << 20;
 /// A smaller request counts as this many bytes. That limits the number of requests.
-const REQUEST_BYTES_MIN: usize = 64 << 10;
+pub const REQUEST_BYTES_MIN: usize = 64 << 10;
 
 /// What a request is for, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
     /// A read that a response waits for.
     Fetch,
-    /// The write and flush of a segment, which frees space in the journal.
+    /// Work that later commits need: the flush of a segment, which frees space in the journal, or a partition that a write waits for.
     Flush,
     /// A read for a later response.
     ReadAhead,
     /// Compaction, moves, new partitions, and zeros for the journal.
     Background,
+}
+
+impl Class {
+    /// The kind of work with which it pauses. `None` if it never pauses.
+    pub const fn work(self) -> Option<Work> {
+        match self {
+            Self::Fetch | Self::ReadAhead => Some(Work::Read),
+            Self::Background => Some(Work::Background),
+            Self::Flush => None,
+        }
+    }
 }
 
 /// The shares of the classes while all of them wait.

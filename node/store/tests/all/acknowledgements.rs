@@ -1,5 +1,6 @@
 //! Other work of a log directory does not stand in front of an acknowledgement.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -174,6 +175,43 @@ fn the_shards_of_a_directory_share_its_checkpoints() {
         let trace = control.trace();
         let written = |name| trace.matches(&format!("-> {DATA}/{name}")).count();
         assert_eq!([names::HIGH_WATERMARKS, names::LOG_STARTS].map(written), [7, 1]);
+    });
+}
+
+/// The disk is ten times as slow beside the reader as it was before.
+#[test]
+fn a_replay_that_delays_commits_pauses() {
+    live_in(1, |control, machine| async move {
+        for (store, log) in shards(1).await {
+            for _ in 0..32 {
+                commit(&log, 500_000).await;
+            }
+            store.shutdown().await.unwrap();
+        }
+        let set_latency = |time| {
+            let faults = DiskFaults { latency: (time, time), ..DiskFaults::default() };
+            control.set_disk_faults(machine, faults);
+        };
+        let mut took = Vec::new();
+        for usual in [PAUSE, PAUSE / 10] {
+            set_latency(usual);
+            let shards = shards(2).await;
+            for _ in 0..100 {
+                commit(&shards[1].1, 10).await;
+            }
+            set_latency(PAUSE);
+            let (began, log, is_read) = (now(), shards[0].1.0.clone(), Rc::new(Cell::new(false)));
+            let done = is_read.clone();
+            spawn(async move { done.set(!read_all(&log, 1 << 20).await.is_empty()) });
+            while !is_read.get() {
+                commit(&shards[1].1, 10).await;
+            }
+            took.push(now().since(began));
+            for (store, _) in shards {
+                store.shutdown().await.unwrap();
+            }
+        }
+        assert!(took[1] > took[0] * 3 / 2 && took[1] < took[0] * 4, "{took:?}");
     });
 }
 
