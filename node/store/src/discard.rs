@@ -69,9 +69,10 @@ impl LogDir {
             }
         }
         self.sync().await?;
+        let dir = self.clone();
         spawn(async move {
             for path in retired {
-                if let Err(error) = fs::remove_dir_all(&path).await {
+                if let Err(error) = fs::remove_dir_in_steps(&path, dir.deletion_pause()).await {
                     warn!(path = %path.display(), %error, "deleted partition not removed: the next start removes it");
                 }
             }

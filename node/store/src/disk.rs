@@ -38,6 +38,8 @@ pub struct Disk {
     pub written_bytes: Cell<u64>,
     /// Files and directories to be removed, and when.
     pub retired: RefCell<Vec<(Instant, PathBuf)>>,
+    /// Held by the task that removes them.
+    pub removing: Semaphore,
     /// A task does its housekeeping now.
     pub is_kept: Cell<bool>,
     pub next_retention: Cell<Instant>,
@@ -68,6 +70,7 @@ impl Disk {
             write_back: WriteBack::default(),
             written_bytes: Cell::default(),
             retired: RefCell::default(),
+            removing: Semaphore::new(1),
             is_kept: Cell::default(),
             next_retention: Cell::default(),
             offloaded: RefCell::default(),

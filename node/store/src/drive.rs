@@ -10,10 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_log::pacing::{Pacer, Work};
 use flowstone_log::scheduling::{Class, Commits, REQUEST_BYTES_MIN, Scheduler, Ticket};
-use flowstone_runtime::{File, Mailer, deadline, mailbox, now, sleep_until, turn_began};
+use flowstone_runtime::{File, Mailer, deadline, fs, mailbox, now, sleep_until, turn_began};
 use flowstone_types::Instant;
 
-use crate::dir::lock;
+use crate::dir::{LogDir, lock};
 
 /// For this long after a commit, another one is expected.
 const COMMITS_EXPECTED_FOR: Duration = Duration::from_millis(200);
@@ -78,7 +78,7 @@ impl Drive {
     }
 
     /// Notes the end of a request, and returns the pause before the next one. Any thread may call it.
-    pub fn worked(&self, work: Work, bytes: usize, took: Duration) -> Duration {
+    fn worked(&self, work: Work, bytes: usize, took: Duration) -> Duration {
         if self.commits() == Commits::Idle {
             return Duration::ZERO;
         }
@@ -122,6 +122,14 @@ impl Drive {
             0 if now().0 >= self.commits_until.load(Relaxed) => Commits::Idle,
             bytes => Commits::Active(bytes),
         }
+    }
+}
+
+impl LogDir {
+    /// The pauses of a removal in this directory.
+    pub(crate) fn deletion_pause(&self) -> Box<fs::Pause> {
+        let dir = self.clone();
+        Box::new(move |bytes, took| dir.drive().worked(Work::Deletion, bytes, took))
     }
 }
 

@@ -13,6 +13,7 @@ use flowstone_runtime::{deadline, fs, now, spawn};
 use flowstone_types::{Instant, Timestamp};
 use tracing::warn;
 
+use crate::dir::LogDir;
 use crate::disk::Disk;
 use crate::log::Inner;
 use crate::store::Store;
@@ -64,11 +65,8 @@ impl Store {
     async fn keep(&self, at: usize, time: Timestamp) {
         let (shard, began) = (self.shard(), now());
         let disk = &shard.disks[at];
-        let journal = &shard.committers[at].journal;
-        if remove_retired(disk).await {
-            journal.segments_removed();
-        }
-        journal.erase_step();
+        self.remove_due(at).await;
+        shard.committers[at].journal.erase_step();
         if began >= disk.next_retention.get() {
             disk.next_retention.set(began.after(millis(shard.config.retention_check_ms)));
             self.retain_in(at, time).await;
@@ -83,6 +81,24 @@ impl Store {
         if shard.config.dirs[at].take_due_checkpoint(began) {
             self.checkpoint(at).await;
         }
+    }
+
+    /// Removes the files that are due. That can take hours, so checkpoints and retention wait for it only a while.
+    async fn remove_due(&self, at: usize) {
+        let disk = &self.shard().disks[at];
+        if disk.retired.borrow().is_empty() {
+            return;
+        }
+        let Some(removing) = disk.removing.try_acquire() else { return };
+        let store = self.clone();
+        spawn(async move {
+            let shard = store.shard();
+            if remove_retired(&shard.disks[at], &shard.config.dirs[at]).await {
+                shard.committers[at].journal.segments_removed();
+            }
+            drop(removing);
+        });
+        deadline(now().after(DISK_PATIENCE), disk.removing.acquire()).await;
     }
 
     /// Notes this shard's offsets if they are due, or if another shard is about to write the checkpoints.
@@ -121,7 +137,7 @@ impl Store {
 }
 
 /// Removes what was given up, once its time has come. Returns whether there was anything.
-async fn remove_retired(disk: &Disk) -> bool {
+async fn remove_retired(disk: &Disk, dir: &LogDir) -> bool {
     let began = now();
     let due: Vec<_> = disk.retired.borrow_mut().extract_if(.., |(at, _)| *at <= began).collect();
     let is_any = !due.is_empty();
@@ -129,8 +145,11 @@ async fn remove_retired(disk: &Disk) -> bool {
         let is_dir = path
             .extension()
             .is_none_or(|extension| extension.to_string_lossy().ends_with("-delete"));
-        let removed =
-            if is_dir { fs::remove_dir_all(&path).await } else { fs::remove_in_steps(&path).await };
+        let removed = if is_dir {
+            fs::remove_dir_in_steps(&path, dir.deletion_pause()).await
+        } else {
+            fs::remove_in_steps(&path, dir.deletion_pause()).await
+        };
         if let Err(error) = removed
             && error.kind() != ErrorKind::NotFound
         {

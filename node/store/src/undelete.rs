@@ -96,7 +96,7 @@ impl LogDir {
     /// Removes a kept log. After a failure, the next start finds what is left.
     pub async fn remove_kept(&self, id: PartitionId) -> Result<(), StorageError> {
         let Some(path) = self.kept().take(id) else { return Ok(()) };
-        match fs::remove_dir_all(&path).await {
+        match fs::remove_dir_in_steps(&path, self.deletion_pause()).await {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(StorageError::io(Action::Remove, &path)(error))
             }

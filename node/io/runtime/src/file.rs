@@ -127,7 +127,12 @@ pub struct Space {
 /// Creates, renames, removes and lists files and directories. Changes are durable only where the function says
 /// so.
 pub mod fs {
+    use std::time::Duration;
+
     use super::{Buffer, Bytes, DirEntry, File, OpenOptions, PAGE_BYTES, Path, Space, io, ring};
+
+    /// Gets the bytes and the time of a step of a removal, and returns the pause after it. It is called on another thread.
+    pub type Pause = dyn Fn(usize, Duration) -> Duration + Send;
 
     /// Creates a directory, and those above it.
     pub async fn create_dir_all(path: &Path) -> io::Result<()> {
@@ -146,13 +151,24 @@ pub mod fs {
 
     /// Removes a file, and frees its space in steps, so that flushes do not wait for all of it. A crash may bring a part of
     /// the file back.
-    pub async fn remove_in_steps(path: &Path) -> io::Result<()> {
-        world!(ring::fs::remove_in_steps(path).await, crate::sim::fs::remove_file(path).await)
+    pub async fn remove_in_steps(path: &Path, pause: Box<Pause>) -> io::Result<()> {
+        world!(
+            ring::fs::remove_in_steps(path, pause).await,
+            crate::sim::fs::remove_file(path).await
+        )
     }
 
     /// Removes a directory with everything in it, as [`remove_in_steps`] does.
+    pub async fn remove_dir_in_steps(path: &Path, pause: Box<Pause>) -> io::Result<()> {
+        world!(
+            ring::fs::remove_dir_in_steps(path, pause).await,
+            crate::sim::fs::remove_dir_all(path).await
+        )
+    }
+
+    /// The same without pauses.
     pub async fn remove_dir_all(path: &Path) -> io::Result<()> {
-        world!(ring::fs::remove_dir_all(path).await, crate::sim::fs::remove_dir_all(path).await)
+        remove_dir_in_steps(path, Box::new(|_, _| Duration::ZERO)).await
     }
 
     /// Puts the entries of a directory on stable storage.

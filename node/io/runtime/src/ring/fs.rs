@@ -10,6 +10,7 @@ use flowstone_types::Timestamp;
 
 use super::disks::{disk_of, disks};
 use super::unlink;
+use crate::file::fs::Pause;
 use crate::file::{DirEntry, Space};
 
 /// Runs `work` with its own copy of `path`.
@@ -34,12 +35,12 @@ pub(crate) async fn remove_file(path: &Path) -> io::Result<()> {
     at(path, |path| fs::remove_file(path)).await
 }
 
-pub(crate) async fn remove_in_steps(path: &Path) -> io::Result<()> {
-    at(path, unlink::file).await
+pub(crate) async fn remove_in_steps(path: &Path, pause: Box<Pause>) -> io::Result<()> {
+    at(path, move |path| unlink::file(path, &pause)).await
 }
 
-pub(crate) async fn remove_dir_all(path: &Path) -> io::Result<()> {
-    at(path, unlink::directory).await
+pub(crate) async fn remove_dir_in_steps(path: &Path, pause: Box<Pause>) -> io::Result<()> {
+    at(path, move |path| unlink::directory(path, &pause)).await
 }
 
 pub(crate) async fn sync_dir(path: &Path) -> io::Result<()> {

@@ -10,42 +10,52 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::Instant;
+
+use crate::file::fs::Pause;
 
 /// Bytes that are freed at a time.
 const STEP_BYTES: u64 = 2 << 20;
+/// The same after a pause.
+const PAUSED_STEP_BYTES: u64 = 512 << 10;
 /// From fcntl.h. The crate libc lacks it.
 const F_SETSIG: libc::c_int = 10;
 
 /// Removes a file. It does not follow a symbolic link.
-pub(super) fn file(path: &Path) -> io::Result<()> {
+pub(super) fn file(path: &Path, pause: &Pause) -> io::Result<()> {
     let status = fs::symlink_metadata(path)?;
     let is_large = status.is_file() && status.len() > STEP_BYTES;
     let open = || OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW).open(path).ok();
     let large = is_large.then(open).flatten();
     fs::remove_file(path)?;
     if let Some(file) = large {
-        let _ = shrink(&file); // After an error, closing the file frees the rest.
+        let _ = shrink(&file, pause); // After an error, closing the file frees the rest.
     }
     Ok(())
 }
 
 /// Removes a directory with everything in it. It does not follow a symbolic link.
-pub(super) fn directory(path: &Path) -> io::Result<()> {
+pub(super) fn directory(path: &Path, pause: &Pause) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir()
         && let Ok(entries) = fs::read_dir(path)
     {
         for entry in entries.flatten() {
-            let _ = file(&entry.path()); // The last step removes subdirectories, and reports what stays.
+            let _ = file(&entry.path(), pause); // The last step removes subdirectories, and reports what stays.
         }
     }
     fs::remove_dir_all(path)
 }
 
-fn shrink(file: &File) -> io::Result<()> {
+fn shrink(file: &File, pause: &Pause) -> io::Result<()> {
     let status = file.metadata()?;
     if status.nlink() == 0 && is_open_only_here(file) {
-        for steps in (0..status.len().div_ceil(STEP_BYTES)).rev() {
-            file.set_len(steps * STEP_BYTES)?;
+        let (mut len, mut step) = (status.len(), PAUSED_STEP_BYTES);
+        while len > 0 {
+            let (began, left) = (Instant::now(), (len - 1) / step * step);
+            file.set_len(left)?;
+            let rest = pause((len - left) as usize, began.elapsed());
+            std::thread::sleep(rest);
+            (len, step) = (left, if rest.is_zero() { STEP_BYTES } else { PAUSED_STEP_BYTES });
         }
     }
     Ok(())
@@ -85,12 +95,18 @@ mod tests {
         symlink(kept.join("target"), gone.join("symbolic")).unwrap();
         symlink(&kept, root.join("symbolic")).unwrap();
 
-        directory(&gone).unwrap();
-        directory(&root.join("symbolic")).unwrap();
+        let (freed, steps) = std::sync::mpsc::channel();
+        let pause = move |bytes: usize, _: std::time::Duration| {
+            freed.send(bytes >> 10).unwrap();
+            std::time::Duration::from_nanos((bytes > 1).into())
+        };
+        directory(&gone, &pause).unwrap();
+        assert_eq!(steps.try_iter().collect::<Vec<_>>(), [0, 2048, 512, 512, 512, 512]);
+        directory(&root.join("symbolic"), &pause).unwrap();
 
         assert_eq!(watched.map(|file| file.metadata().unwrap().len()), [0, BYTES, BYTES, BYTES]);
         assert_eq!([&root, &kept].map(|dir| fs::read_dir(dir).unwrap().count()), [1, 2]);
-        assert_eq!(file(&gone).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(file(&gone, &pause).unwrap_err().kind(), io::ErrorKind::NotFound);
         fs::remove_dir_all(&root).unwrap();
     }
 }
