@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -208,7 +209,7 @@ pub fn takeover(stage: &mut Stage) -> anyhow::Result<()> {
     ending::judge(stage, cluster, [load])
 }
 
-/// Measures an idle cluster and single writes, first with one topic and then with all. Then a broker is killed. Brokers have one
+/// Measures an idle cluster and single writes, with one topic, while the others are created, and with all. Then a broker is killed. Brokers have one
 /// shard each.
 pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
     let layout = Layout { voters: vec![1], ..Layout::separate() }.set("flowstone.shards", "1");
@@ -216,7 +217,14 @@ pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
     let (few, all) = (OF_TOPIC.min(stage.partitions()), stage.partitions());
     create(&mut cluster, 0..few)?;
     let (_, among_few) = idle_and_write(stage, &mut cluster, few)?;
-    create(&mut cluster, few..all)?;
+    let beside = write_beside_creation(stage, &mut cluster, few..all)?;
+    let beside = beside.as_secs_f64() / among_few.as_secs_f64();
+    stage.at_most("a write while partitions are created, as a multiple of one before", beside);
+    if beside > QUIET_TIMES_MAX {
+        stage.too_slow(format!(
+            "a write takes {beside:.1} times as long while partitions are created"
+        ));
+    }
     let (share, among_all) = idle_and_write(stage, &mut cluster, all)?;
     let times = among_all.as_secs_f64() / among_few.as_secs_f64();
     stage.count("partitions", all.into());
@@ -233,27 +241,64 @@ pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
     cluster.must_run()
 }
 
+/// A function that writes one record to the next of [`QUIET_WRITES`] partitions, and then pauses. It returns the time of the write.
+fn quiet_writer(
+    cluster: &mut Cluster,
+) -> anyhow::Result<impl FnMut(Duration) -> anyhow::Result<Duration> + use<>> {
+    let topic = admin::whole(cluster)?.remove("many-0").context("the first topic is gone")?;
+    let clients = cluster.broker_ids().into_iter().map(|id| Ok((id, admin::connect(cluster, id)?)));
+    let mut clients = clients.collect::<anyhow::Result<BTreeMap<_, _>>>()?;
+    let mut index = 0_usize;
+    Ok(move |pause: Duration| {
+        index = (index + 1) % QUIET_WRITES.min(topic.len());
+        let leader =
+            topic[index].leader.and_then(|id| clients.get_mut(&id)).context("no leader")?;
+        let began = Instant::now();
+        let code = produce(leader, "many-0", index as i32, plain_batch(&[b"quiet"]))?.code;
+        ensure!(code == ErrorCode::None, "many-0-{index}: {code}");
+        let took = began.elapsed();
+        sleep(pause);
+        Ok(took)
+    })
+}
+
+/// Creates these partitions. Returns the median time of a write to another partition meanwhile.
+fn write_beside_creation(
+    stage: &mut Stage,
+    cluster: &mut Cluster,
+    new: Range<u32>,
+) -> anyhow::Result<Duration> {
+    let (mut write, is_over) = (quiet_writer(cluster)?, AtomicBool::new(false));
+    let began = Instant::now();
+    let mut took = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut took = vec![write(QUIET_PAUSE)?];
+            while !is_over.load(Relaxed) {
+                took.push(write(QUIET_PAUSE)?);
+            }
+            anyhow::Ok(took)
+        });
+        let created = create(cluster, new);
+        is_over.store(true, Relaxed);
+        created.and(writer.join().expect("the writer returns its errors"))
+    })?;
+    took.sort_unstable();
+    let (all, median, longest) = (began.elapsed(), took[took.len() / 2], took[took.len() - 1]);
+    stage.say(&format!(
+        "created in {all:.1?}: a write takes {median:.1?}, the longest {longest:.1?}"
+    ));
+    Ok(median)
+}
+
 /// The share of a core that the busiest idle broker takes, and the median time of a write to a partition without traffic.
 fn idle_and_write(
     stage: &mut Stage,
     cluster: &mut Cluster,
     count: u32,
 ) -> anyhow::Result<(f64, Duration)> {
-    let topic = admin::whole(cluster)?.remove("many-0").context("the first topic is gone")?;
-    let ids = cluster.broker_ids();
-    let clients = ids.iter().map(|id| Ok((*id, admin::connect(cluster, *id)?)));
-    let mut clients = clients.collect::<anyhow::Result<BTreeMap<_, _>>>()?;
-    let mut write_to_each = |pause| -> anyhow::Result<Vec<Duration>> {
-        let mut took = Vec::new();
-        for (index, state) in (0..).zip(&topic).take(QUIET_WRITES) {
-            let leader = state.leader.and_then(|id| clients.get_mut(&id)).context("no leader")?;
-            let began = Instant::now();
-            let code = produce(leader, "many-0", index, plain_batch(&[b"quiet"]))?.code;
-            ensure!(code == ErrorCode::None, "many-0-{index}: {code}");
-            took.push(began.elapsed());
-            sleep(pause);
-        }
-        Ok(took)
+    let (ids, mut write) = (cluster.broker_ids(), quiet_writer(cluster)?);
+    let mut write_to_each = |pause: Duration| -> anyhow::Result<Vec<Duration>> {
+        (0..QUIET_WRITES).map(|_| write(pause)).collect()
     };
     write_to_each(Duration::ZERO)?; // A first record also makes the files of its log.
     sleep(Duration::from_secs(10)); // The followers open their last logs.

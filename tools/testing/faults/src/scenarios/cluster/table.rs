@@ -259,7 +259,7 @@ pub static SCENARIOS: &[Scenario] = &[
         id: "S36-quiet",
         title: "10,000 partitions without traffic",
         fault: "a record every 0.1 s, each to another of 10,000 partitions (--partitions); then SIGKILL of a broker",
-        pass: "a write takes at most 3 times as long as with 1,000 partitions; each broker below 5 % of a core when idle; other brokers serve all within 2 s of the fencing",
+        pass: "a write takes at most 3 times as long as with 1,000 partitions, also while the others are created; each broker below 5 % of a core when idle; other brokers serve all within 2 s of the fencing",
         quick: false,
         needs: Needs::Nothing,
         play: many::quiet,
