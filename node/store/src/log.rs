@@ -282,6 +282,15 @@ impl Log {
         Ok(Appended { base_offset, last_offset, log_append_time, log_start, duplicate: false })
     }
 
+    /// Shows the simulator the batches that wait for the next group, each with its base offset and leader epoch.
+    pub fn show_waiting(&self, mut look: impl FnMut(Offset, LeaderEpoch, &[u8])) {
+        for pending in &self.0.state.borrow().pending {
+            if let Pending::Batch(batch) = pending {
+                look(batch.base, batch.epoch, &batch.bytes);
+            }
+        }
+    }
+
     /// Queues a batch that the leader has just placed.
     pub(crate) fn write_placed(&self, bytes: Bytes, placed: Placed, epoch: LeaderEpoch) {
         let mut state = self.0.state.borrow_mut();

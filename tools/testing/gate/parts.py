@@ -35,6 +35,7 @@ GATE_SEEDS = {
     "cluster": 0,
     "races": 3,
     "stalls": 4,
+    "tiered": 1,
     "sessions": 0,
     "loss": 2,
     "recover": 1,

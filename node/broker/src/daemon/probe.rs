@@ -2,11 +2,11 @@
 
 use flowstone_controller::Controller;
 use flowstone_metadata::Image;
-use flowstone_partition::{Fetching, Role};
+use flowstone_partition::{Fetching, Isolation, Role};
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local;
 use flowstone_shard::shard::Shard;
-use flowstone_store::CommitStats;
+use flowstone_store::{CommitStats, Log};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -42,6 +42,10 @@ pub struct ReplicaState {
     pub high_watermark: Offset,
     /// The start of its log.
     pub start: Offset,
+    /// The start of its local segments.
+    pub local_start: Offset,
+    /// Its last stable offset.
+    pub stable: Offset,
     /// Its log is on stable storage below this offset.
     pub durable: Offset,
     /// The end of its log.
@@ -169,9 +173,16 @@ impl ProbedReplica<'_> {
             partition_epoch: replica.partition_epoch(),
             high_watermark: replica.high_watermark(),
             start: log.log_start(),
+            local_start: log.local_start(),
+            stable: self.0.readable_end(Isolation::ReadCommitted),
             durable: log.durable_end(),
             end: log.log_end(),
         })
+    }
+
+    /// Its log.
+    pub fn log(&self) -> &Log {
+        &self.0.log
     }
 
     /// The ISR, if it leads.

@@ -13,7 +13,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 17] = [
+pub const SCENARIOS: [Scenario; 18] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -34,6 +34,11 @@ pub const SCENARIOS: [Scenario; 17] = [
         name: "stalls",
         about: "a silent follower, a slow disk or a lost room, with default timeouts: producers soon go on, and the ISR keeps its floor",
         play: cluster::stalls::play,
+    },
+    Scenario {
+        name: "tiered",
+        about: "the faults of races with tiered topics, and a store that fails and lists late: each answer is that of an untiered log",
+        play: cluster::races::tiered::play,
     },
     Scenario {
         name: "cluster",

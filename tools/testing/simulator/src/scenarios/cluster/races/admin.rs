@@ -57,16 +57,17 @@ pub async fn run(cluster: Rc<Cluster>, topics: Vec<&'static str>) {
             // The workload judges its own topic.
             _ if topic == TOPIC => {}
             9 | 10 => delete_records(&cluster, topic).await,
-            _ => replace(&cluster, topic).await,
+            _ => replace(&cluster, topic, &[]).await,
         }
     }
 }
 
-/// Creates a topic with one partition. It exists afterwards, unless the faults have ended.
-pub async fn create(cluster: &Cluster, name: &'static str) {
+/// Creates a topic with one partition and `more` configs. It exists afterwards, unless the faults have ended.
+pub async fn create(cluster: &Cluster, name: &'static str, more: &[(&'static str, &str)]) {
     let replicas = one_of(&[2, 3, 3, 3, 3, 4]);
     let min_isr = one_of(&[1, 1, 2, 2, 2, 3]).min(replicas).to_string();
     let mut configs = vec![("min.insync.replicas", min_isr)];
+    configs.extend(more.iter().map(|(key, value)| (*key, (*value).to_owned())));
     if name == RISKY {
         configs.extend(one_in(3).then(|| (UNCLEAN, "true".to_owned())));
         configs.extend(one_in(2).then(|| ("flowstone.durability", "written".to_owned())));
@@ -89,15 +90,15 @@ pub async fn create(cluster: &Cluster, name: &'static str) {
 }
 
 /// Deletes a topic, and creates another one with its name.
-async fn replace(cluster: &Cluster, name: &'static str) {
+pub async fn replace(cluster: &Cluster, name: &'static str, more: &[(&'static str, &str)]) {
     cluster.control.note(format_args!("deletes {name}"));
     let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]);
     ask(cluster, 5, &request.with_timeout_ms(TIMEOUT_MS)).await;
-    create(cluster, name).await;
+    create(cluster, name, more).await;
 }
 
 /// Reassigns a partition to any brokers. The target may be replaced at once.
-async fn move_replicas(cluster: &Cluster, topic: &str) {
+pub async fn move_replicas(cluster: &Cluster, topic: &str) {
     let Some((_, told)) = cluster.partition(topic) else { return };
     for _ in 0..=random_u64() % 2 {
         let target = some(cluster.brokers(), told.replicas.len() - told.adding.len());
@@ -137,7 +138,7 @@ async fn assign(cluster: &Cluster, topic: &str, target: Option<&[NodeId]>) {
 }
 
 /// Sets a config of a topic, or deletes it.
-async fn configure(
+pub async fn configure(
     cluster: &Cluster,
     topic: &'static str,
     key: &'static str,
@@ -162,12 +163,17 @@ async fn delete_records(cluster: &Cluster, topic: &str) {
     let Some((id, told)) = led else { return };
     let end = cluster.witness().committed(id).0;
     let offset = if one_in(2) { -1 } else { (random_u64() % (end as u64 + 1)) as i64 };
+    delete_below(cluster, topic, told.leader, offset).await;
+}
+
+/// Sends DeleteRecords to a leader.
+pub async fn delete_below(cluster: &Cluster, topic: &str, leader: NodeId, offset: i64) {
     cluster.control.note(format_args!("deletes the records of {topic} below {offset}"));
     let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
     let topic = DeleteRecordsTopic::default().with_name(topic_name(topic));
     let request = DeleteRecordsRequest::default().with_timeout_ms(TIMEOUT_MS);
     let request = request.with_topics(vec![topic.with_partitions(partitions)]);
-    ask_broker(cluster, told.leader, 2, &request).await;
+    ask_broker(cluster, leader, 2, &request).await;
 }
 
 /// Asks any active broker.

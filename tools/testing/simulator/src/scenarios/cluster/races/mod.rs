@@ -6,6 +6,7 @@
 mod admin;
 mod faults;
 mod stories;
+pub mod tiered;
 mod writer;
 
 use std::cell::Cell;
@@ -62,6 +63,56 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// Its nodes have `more` lines in `server.properties`.
+    fn new(world: &World, more: &str, shards: impl Fn() -> usize) -> Rc<Self> {
+        let control = world.control();
+        let draw = |bound: u64| control.random() % bound;
+        let combined = draw(4) == 0;
+        let controllers = if combined { 3 } else { 1 };
+        let layout = Layout { controllers, combined, dynamic: false, has_spares: true };
+        let options: String = OPTIONS.into_iter().filter(|_| draw(2) == 0).collect();
+        let properties = format!(
+            "broker.heartbeat.interval.ms=100\n\
+             broker.session.timeout.ms={SESSION_MS}\n\
+             flowstone.broker.disconnect.grace.ms={GRACE_MS}\n\
+             replica.lag.time.max.ms={LAG_MS}\n\
+             replica.fetch.wait.max.ms=120\n\
+             replica.fetch.backoff.ms=30\n\
+             replica.socket.timeout.ms=1000\n\
+             offsets.topic.num.partitions=1\n\
+             {options}{QUICK_ELECTIONS}{PATIENT_STARTS}{more}"
+        );
+        control.note(format_args!("{layout:?}, {options:?}"));
+        let members: Rc<[Member]> = layout.members(world, &properties, shards).into();
+        let double =
+            |it: &Member| it.replaced_by(world, world.machine(&format!("double {}", it.id)));
+        let cluster = Rc::new(Self {
+            control: world.control(),
+            doubles: members.iter().filter(|it| !it.is_controller()).map(double).collect(),
+            members,
+            is_running: Cell::new(true),
+            stats: Cell::default(),
+        });
+        cluster.witness().allow_loss(RISKY);
+        cluster.witness().expect_constant_replication_factors();
+        cluster
+    }
+
+    /// Formats and starts the nodes.
+    async fn start(&self) -> Rc<Operator> {
+        let Self { control, members, .. } = self;
+        let operator = Operator::new(control.clone(), Rc::clone(members), false);
+        control.set_time_limit(control.now().after(FINISHES_WITHIN));
+        for member in members.iter().chain(&self.doubles) {
+            member.format(control).await;
+        }
+        members.iter().for_each(|member| operator.boot(member));
+        operator.start_spare(Member::is_broker);
+        let has_started = until(10_000, || self.are_brokers_active()).await;
+        assert!(has_started, "the brokers of a new cluster stay fenced");
+        operator
+    }
+
     fn witness(&self) -> &Witness {
         self.members[0].witness()
     }
@@ -97,48 +148,14 @@ impl Cluster {
 pub fn play(world: &World) -> Stats {
     let control = world.control();
     let draw = |bound: u64| control.random() % bound;
-    let combined = draw(4) == 0;
-    let controllers = if combined { 3 } else { 1 };
-    let layout = Layout { controllers, combined, dynamic: false, has_spares: true };
-    let options: String = OPTIONS.into_iter().filter(|_| draw(2) == 0).collect();
-    let properties = format!(
-        "broker.heartbeat.interval.ms=100\n\
-         broker.session.timeout.ms={SESSION_MS}\n\
-         flowstone.broker.disconnect.grace.ms={GRACE_MS}\n\
-         replica.lag.time.max.ms={LAG_MS}\n\
-         replica.fetch.wait.max.ms=120\n\
-         replica.fetch.backoff.ms=30\n\
-         replica.socket.timeout.ms=1000\n\
-         offsets.topic.num.partitions=1\n\
-         {options}{QUICK_ELECTIONS}{PATIENT_STARTS}"
-    );
-    control.note(format_args!("{layout:?}, {options:?}"));
-    let members: Rc<[Member]> = layout.members(world, &properties, || 1).into();
-    let double = |it: &Member| it.replaced_by(world, world.machine(&format!("double {}", it.id)));
-    let cluster = Rc::new(Cluster {
-        control: world.control(),
-        doubles: members.iter().filter(|it| !it.is_controller()).map(double).collect(),
-        members: Rc::clone(&members),
-        is_running: Cell::new(true),
-        stats: Cell::default(),
-    });
-    cluster.witness().allow_loss(RISKY);
-    cluster.witness().expect_constant_replication_factors();
+    let cluster = Cluster::new(world, "", || 1);
     let workload = (draw(4) == 0).then(|| workload(&cluster));
-    let operator = Operator::new(world.control(), Rc::clone(&members), false);
     let desk = world.machine("clients");
     world.run(async move {
-        control.set_time_limit(control.now().after(FINISHES_WITHIN));
-        for member in members.iter().chain(&cluster.doubles) {
-            member.format(&control).await;
-        }
-        members.iter().for_each(|member| operator.boot(member));
-        operator.start_spare(Member::is_broker);
-        let has_started = until(10_000, || cluster.are_brokers_active()).await;
-        assert!(has_started, "the brokers of a new cluster stay fenced");
+        let operator = cluster.start().await;
         let mut topics = vec![SAFE, RISKY];
         for &topic in &topics {
-            admin::create(&cluster, topic).await;
+            admin::create(&cluster, topic, &[]).await;
             writer::start(&cluster, desk, topic);
         }
         if let Some(workload) = &workload {

@@ -27,6 +27,7 @@ use flowstone_broker::{Probe, ReplicaState};
 use flowstone_metadata::{ConfigResource, Delta, Image};
 use flowstone_repair::NodeState;
 use flowstone_runtime::sim::Control;
+use flowstone_store::Log;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 
 use crate::workload::{TOPIC, Workload};
@@ -50,7 +51,11 @@ struct Seen {
     partitions: BTreeMap<PartitionId, Partition>,
     /// The topics whose unclean elections may lose committed records.
     may_lose: BTreeSet<&'static str>,
+    /// The rules of a single scenario.
+    more_rules: Option<Box<ReplicaRules>>,
 }
+
+type ReplicaRules = dyn Fn(NodeId, ReplicaState, &Log);
 
 /// What one shard was like after its last step.
 #[derive(Default)]
@@ -88,6 +93,11 @@ impl Witness {
             let told = image.topics.named(TOPIC).and_then(|topic| topic.partition(partition));
             told.map_or(-1, |told| told.leader_epoch.0)
         });
+    }
+
+    /// Shows each new state of a replica to `rules`, which must not ask the witness.
+    pub fn also_check(&self, rules: impl Fn(NodeId, ReplicaState, &Log) + 'static) {
+        self.0.borrow_mut().more_rules = Some(Box::new(rules));
     }
 
     /// From its first unclean election on, a partition of this topic may lose committed records.
@@ -195,6 +205,9 @@ impl Seen {
                 let partition = self.partitions.entry(state.id).or_default();
                 partition.is_compacted |= last.is_none() && is_compacted(probe, state.id);
                 partition.changed(node, last, state, &replica);
+                if let Some(rules) = &self.more_rules {
+                    rules(node, state, replica.log());
+                }
             }
             spare.push(state);
         });
