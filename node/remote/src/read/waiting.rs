@@ -202,7 +202,7 @@ impl RemoteLog {
         fetch: RemoteFetch,
         share: Rc<Budget>,
     ) -> Result<Outcome, RemoteError> {
-        while self.tier.base.node.throttles.remote_fetch.is_exceeded() {
+        while self.tier.base.node.status.throttles.remote_fetch.is_exceeded() {
             next_tick().await;
         }
         let mut result = self.read_next(fetch, &share).await;
@@ -287,7 +287,7 @@ impl RemoteLog {
             aborts = found.clone().unwrap_or_default();
             aborts.remote.retain(|aborted| aborted.first < records.next);
 
-            tier.base.node.throttles.remote_fetch.record(records.bytes);
+            tier.base.node.status.throttles.remote_fetch.record(records.bytes);
             tier.counters.succeeded(&self.topic, RemoteWork::Fetch, records.bytes as u64);
             let consumer = tier.reads.consumer(fetch.consumer);
             consumer.served.set(now());
