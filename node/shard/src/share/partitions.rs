@@ -92,9 +92,9 @@ impl InUse {
 }
 
 impl Deref for InUse {
-    type Target = Led;
+    type Target = Rc<Led>;
 
-    fn deref(&self) -> &Led {
+    fn deref(&self) -> &Rc<Led> {
         &self.0
     }
 }
