@@ -256,6 +256,30 @@ groups:
         annotations:
           summary: "A disk flush on {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}"
           action: "Producers get no response for the partitions that could not leave the disk. `journalctl -k` may name the disk. Stop the node, so that other replicas lead."
+      - alert: FlowstoneTieredStoreFails
+        expr: max_over_time(flowstone_tiered_store_failing{job="flowstone"}[2m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the store of tiered storage"
+          action: "`flowstone tiered status` has the reason. Consumers of remote records wait, and tiered topics grow on the disks."
+      - alert: FlowstoneTieredReadsFail
+        expr: increase(kafka_server_brokertopicmetrics_remotefetcherrors_total{job="flowstone", topic!=""}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read remote records of {{ $labels.topic }}"
+          action: "Consumers wait for them. `flowstone tiered verify` finds missing objects, damaged objects and missing key pairs."
+      - alert: FlowstoneTieredUploadLag
+        # A busy topic always has some lag. This is more than the uploads of ten minutes.
+        expr: >-
+          kafka_server_brokertopicmetrics_remotecopylagbytes{job="flowstone", topic!=""}
+          > increase(kafka_server_brokertopicmetrics_remotecopybytes_total{job="flowstone"}[10m])
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize1024 }}B of {{ $labels.topic }} on {{ $labels.instance }} wait for their upload"
+          action: "They stay on the disks. See `flowstone tiered status` and remote.log.manager.copy.max.bytes.per.second."
       - alert: FlowstoneOpenFiles
         expr: process_open_fds{job="flowstone"} / (process_max_fds{job="flowstone"} > 0) > 0.7
         for: 5m

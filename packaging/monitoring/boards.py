@@ -1,9 +1,9 @@
-"""Grafana boards of a cluster, its consumer groups and its nodes: `python3 boards.py DIR` writes their JSON files there."""
+"""Grafana boards of a cluster, its consumer groups, its nodes and its tiered storage: `python3 boards.py DIR` writes their JSON files there."""
 
 import json
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -189,10 +189,30 @@ NODE = [
     Panel("Operations that were denied", "suffix:/s", {rate("flowstone_authorization_denials_total", "instance"): "{{instance}}"}),
     Panel("Time until certificates end", "s", {f"flowstone_certificate_ends_timestamp_seconds{{{NODES}}} - time()": "{{instance}} {{listener}}"}),
 ]
+TIERED = [
+    replace(panel, may_be_empty=True)
+    for panel in (
+        Panel("Brokers whose store fails", "short", {with_id(f"flowstone_tiered_store_failing{{{NODES}}}"): "node {{node_id}}"}),
+        Panel("Waiting for the upload", "bytes", {top(f"sum by (topic) (kafka_server_brokertopicmetrics_remotecopylagbytes{{{TOPIC}}})"): "{{topic}}"}),
+        Panel("Uploads", "Bps", {top(rate("kafka_server_brokertopicmetrics_remotecopybytes_total", "topic", TOPIC)): "{{topic}}"}),
+        Panel("Remote reads", "Bps", {top(rate("kafka_server_brokertopicmetrics_remotefetchbytes_total", "topic", TOPIC)): "{{topic}}"}),
+        Panel("Size in the store", "bytes", {top(f"sum by (topic) (kafka_server_brokertopicmetrics_remotelogsizebytes{{{TOPIC}}})"): "{{topic}}"}),
+        Panel(
+            "Errors",
+            "ops",
+            {
+                rate("kafka_server_brokertopicmetrics_remotecopyerrors_total", "job", TOPIC): "uploads",
+                rate("kafka_server_brokertopicmetrics_remotefetcherrors_total", "job", TOPIC): "reads",
+                rate("kafka_server_brokertopicmetrics_remotedeleteerrors_total", "job", TOPIC): "deletions",
+            },
+        ),
+    )
+]
 BOARDS = {
     "flowstone-cluster": ("Flowstone: cluster", CLUSTER),
     "flowstone-groups": ("Flowstone: consumer groups", GROUPS),
     "flowstone-nodes": ("Flowstone: nodes", NODE),
+    "flowstone-tiered": ("Flowstone: tiered storage", TIERED),
 }
 
 

@@ -87,6 +87,12 @@ REASONS = {
     "FlowstoneAuditIncomplete": {("flowstone_audit_lost_total", ""): counter(0, 5), ("flowstone_audit_failures_total", ""): counter(0, 0)},
     "FlowstoneSlowDisk": {("flowstone_commit_seconds_total", ""): counter(1, 30), ("flowstone_commit_groups_total", ""): counter(60, 60)},
     "FlowstoneDiskHangs": {("flowstone_commit_running_seconds", 'shard="0"'): gauge(1, 60), ("flowstone_commit_running_seconds", 'shard="1"'): gauge(0, 60)},
+    "FlowstoneTieredStoreFails": {("flowstone_tiered_store_failing", ""): gauge(0, 1)},
+    "FlowstoneTieredReadsFail": {("kafka_server_brokertopicmetrics_remotefetcherrors_total", 'topic="orders"'): counter(0, 1)},
+    "FlowstoneTieredUploadLag": {
+        ("kafka_server_brokertopicmetrics_remotecopylagbytes", 'topic="orders"'): gauge(300, 2000),
+        ("kafka_server_brokertopicmetrics_remotecopybytes_total", 'topic="orders"'): counter(100, 100),
+    },
     "FlowstoneOpenFiles": {("process_open_fds", ""): gauge(100, 900), ("process_max_fds", ""): gauge(1000, 1000)},
     "FlowstoneCertificateEnds": {("flowstone_certificate_ends_timestamp_seconds", 'listener="SSL"'): gauge(2_000_000, 1_000_000)},
 }

@@ -18,6 +18,7 @@ import pytest
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from harness import wire
 from harness.places import free_port
+from harness.tiered import MIB, Directory, History
 from observed import PROMETHEUS, Node, Prometheus, hastened, until
 
 HERE = Path(__file__).resolve().parent
@@ -368,7 +369,8 @@ WHEN_A_NODE_GOES = {
     "FlowstoneUnderMinIsr",
 }
 OF_RACKS = {"FlowstoneEarlyIsrShrinks", "FlowstoneOneRack"}
-OF_OTHER_TESTS = OF_RACKS | {"FlowstoneNoActiveController", "FlowstoneUncleanLeaderElection", "FlowstoneLeaderImbalance", "FlowstoneNotScraped"}
+OF_TIERING = {"FlowstoneTieredStoreFails", "FlowstoneTieredReadsFail", "FlowstoneTieredUploadLag"}
+OF_OTHER_TESTS = OF_RACKS | OF_TIERING | {"FlowstoneNoActiveController", "FlowstoneUncleanLeaderElection", "FlowstoneLeaderImbalance", "FlowstoneNotScraped"}
 
 
 @pytest.mark.parametrize("alert", REASONS)
@@ -586,3 +588,29 @@ def test_sums_over_all_nodes_count_each_partition_once(cluster):
             "kafka_controller_kafkacontroller_offlinepartitionscount": 1,
         }
     )
+
+
+def test_the_alerts_and_the_board_of_tiered_storage(tmp_path):
+    node, store = Node(tmp_path, [tmp_path / "data"]), Directory(tmp_path / "store")
+    prometheus = Prometheus(tmp_path, [node], [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
+
+    def firing():
+        return prometheus.alerts("firing") & OF_TIERING
+
+    with ExitStack() as cleanup:
+        cleanup.callback(node.kill)
+        cleanup.callback(prometheus.kill)
+        node.configure(store.settings)
+        node.serve()
+        prometheus.start()
+        history = History(node.broker, "history")
+        history.write(4 * MIB)
+        history.wait_until_tiered()
+        with store.outage():
+            reader = subprocess.Popen([*history.flowstone.words, "consume", "history", "--from", "0", "--exit"], stdout=subprocess.DEVNULL)
+            cleanup.enter_context(reader)
+            cleanup.callback(reader.kill)
+            history.write(3 * MIB)
+            until(lambda: firing() == OF_TIERING, firing)
+        until(lambda: not firing(), firing)
+        assert [query for panel in boards.TIERED for query in panel.queries if not prometheus.shown(query)] == []

@@ -9,10 +9,12 @@ mod api;
 mod cluster;
 mod coordinator;
 mod daemon;
+mod disk_encryption;
 mod metrics;
 mod network;
 mod placement;
 mod share;
+mod tiered_status;
 
 pub use daemon::log_filter;
 pub use daemon::probe::{Probe, ProbedController, ProbedReplica, ReplicaState, ShardWork};

@@ -2,6 +2,7 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::kept_logs;
+use crate::tiered_status;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::{IoInterface, io_in_use, now};
 use flowstone_shard::shard::Shard;
@@ -11,6 +12,7 @@ use flowstone_wire::messages::describe_log_dirs_response::{
 };
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use flowstone_wire::symptoms::{Kind, Symptom, Symptoms};
+use flowstone_wire::tiered::TieredStatus;
 use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
 use flowstone_wire::{ErrorCode, string, topic_name};
@@ -41,6 +43,11 @@ impl Respond for DescribeLogDirsRequest {
         let mut response = Usage::answer(&request, |topic| shard.node.status.users.usage(topic));
         if Symptoms::are_asked(&request) {
             response = symptoms(shard).await.answer(response);
+        }
+        if TieredStatus::is_asked(&request)
+            && let Some(status) = tiered_status::gather(shard).await
+        {
+            response = status.answer(response);
         }
         if let Some(name) = Deleted::asked(&request) {
             return kept_logs::report(shard, name).await.add_to(response);

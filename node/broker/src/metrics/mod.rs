@@ -15,8 +15,10 @@ mod quorum;
 mod scrape;
 mod shares;
 mod text;
+mod tiered;
 mod transactions;
 
+use flowstone_base::remote_counters::RemoteWork;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::{io_in_use, now, offload};
@@ -117,6 +119,44 @@ metrics! {
     Counter "kafka_server_brokertopicmetrics_replicationbytesout_total" []
         "Bytes of record batches sent to followers." =
         |all, out| out.put(&[], all.traffic_total(|t| t.replicated_out));
+
+    // Tiered storage. The series without a topic is the total.
+    Counter "kafka_server_brokertopicmetrics_remotecopybytes_total" [topic]
+        "Bytes of segments uploaded to tiered storage." = |all, out| all.remote_count(out, RemoteWork::Copy, |it| it.bytes);
+    Counter "kafka_server_brokertopicmetrics_remotecopyrequests_total" [topic]
+        "Uploads of segments." = |all, out| all.remote_count(out, RemoteWork::Copy, |it| it.requests);
+    Counter "kafka_server_brokertopicmetrics_remotecopyerrors_total" [topic]
+        "Uploads that failed." = |all, out| all.remote_count(out, RemoteWork::Copy, |it| it.errors);
+    Counter "kafka_server_brokertopicmetrics_remotefetchbytes_total" [topic]
+        "Bytes read from tiered storage." = |all, out| all.remote_count(out, RemoteWork::Fetch, |it| it.bytes);
+    Counter "kafka_server_brokertopicmetrics_remotefetchrequests_total" [topic]
+        "Reads from tiered storage." = |all, out| all.remote_count(out, RemoteWork::Fetch, |it| it.requests);
+    Counter "kafka_server_brokertopicmetrics_remotefetcherrors_total" [topic]
+        "Reads from tiered storage that failed." = |all, out| all.remote_count(out, RemoteWork::Fetch, |it| it.errors);
+    Counter "kafka_server_brokertopicmetrics_remotedeleterequests_total" [topic]
+        "Deletions of remote segments." = |all, out| all.remote_count(out, RemoteWork::Delete, |it| it.requests);
+    Counter "kafka_server_brokertopicmetrics_remotedeleteerrors_total" [topic]
+        "Deletions of remote segments that failed." = |all, out| all.remote_count(out, RemoteWork::Delete, |it| it.errors);
+    Counter "kafka_server_brokertopicmetrics_buildremotelogauxstaterequests_total" [topic]
+        "Attempts of followers to start behind the remote segments." = |all, out| all.remote_count(out, RemoteWork::AuxState, |it| it.requests);
+    Counter "kafka_server_brokertopicmetrics_buildremotelogauxstateerrors_total" [topic]
+        "Failed attempts of followers to start behind the remote segments." = |all, out| all.remote_count(out, RemoteWork::AuxState, |it| it.errors);
+    Gauge "kafka_server_brokertopicmetrics_remotecopylagbytes" [topic]
+        "Bytes of closed segments that wait for their upload." = |all, out| all.remote_sum(out, |it| it.copy_lag_bytes);
+    Gauge "kafka_server_brokertopicmetrics_remotecopylagsegments" [topic]
+        "Closed segments that wait for their upload." = |all, out| all.remote_sum(out, |it| it.copy_lag_segments);
+    Gauge "kafka_server_brokertopicmetrics_remotedeletelagbytes" [topic]
+        "Bytes of remote segments that wait for their deletion." = |all, out| all.remote_sum(out, |it| it.delete_lag_bytes);
+    Gauge "kafka_server_brokertopicmetrics_remotedeletelagsegments" [topic]
+        "Remote segments that wait for their deletion." = |all, out| all.remote_sum(out, |it| it.delete_lag_segments);
+    Gauge "kafka_server_brokertopicmetrics_remotelogsizebytes" [topic]
+        "Bytes in tiered storage of the partitions that this broker leads." = |all, out| all.remote_sum(out, |it| it.remote_bytes);
+    Gauge "kafka_server_brokertopicmetrics_remotelogmetadatacount" [topic]
+        "Remote segments of the partitions that this broker leads." = |all, out| all.remote_sum(out, |it| it.remote_segments);
+    Gauge "flowstone_tiered_store_failing" []
+        "1 while the tiered store is down or refuses this broker." = |all, out| all.store_flag(out, |it| !it.problem.is_empty());
+    Gauge "flowstone_tiered_encrypted" []
+        "1 if this broker encrypts its uploads, or asks the store to encrypt them." = |all, out| all.store_flag(out, |it| it.is_encrypted);
 
     // Partitions that this broker holds.
     Gauge "kafka_server_replicamanager_partitioncount" []

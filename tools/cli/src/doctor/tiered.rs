@@ -41,7 +41,7 @@ fn uploads(cluster: &ClusterFacts) -> Finding {
         format!("{}-{}: {} segments with {bytes} wait", it.topic, it.index, it.copy_lag_segments)
     });
     let advice = if cluster.tiered.values().any(|status| status.is_read_only) {
-        "Flowstone uploads nothing while an Apache Kafka broker is registered. Finish the migration before the disks are full."
+        "Flowstone uploads nothing while an Apache Kafka broker is registered, or a repair is pending. Finish the migration or the repair before the disks are full."
     } else {
         "These segments stay on the disks. Check the store, remote.log.manager.copy.max.bytes.per.second, and whether a transaction hangs."
     };

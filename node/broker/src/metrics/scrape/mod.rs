@@ -5,11 +5,12 @@ mod series;
 use super::process::{self, Process};
 use super::shares::OfShares;
 use super::transactions::OfTransactions;
+use crate::{disk_encryption, tiered_status};
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
+use flowstone_base::remote_counters::ByTopic;
 use flowstone_config::Config;
 use flowstone_coordinators::GroupFigures;
-use flowstone_host::{Root, is_dir_encrypted};
 use flowstone_metadata::Image;
 use flowstone_quorum::{Figures, MetadataQuorum};
 use flowstone_quotas::Figures as QuotaFigures;
@@ -23,9 +24,9 @@ use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
 use flowstone_shard::shard::Shard;
 use flowstone_store::{CleaningUsage, Usage};
 use flowstone_types::{Offset, Timestamp, Uuid};
+use flowstone_wire::tiered::TieredStatus;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -61,6 +62,8 @@ pub struct Scrape {
     pub process: Process,
     /// The data directories.
     pub dirs: Vec<OfDir>,
+    /// Tiered storage, if this broker has a store.
+    pub tiered: Option<TieredStatus>,
     stage: Stage,
     min_isr: i32,
     /// The configuration in force.
@@ -119,6 +122,8 @@ pub struct OfShard {
     idle_share: f64,
     /// The groups that it coordinates.
     pub groups: Vec<GroupFigures>,
+    /// Its work on tiered storage.
+    pub remote: ByTopic,
     /// Its transactions.
     pub transactions: OfTransactions,
     /// Its share partitions.
@@ -234,6 +239,8 @@ impl OfShard {
             segments: partition.log.segment_count(),
             lag: partition.lag(),
         });
+        let exists = |topic: &str| shard.view.image().topics.named(topic).is_some();
+        let remote = shard.replicas.tier.as_ref().map(|tier| tier.counters.by_topic(exists));
         let changes = &shard.replicas.work.isrs;
         let certificates_end = if shard.index == LISTENER_SHARD {
             shard.security.tls.certificates_end()
@@ -272,6 +279,7 @@ impl OfShard {
             fetched: shard.connections.fetched.get(),
             idle_share: shard.metrics.idle_share(),
             groups,
+            remote: remote.unwrap_or_default(),
             transactions,
             shares: OfShares::look(&shard.shares),
             isr_shrinks: changes.shrinks.get(),
@@ -296,14 +304,10 @@ impl Scrape {
         let mut dirs = Vec::new();
         for (dir, volume) in shard.node.dirs.iter().zip(&shard.node.volumes) {
             let (path, space) = (dir.path().display().to_string(), volume.space().await);
-            let absolute = std::path::absolute(dir.path());
-            let is_encrypted = offload(move || {
-                let absolute = absolute.ok()?;
-                is_dir_encrypted(&Root(PathBuf::from("/")), absolute.to_str()?).ok()
-            });
-            let is_encrypted = is_encrypted.await;
+            let is_encrypted = disk_encryption::is_encrypted(dir).await;
             dirs.push(OfDir { path, is_offline: dir.failure().is_some(), space, is_encrypted });
         }
+        let tiered = tiered_status::gather(shard).await;
         let (image, image_offset) = shard.view.image_at();
         let quorum = shard.cluster.quorum.replica();
         Self {
@@ -329,6 +333,7 @@ impl Scrape {
             buffers: memory(),
             process: offload(process::look).await,
             dirs,
+            tiered,
             stage: shard.life.stage(),
             min_isr: shard.view.config().topic(None).min_insync_replicas,
             config: Box::new((*shard.view.config()).clone()),

@@ -1,0 +1,66 @@
+//! The state of this broker's tiered storage, for the metrics and for DescribeLogDirs.
+
+use crate::disk_encryption::is_encrypted;
+use flowstone_config::Backend;
+use flowstone_replicas::partition::Partition;
+use flowstone_shard::shard::Shard;
+use flowstone_wire::tiered::{TieredPartition, TieredStatus};
+use std::rc::Rc;
+
+/// The text of a problem may come from the store.
+const PROBLEM_CHARS_MAX: usize = 2000;
+
+/// Asks all shards. `None` without a store.
+pub async fn gather(shard: &Rc<Shard>) -> Option<TieredStatus> {
+    let tier = shard.replicas.tier.as_ref()?;
+    let config = &shard.node.config;
+    let is_bucket = matches!(config.tiered.as_ref()?.backend, Backend::Bucket(_));
+    let mut status = TieredStatus {
+        is_read_only: tier.is_read_only(),
+        is_encrypted: tier.settings.keyring.active().is_some()
+            || (is_bucket && config.settings.tiered_sse.is_some()),
+        ..TieredStatus::default()
+    };
+    for (problem, partitions) in
+        shard.survey(|shard: Rc<Shard>| async move { of_shard(&shard) }).await
+    {
+        if let Some(problem) = problem {
+            let problem = config.without_secrets(problem);
+            status.problem = problem.chars().take(PROBLEM_CHARS_MAX).collect();
+        }
+        status.partitions.extend(partitions);
+    }
+    for dir in shard.node.dirs.iter().filter(|dir| dir.failure().is_none()) {
+        status.has_encrypted_disks |= is_encrypted(dir).await == Some(true);
+    }
+    Some(status)
+}
+
+fn of_shard(shard: &Shard) -> (Option<String>, Vec<TieredPartition>) {
+    let problem = shard.replicas.tier.as_ref().and_then(|tier| tier.problem());
+    (
+        problem.map(|it| it.to_string()),
+        shard.replicas.all().iter().filter_map(|it| of_leader(it)).collect(),
+    )
+}
+
+fn of_leader(partition: &Partition) -> Option<TieredPartition> {
+    let (log, status) = (&partition.log, partition.remote()?.status());
+    let is_tiered = log.config().is_tiered || log.has_remote_part();
+    (is_tiered && partition.is_led()).then(|| TieredPartition {
+        topic: partition.topic.to_string(),
+        index: partition.id.index,
+        start: log.log_start().0,
+        local_start: log.local_start().0,
+        tiered_end: status.tiered_end.map_or(-1, |end| end.0),
+        local_bytes: log.size() as i64,
+        remote_bytes: status.bytes as i64,
+        remote_segments: status.segments as i64,
+        is_complete: status.is_complete,
+        copy_lag_bytes: status.copy_lag_bytes as i64,
+        copy_lag_segments: status.copy_lag_segments as i64,
+        delete_lag_bytes: status.delete_lag_bytes as i64,
+        delete_lag_segments: status.delete_lag_segments as i64,
+        ..TieredPartition::default()
+    })
+}
