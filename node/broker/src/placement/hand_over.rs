@@ -40,12 +40,13 @@ struct Parcel {
 
 /// Takes the logs out of the journal. Returns the moves that can go on, with [`give`] or [`cancel`].
 pub async fn prepare(shard: Rc<Shard>, mut moves: Vec<Move>) -> Vec<Move> {
-    // Images and requests would wait for the commit of a slow disk.
+    // Images and requests would wait for the commit of a slow disk. Another shard would count the silence of a follower anew.
     moves.retain(|it| {
-        shard
-            .replicas
-            .find(it.id)
-            .is_some_and(|it| it.replica().may_change_shard() && !has_slow_disk(&shard, &it.log))
+        shard.replicas.find(it.id).is_some_and(|it| {
+            it.replica().may_change_shard()
+                && !it.replica().awaits_overdue_follower(now())
+                && !has_slow_disk(&shard, &it.log)
+        })
     });
     let until = now().after(PREPARE_MAX);
     let prepared = shard.store.prepare_to_detach(logs(&shard, &moves), until).await;

@@ -44,6 +44,14 @@ impl<A, W> Replica<A, W> {
         self.followers().iter().any(|follower| self.awaits(follower))
     }
 
+    /// Whether anything waits for a follower that has not fetched for half of `flowstone.silence.ms`.
+    pub fn awaits_overdue_follower(&self, now: Instant) -> bool {
+        let (Role::Leader(leader), Some(timing)) = (&self.role, self.rules.silence) else {
+            return false;
+        };
+        leader.in_sync().any(|it| self.awaits(it) && !leader.has_heard(it, now, timing.limit / 2))
+    }
+
     /// Stops waiting for the followers whose brokers are silent. Returns those that it proposes to remove from the ISR.
     pub fn remove_silent(
         &mut self,

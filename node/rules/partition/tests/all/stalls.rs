@@ -67,6 +67,16 @@ fn silent_followers_leave_the_isr_down_to_the_floor() {
 }
 
 #[test]
+fn a_follower_is_overdue_before_it_is_silent_and_only_while_a_record_waits() {
+    let mut sut = leading("---", 2);
+    let later = sut.now.after(SECOND * 3 / 4);
+    sut.fetch(2, 11);
+    assert_eq!([sut.now, later].map(|at| sut.replica.awaits_overdue_follower(at)), [false, true]);
+    sut.fetch(3, 11);
+    assert!(!sut.replica.awaits_overdue_follower(later));
+}
+
+#[test]
 fn a_confirmation_does_not_wait_for_a_silent_follower() {
     let mut sut = leading("---", 2);
     sut.fetch(2, 11);
