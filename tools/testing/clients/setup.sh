@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars omb aiven python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
+#   base kcat kerberos jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -61,6 +61,7 @@ declare_packages() {
       jars | omb | aiven)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
+      applications) want postgresql "the database that Debezium reads" compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
       python) want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       librdkafka | rdkafka-perf)
         want build-essential "builds librdkafka's test suite" c++ --version
@@ -140,6 +141,18 @@ bring_aiven() {
   say "the libraries of Aiven's tiered storage plugin from Maven Central into $clients/aiven"
   rm -rf "$clients/aiven"
   copy_jars "$clients/aiven"
+  mark_done "$stamp"
+}
+
+# Needs `jars`.
+bring_applications() {
+  local pom=$here/applications/pom.xml folder=$clients/applications name
+  local stamp=applications-$(sum_of "$pom" "$here"/applications/*.java)
+  done_before "$stamp" && return
+  say "Debezium, Flink and Spark from Maven Central into $folder"
+  rm -rf "$folder"
+  for name in debezium flink spark; do copy_jars "$folder/$name" -P "$name"; done
+  for name in flink spark; do javac -nowarn -proc:none -d "$folder" -cp "$folder/$name/*" "$here/applications/${name^}Copy.java"; done
   mark_done "$stamp"
 }
 
@@ -227,6 +240,13 @@ bring_go() {
 
 bring_deny() {
   [ -x "$build/tools/bin/cargo-deny" ] || command -v cargo-deny >/dev/null && return
+  if command -v micromamba >/dev/null; then
+    say "cargo-deny from conda-forge into $build/tools"
+    micromamba create -q -y -p "$build/tools/deny" -c conda-forge cargo-deny
+    mkdir -p "$build/tools/bin"
+    ln -sf ../deny/bin/cargo-deny "$build/tools/bin/"
+    return
+  fi
   say "cargo-deny into $build/tools (some minutes, once)"
   cargo install -q --locked --root "$build/tools" cargo-deny
 }
@@ -282,18 +302,21 @@ bring_fips() {
   "$repo/packaging/fips/install-module" "$folder/fips.so" "$folder/openssl.cnf"
 }
 
-# The latest released commit, unoptimised, for the test of a rolling upgrade.
+# The released builds that run clusters, unoptimised, for the tests of upgrades. They share their compiled dependencies.
 bring_released() {
-  local commit=6ee4abb folder=$build/released
-  done_before "released-$commit" && [ -x "$folder/flowstoned" ] && return
-  say "the programs of commit $commit into $folder (5 minutes, once)"
-  rm -rf "$folder"
-  mkdir -p "$folder/source"
-  git -C "$repo" archive "$commit" | tar -x -C "$folder/source"
-  (cd "$folder/source" && CARGO_PROFILE_DEV_DEBUG=false cargo build -q --locked --target-dir target -p flowstone-broker -p flowstone-cli)
-  cp "$folder"/source/target/debug/flowstone{,d} "$folder/"
-  rm -rf "$folder/source"
-  mark_done "released-$commit"
+  local commit work=$build/released/work
+  for commit in 6ee4abb 743f2ae5; do
+    [ -d "$build/released/$commit" ] && continue
+    say "the programs of commit $commit into $build/released (5 minutes, once)"
+    rm -rf "$work/source"
+    mkdir -p "$work/source" "$work/programs"
+    # With the commit's file times, cargo would take the crates of the other commit for up to date.
+    git -C "$repo" archive "$commit" | tar -x --touch -C "$work/source"
+    (cd "$work/source" && CARGO_PROFILE_DEV_DEBUG=false cargo build -q --locked --target-dir ../target -p flowstone-broker -p flowstone-cli)
+    cp "$work"/target/debug/flowstone{,d} "$work/programs/"
+    mv "$work/programs" "$build/released/$commit"
+  done
+  rm -rf "$work"
 }
 
 # Debian 12's valgrind stops all threads while one waits in io_uring_enter, so the daemon can hang at its start.

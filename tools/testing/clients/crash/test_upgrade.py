@@ -1,4 +1,4 @@
-"""A cluster of the latest release is upgraded node by node while clients produce, consume and commit. `setup.sh released` builds that release."""
+"""A cluster of early 0.1.0 is upgraded node by node while clients produce, consume and commit. `setup.sh released` builds that release."""
 
 import contextlib
 import time
@@ -10,11 +10,11 @@ from harness.broker import Kafka, chosen
 from harness.cluster import SCRAM, Cluster, Security
 from harness.command import Command
 from harness.load import Load
-from harness.places import BUILD, FLOWSTONED
+from harness.places import FLOWSTONED, RELEASED
 from harness.until import until
 
 TOPIC, PARTITIONS = "orders", 3
-RELEASED = BUILD / "released" / "flowstoned"
+OLD = RELEASED / "6ee4abb" / "flowstoned"
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def security(run_folder, first, secured):
 
 @pytest.fixture
 def cluster(run_folder, first, secured, security):
-    cluster = Cluster(run_folder / f"upgrade-{first}-{secured}", daemon=RELEASED, security=security)
+    cluster = Cluster(run_folder / f"upgrade-{first}-{secured}", daemon=OLD, security=security)
     yield cluster
     cluster.close()
 

@@ -100,8 +100,8 @@ class Mirror:
         self.cli = Command(None, "mirror")
         self.process: subprocess.Popen[bytes] | None = None
 
-    def start(self, *options: str) -> None:
-        words = [str(FLOWSTONE), "mirror", "run", "-c", str(self.file), "--metrics", f"127.0.0.1:{self.port}", *options]
+    def start(self, *options: str, program: Path = FLOWSTONE) -> None:
+        words = [str(program), "mirror", "run", "-c", str(self.file), "--metrics", f"127.0.0.1:{self.port}", *options]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 

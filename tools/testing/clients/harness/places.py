@@ -16,6 +16,8 @@ KAFKA_4_4_LIBS = CLIENTS / "kafka" / "libs-4.4"
 RUNNER = CLIENTS / "kafka" / "runner"
 FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstoned")
 FLOWSTONE = FLOWSTONED.with_name("flowstone")
+# The programs of earlier releases, in a folder for each commit.
+RELEASED = BUILD / "released"
 # Whether these programs are the FIPS build (fips.py).
 IS_FIPS = bool(os.environ.get("FIPS"))
 
