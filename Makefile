@@ -12,7 +12,7 @@ COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clie
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
 
-.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid test test-all fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
+.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid test test-all test-status fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -60,21 +60,24 @@ test: cargo ## What every change must pass: format, lints, Rust tests, simulator
 	@$(SETUP) base
 	@$(TESTS) gate
 
-test-all: cargo ## Every test. Takes hours. ONLY="fips faults" picks parts, QUICK=1 leaves out the longest tests (CONTRIBUTING.md).
+test-all: cargo ## Every test. Takes hours, and continues where it stopped. ONLY="fips faults" picks parts, AGAIN= repeats parts (CONTRIBUTING.md).
 	@$(SETUP) base
-	@$(TESTS) --keep-going $(ONLY)
+	@$(TESTS) --resume $(addprefix --again=,$(AGAIN)) $(ONLY)
+
+test-status: ## Shows which parts of test-all have passed on which commit, and how long the others take.
+	@$(TESTS) --status $(ONLY)
 
 mutants: cargo ## Breaks one rule of the product after another on purpose, and shows that the simulators find each.
 	@$(SETUP) base
-	@python3 tools/testing/simulator/mutants.py
+	@$(TESTS) --keep-going mutants
 
 fuzz: cargo ## Hostile bytes under libFuzzer (needs a nightly compiler): all targets, or TARGET=segment; SECONDS=60 for each.
 	@$(SETUP) base
 	@python3 tools/testing/fuzz/fuzz.py --seconds $(or $(SECONDS),60) $(TARGET)
 
-clients: cargo ## Every client suite we have, whole: Kafka's tools, librdkafka's tests, Python, kcat, Node, Go. About an hour.
+clients: cargo ## Every client suite we have, whole: Kafka's tools, librdkafka's tests, Python, kcat, Node, Go, applications. Over two hours.
 	@$(SETUP) base
-	@$(TESTS) --keep-going clients librdkafka fips timing
+	@$(TESTS) --keep-going clients kafka crash applications librdkafka fips timing
 
 kill: build ## 200 cycles of SIGKILL under load: nothing acknowledged may be lost, doubled or out of order. CYCLES=n for another count.
 	@$(SETUP) kcat jars python
@@ -118,5 +121,5 @@ messages: ## Writes the declarations of Kafka's requests and responses again. JA
 	@python3 node/protocol/messages/generate.py $(or $(JAR),$(BUILD)/clients/kafka/libs-4.4/kafka-clients-4.4.0.jar)
 
 audit: cargo ## Licences, sources and bans of all dependencies, and known vulnerabilities where their database can be reached.
-	@$(SETUP) base deny
+	@$(SETUP) base
 	@$(TESTS) audit

@@ -1,18 +1,21 @@
 """What `make test` runs, and the parts that `make test-all` adds. CONTRIBUTING.md describes them."""
 
-import math
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
+import zlib
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import rust
-from run import BUILD, CPUS, REPO, Job, Run
-from totals import of_faults, of_pytest, of_rust, of_simulator
+import timed_seeds
+from run import BUILD, CPUS, REPO, STEP_SECONDS_MAX, Job, Run
+from totals import of_faults, of_mutant, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "testing" / "clients"
 SIMULATOR = REPO / "tools" / "testing" / "simulator"
@@ -24,6 +27,7 @@ IS_QUICK = bool(os.environ.get("QUICK"))
 # Most tests wait for a socket or a disk for a part of their time.
 TESTS_AT_ONCE = 2 * CPUS
 
+PYTHON_TOOLS = ("benches/compare", "tools/testing/gate", "tools/testing/simulator")
 GATE_MARKS = "not (jvm or timing or whole)"
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
@@ -49,62 +53,57 @@ GATE_SEEDS = {
     "mirror": 0,
     "crash-points": 1,
 }
-GATE_CORE_SEEDS = 50
-FIXED_SEEDS = int(os.environ.get("SEEDS", "500"))
-# One seed of crash-points tries 100 moments of a crash.
-SEEDS_FOR_ONE_OF_CRASH_POINTS = 25
-FRESH_SEEDS = int(os.environ.get("FRESH_SEEDS", "50"))
-
-CLIENT_SUITES = {
-    "kafka-tools": "Kafka's own tools",
-    "codec": "The codec against Kafka's own classes",
-    "metadata": "The metadata quorum against Kafka's own code",
-    "python": "Python clients and raw bytes",
-    "security": "TLS, authentication and ACLs",
-    "kcat": "kcat",
-    "node": "Node clients",
-    "go": "Go clients",
-    "crash": "Kills under load",
-}
+SCENARIOS = GATE_SEEDS | {timed_seeds.CORE_SCENARIO: 50}
+# How long `make test-all` plays seeds on all CPUs.
+SEED_MINUTES = float(os.environ.get("SEED_MINUTES") or 20)
 
 
 def setup(*things: str) -> Job:
-    return Job(f"Install what is missing: {', '.join(things)}", [CLIENTS / "setup.sh", *things])
+    return Job(f"Install what is missing: {', '.join(things)}", [CLIENTS / "setup.sh", *things], prepares=True)
 
 
 def build(profile: str, *crates: str) -> Job:
     packages = [word for crate in crates for word in ("-p", f"flowstone-{crate}")]
-    return Job(f"Build with the profile {profile}: {', '.join(crates)}", ["cargo", "build", "--profile", profile, "--locked", *packages])
+    return Job(f"Build with the profile {profile}: {', '.join(crates)}", ["cargo", "build", "--profile", profile, "--locked", *packages], prepares=True)
 
 
 # A build of its own: together with the simulator, the daemon would contain the simulated runtime.
 PROGRAMS = build("release", "broker", "cli")
+FIPS_PROGRAMS = Job("FIPS: build", [sys.executable, CLIENTS / "fips.py"], prepares=True)
 
 
 def pytest(name: str, path: Path, marks: str, **env: str) -> Job:
     return Job(name, [*PYTEST, "-m", marks, path], of_pytest, env)
 
 
-def files_with_tests(marks: str, *directories: Path) -> list[Path]:
-    """The files that have a test with these marks. All files if one cannot be imported, so that its job shows the error."""
+def client_tests(marks: str, *suites: str) -> list[str]:
+    """The ids of the tests with these marks. All files if one cannot be imported, so that its job shows the error."""
+    directories = [CLIENTS / suite for suite in suites]
     listed = subprocess.run([*PYTEST, "-m", marks, "--collect-only", *directories], stdout=subprocess.PIPE, text=True, check=False)
-    files = sorted(file for directory in directories for file in directory.glob("test_*.py"))
-    chosen = [file for file in files if listed.returncode != 0 or f"{file.relative_to(CLIENTS)}::" in listed.stdout]
-    assert chosen, f"pytest lists its tests in an unknown form: {listed.stdout}"
-    return chosen
+    if listed.returncode != 0:
+        return sorted(str(file.relative_to(CLIENTS)) for directory in directories for file in directory.rglob("test_*.py"))
+    tests = re.findall(r"^\S+\.py::.*", listed.stdout, re.MULTILINE)
+    assert tests, f"pytest lists its tests in an unknown form: {listed.stdout}"
+    return tests
 
 
-def slow_pytest(name: str, path: Path, marks: str = "not timing", **env: str) -> Job:
-    return pytest(name, path, f"{marks} and not whole" if IS_QUICK else marks, **env)
+def by_file(marks: str, *suites: str, **env: str) -> list[Job]:
+    files = sorted({test.partition("::")[0] for test in client_tests(marks, *suites)})
+    return [pytest(f"Clients: {file}", CLIENTS / file, marks, FLOWSTONE_RUN=file.removesuffix(".py").replace("/test_", "-"), **env) for file in files]
 
 
-def simulator(directory: Path, scenario: str, first: int, count: int) -> Job:
-    command = [str(directory / "flowstone-simulator"), "--scenario", scenario, "--from", str(first), "--seeds", str(count)]
-    return Job(f"Simulator: {scenario}, {count} seeds from {first}", command, of_simulator)
+def by_function(marks: str, *suites: str) -> list[Job]:
+    """For long tests, of which an interruption or a failure should repeat few."""
+    functions = dict.fromkeys(test.partition("[")[0] for test in client_tests(marks, *suites))
+    return [pytest(f"Clients: {it}", CLIENTS / it, marks, FLOWSTONE_RUN=f"long-{zlib.crc32(it.encode()):x}") for it in functions]
 
 
-def core_simulator(directory: Path, first: int, count: int) -> Job:
-    return Job(f"Core simulator: {count} seeds from {first}", [directory / "core-sim", "--seeds", f"{first}..{first + count}"], of_simulator)
+def slow(marks: str = "not timing") -> str:
+    return f"({marks}) and not whole" if IS_QUICK else marks
+
+
+def simulator(scenario: str, count: int) -> Job:
+    return Job(f"Simulator: {scenario}, {count} seeds", timed_seeds.command(DEBUG, scenario, 0, count), of_simulator)
 
 
 def demo(directory: Path) -> Job:
@@ -118,8 +117,7 @@ def remove_test_data() -> None:
 
 
 def gate_clients() -> list[Job]:
-    files = files_with_tests(GATE_MARKS, CLIENTS / "python", CLIENTS / "kcat")
-    return [pytest(f"Clients: {file.name}", file, GATE_MARKS, FLOWSTONED=str(DEBUG / "flowstoned"), FLOWSTONE_RUN=file.stem) for file in files]
+    return by_file(GATE_MARKS, "python", "kcat", FLOWSTONED=str(DEBUG / "flowstoned"))
 
 
 def without_io_uring(job: Job) -> Job:
@@ -142,9 +140,9 @@ def gate(run: Run) -> None:
     remove_test_data()
     tests = [test for test in rust.tests() if not test.is_timing]
     rust_tests = [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR] + runtime_on_epoll(tests)
-    simulators = [simulator(DEBUG, scenario, 0, count) for scenario, count in GATE_SEEDS.items() if count]
-    simulators += [core_simulator(DEBUG, 0, GATE_CORE_SEEDS), *(test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR)]
-    tools = [pytest(f"Tests of {name}", REPO / name, GATE_MARKS, PYTHONPATH=str(REPO / name)) for name in ("benches/compare", "tools/testing/gate")]
+    simulators = [simulator(scenario, count) for scenario, count in SCENARIOS.items() if count]
+    simulators += [test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR]
+    tools = [pytest(f"Tests of {name}", REPO / name, GATE_MARKS, PYTHONPATH=str(REPO / name)) for name in PYTHON_TOOLS]
     jobs = [*rust_tests, demo(DEBUG), *gate_clients(), *tools]
     # A simulator never waits, so it uses the CPU time that the others leave.
     run.steps("Rust tests, the demo, real clients without a JVM, and both simulators with fixed seeds", jobs, TESTS_AT_ONCE, beside=simulators)
@@ -167,13 +165,25 @@ def seeds(run: Run) -> None:
     """A seed that fails is printed with the command that plays it again."""
     first = random.randrange(1 << 32)
     run.step(build("seeds", "simulator", "core-simulator"))
-    counts = dict.fromkeys(GATE_SEEDS, FIXED_SEEDS) | {"crash-points": math.ceil(FIXED_SEEDS / SEEDS_FOR_ONE_OF_CRASH_POINTS)}
-    fixed = [core_simulator(SEEDS, 0, FIXED_SEEDS), *(simulator(SEEDS, scenario, 0, count) for scenario, count in counts.items())]
-    fresh = [core_simulator(SEEDS, first, FRESH_SEEDS), *(simulator(SEEDS, scenario, first, FRESH_SEEDS) for scenario in GATE_SEEDS)]
-    run.steps(f"Simulators: {FIXED_SEEDS} fixed seeds, and {FRESH_SEEDS} of each scenario from {first}", [*fixed, *fresh])
+    seconds = SEED_MINUTES * 60 * min(CPUS / (2 * len(SCENARIOS)), 1)
+    play, seconds_max = [sys.executable, timed_seeds.__file__, str(SEEDS), str(seconds)], int(seconds) + STEP_SECONDS_MAX
+    jobs = [
+        Job(f"Simulator: {scenario}, {kind} seeds for {seconds:.0f} s", [*play, scenario, str(start)], of_simulator, seconds_max=seconds_max)
+        for kind, start in (("fixed", 0), ("fresh", first))
+        for scenario in SCENARIOS
+    ]
+    run.steps(f"Simulators: {SEED_MINUTES:g} minutes of seeds from 0 and from {first}", jobs, CPUS)
     run.step(rust.BUILD_JOB)
     inputs = dict.fromkeys(FIXED_INPUTS, str(first))
     run.steps(f"Rust tests with seed {first}", [test.job(inputs) for test in rust.tests() if not test.is_timing], TESTS_AT_ONCE)
+
+
+def mutants(run: Run) -> None:
+    script = [sys.executable, str(SIMULATOR / "mutants.py")]
+    entries = tomllib.loads((SIMULATOR / "mutants.toml").read_text())["mutant"]
+    run.step(Job("Build the simulators with all mutants", [*script, "--build"], prepares=True))
+    names = [*dict.fromkeys(entry["scenario"] for entry in entries), *(entry["name"] for entry in entries)]
+    run.steps("Each scenario without a mutant, and each mutant", [Job(f"Mutants: {name}", [*script, "--play", name], of_mutant) for name in names], CPUS)
 
 
 def instructions(run: Run) -> None:
@@ -187,15 +197,34 @@ def instructions(run: Run) -> None:
 
 
 def clients(run: Run) -> None:
-    run.step(setup("kcat", "kerberos", "jars", "python", "node", "go", "seaweedfs", *([] if IS_QUICK else ["released"])))
+    run.step(setup("kcat", "kerberos", "jars", "python", "node", "go", "seaweedfs"))
     run.step(PROGRAMS)
-    run.steps("Real clients", [slow_pytest(title, CLIENTS / suite) for suite, title in CLIENT_SUITES.items()])
+    run.steps("Real clients, TLS, authentication and ACLs", by_file(slow(), "python", "security", "kcat", "node", "go"), CPUS)
+
+
+def kafka(run: Run) -> None:
+    run.step(setup("kcat", "jars", "python", "seaweedfs"))
+    run.step(PROGRAMS)
+    run.steps("Kafka's own tools, classes and brokers", by_file(slow(), "kafka-tools", "codec", "metadata"))
+
+
+def crash(run: Run) -> None:
+    run.step(setup("kcat", "jars", "python", "go", "seaweedfs", *([] if IS_QUICK else ["released"])))
+    run.step(PROGRAMS)
+    run.steps("Kills, migrations and upgrades under load", by_function(slow(), "crash"))
+
+
+def applications(run: Run) -> None:
+    if not IS_QUICK:
+        run.step(setup("jars", "python", "applications"))
+        run.step(PROGRAMS)
+        run.steps("Debezium, Flink and Spark", by_function(slow(), "applications"))
 
 
 def librdkafka(run: Run) -> None:
     run.step(setup("jars", "python", "librdkafka"))
     run.step(PROGRAMS)
-    run.step(slow_pytest("librdkafka's own tests", CLIENTS / "librdkafka"))
+    run.step(pytest("librdkafka's own tests", CLIENTS / "librdkafka", slow()))
 
 
 def fips(run: Run) -> None:
@@ -205,9 +234,9 @@ def fips(run: Run) -> None:
     run.step(setup("kcat", "kerberos", "jars", "python", "fips"))
     run.step(Job("FIPS: lints", ["cargo", "clippy", *crates, *features, "--all-targets", "--", "-D", "warnings"]))
     run.step(Job("FIPS: tests of tls", ["cargo", "test", "-p", "flowstone-tls", *features, "--no-fail-fast"], of_rust, module))
-    run.step(Job("FIPS: build", [sys.executable, CLIENTS / "fips.py"]))
+    run.step(FIPS_PROGRAMS)
     daemon = str(BUILD / "fips-programs" / "flowstoned")
-    run.step(slow_pytest("FIPS: TLS, authentication and ACLs", CLIENTS / "security", "timing or not timing", FIPS="1", FLOWSTONED=daemon))
+    run.step(pytest("FIPS: TLS, authentication and ACLs", CLIENTS / "security", slow("timing or not timing"), FIPS="1", FLOWSTONED=daemon))
 
 
 def packages(run: Run) -> None:
@@ -215,29 +244,34 @@ def packages(run: Run) -> None:
     run.step(setup("kcat", "packages", "python", "promtool", *([] if IS_QUICK else ["package-tests", "machine", "fips"])))
     run.step(PROGRAMS)
     if not IS_QUICK:
-        run.step(Job("FIPS: build", [sys.executable, CLIENTS / "fips.py"]))
-    run.step(slow_pytest("Packages and monitoring", packaging, PYTHONPATH=f"{packaging}:{packaging / 'monitoring'}"))
+        run.step(FIPS_PROGRAMS)
+    monitoring = packaging / "monitoring"
+    path = {"PYTHONPATH": f"{packaging}:{monitoring}"}
+    jobs = [pytest("Packages", packaging, slow(), PYTEST_ADDOPTS="--ignore-glob=*/monitoring/*", **path), pytest("Monitoring", monitoring, slow(), **path)]
+    run.steps("Packages and monitoring", jobs)
 
 
 def containers(run: Run) -> None:
     run.step(setup("kcat", "jars", "python", "image", "containers"))
     run.step(PROGRAMS)
-    run.step(slow_pytest("The image, Compose files and the Helm chart", CLIENTS / "containers"))
+    run.step(pytest("The image, Compose files and the Helm chart", CLIENTS / "containers", slow()))
 
 
-def fault_scenarios(run: Run, *names: str) -> Job:
-    """Builds what the scenarios need, and returns their job."""
+def fault_scenarios(run: Run, *names: str) -> list[Job]:
+    """Builds what the scenarios need, and returns a job for each. Without names, those are all scenarios."""
     run.step(setup("xfs", "faketime", "network"))
     run.step(PROGRAMS)
     run.step(build("release", "faults"))
     os.sync()  # Scenarios measure flushes, which must not wait for what the build wrote.
     # Below the ports that the kernel chooses from, so no other process is given one of them.
     ports = {"FLOWSTONE_PORTS": os.environ.get("FLOWSTONE_PORTS", "21000-21999")}
-    return Job("Fault scenarios", [RELEASE / "flowstone-faults", "run", *names], of_faults, ports)
+    program = RELEASE / "flowstone-faults"
+    chosen = names or re.findall(r"^\S+", subprocess.check_output([program, "list"], text=True), re.MULTILINE)
+    return [Job(f"Fault scenario {name}", [program, "run", name], of_faults, ports) for name in chosen]
 
 
 def faults(run: Run) -> None:
-    run.step(fault_scenarios(run, "--quick" if IS_QUICK else "all"))
+    run.steps("Fault scenarios", fault_scenarios(run, *(["--quick"] if IS_QUICK else [])))
 
 
 def epoll(run: Run) -> None:
@@ -245,21 +279,23 @@ def epoll(run: Run) -> None:
     run.step(rust.BUILD_JOB)
     jobs = [*runtime_on_epoll(rust.tests()), *map(without_io_uring, [demo(DEBUG), *gate_clients()])]
     run.steps("Without io_uring: the runtime, the clients of the gate, and the demo", jobs, TESTS_AT_ONCE)
-    run.step(without_io_uring(fault_scenarios(run, "S10-ext4", "S20", *([] if IS_QUICK else ["S10-xfs", "S10-cache"]))))
+    scenarios = fault_scenarios(run, "S10-ext4", "S20", *([] if IS_QUICK else ["S10-xfs", "S10-cache"]))
+    run.steps("Without io_uring: power losses and a hanging disk", [without_io_uring(job) for job in scenarios])
 
 
 def timing(run: Run) -> None:
     """One test at a time, on a machine that does nothing else."""
-    run.step(setup("kcat", "jars", "python", "network"))
+    run.step(setup("kcat", "jars", "python", "network", "seaweedfs"))
     run.step(rust.BUILD_JOB)
     run.step(PROGRAMS)
     run.step(build("release", "faults"))
     os.sync()
     jobs = [test.job(FIXED_INPUTS) for test in rust.tests() if test.is_timing]
-    run.steps("Tests with upper limits on real time", [*jobs, slow_pytest("Clients: timing", CLIENTS, "timing")])
+    run.steps("Tests with upper limits on real time", [*jobs, *by_function(slow("timing"), ".")])
 
 
 def audit(run: Run) -> None:
+    run.step(setup("deny"))
     installed = BUILD / "tools" / "bin" / "cargo-deny"
     deny = str(installed) if installed.exists() else "cargo-deny"
     run.step(Job("Licences, bans, sources", [deny, "--all-features", "check", "licenses", "bans", "sources"]))
@@ -269,19 +305,31 @@ def audit(run: Run) -> None:
         run.skip("Advisories", "the advisory database cannot be reached from here")
 
 
+@dataclass(frozen=True)
+class Part:
+    steps: Callable[[Run], None]
+    # An estimate for two cores, with the builds that no earlier part has made. The record replaces it by measured times.
+    minutes: float
+
+
 # The parts of `make test-all`, in their order.
-ALL: dict[str, Callable[[Run], None]] = {
-    "gate": gate,
-    "docs": docs,
-    "demo": release_demo,
-    "seeds": seeds,
-    "instructions": instructions,
-    "clients": clients,
-    "librdkafka": librdkafka,
-    "fips": fips,
-    "packages": packages,
-    "containers": containers,
-    "faults": faults,
-    "epoll": epoll,
-    "timing": timing,
+ALL = {
+    "gate": Part(gate, 20),
+    "audit": Part(audit, 1),
+    "docs": Part(docs, 6),
+    "demo": Part(release_demo, 11),
+    "seeds": Part(seeds, 20 + SEED_MINUTES),
+    "mutants": Part(mutants, 25),
+    "instructions": Part(instructions, 8),
+    "clients": Part(clients, 20),
+    "kafka": Part(kafka, 20),
+    "crash": Part(crash, 40),
+    "applications": Part(applications, 7),
+    "librdkafka": Part(librdkafka, 20),
+    "fips": Part(fips, 15),
+    "packages": Part(packages, 15),
+    "containers": Part(containers, 5),
+    "faults": Part(faults, 40),
+    "epoll": Part(epoll, 8),
+    "timing": Part(timing, 40),
 }

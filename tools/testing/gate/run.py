@@ -11,15 +11,18 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from pathlib import Path
 
+from record import WHOLE_PART, Record
 from totals import Totals, of_check
 
 REPO = Path(__file__).resolve().parents[3]
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 LOGS = BUILD / "test-logs"
 CPUS = len(os.sched_getaffinity(0))
+SKIPS_FAIL = os.environ.get("SKIPS") == "fail"
 LINES_SHOWN = 120
 STEP_SECONDS_MAX = int(os.environ.get("STEP_MINUTES", "60")) * 60
 
@@ -39,6 +42,8 @@ class Job:
     directory: Path = REPO
     # A job that takes longer hangs. It is ended and has failed.
     seconds_max: int = STEP_SECONDS_MAX
+    # Whether it installs or builds something for later jobs. A resumed run repeats it.
+    prepares: bool = False
 
     @property
     def log(self) -> Path:
@@ -48,15 +53,31 @@ class Job:
 class Run:
     """Steps one after another, and their totals."""
 
-    def __init__(self, *, keep_going: bool) -> None:
+    def __init__(self, *, keep_going: bool, record: Record | None = None) -> None:
         # Whether the other jobs of a step are started after one has failed.
         self.keep_going = keep_going
+        # With a record, jobs that have passed are not run again.
+        self.record = record
+        self.part_name = ""
         self.totals = Totals()
         self.began = time.monotonic()
         self.running: set[int] = set()
         self.stopping = threading.Event()
+        self.is_interrupted = False
         self.seconds: dict[str, float] = {}
         LOGS.mkdir(parents=True, exist_ok=True)
+
+    def part(self, name: str, steps: Callable[["Run"], None]) -> None:
+        """Runs the steps of a part until one fails."""
+        if self.record and (earlier := self.record.passed(name)):
+            self.totals.add(earlier.totals)
+            return
+        self.part_name, others, self.totals = name, self.totals, Totals()
+        with contextlib.suppress(StepFailed):
+            steps(self)
+        if self.record:
+            self.record.add(name, WHOLE_PART, self.totals)
+        self.totals.add(others)
 
     def step(self, job: Job) -> None:
         """Runs one job. Raises StepFailed if it fails."""
@@ -66,12 +87,15 @@ class Run:
         """Runs the jobs in their order, `at_once` at the same time, and one job of `beside` for each CPU. Raises StepFailed if one fails."""
         print(f"== {title}", flush=True)
         began, totals = time.monotonic(), Totals()
+        assert len({job.name for job in chain(jobs, beside)}) == len(jobs) + len(beside), "the record knows a job by its name"
+        perform = partial(self.perform, at_once=at_once + (CPUS if beside else 0))
         self.stopping.clear()
         with ThreadPoolExecutor(at_once) as pool, ThreadPoolExecutor(CPUS) as second:
             try:
-                for result in chain(pool.map(self.perform, jobs), second.map(self.perform, beside)):
+                for result in chain(pool.map(perform, jobs), second.map(perform, beside)):
                     totals.add(result)
             except KeyboardInterrupt:
+                self.is_interrupted = True
                 self.stopping.set()
                 for group in list(self.running):
                     signal_group(group, signal.SIGINT)  # The job cleans up, as if Ctrl-C had reached it.
@@ -84,16 +108,22 @@ class Run:
         if totals.failed:
             raise StepFailed
 
-    def perform(self, job: Job) -> Totals:
+    def perform(self, job: Job, at_once: int) -> Totals:
         if self.stopping.is_set():
             return Totals()
+        if self.record and not job.prepares and (earlier := self.record.passed(self.part_name, job.name)):
+            return earlier.totals
         began = time.monotonic()
         status = self.execute(job)
+        if self.is_interrupted:  # The job has neither passed nor failed, whatever its status.
+            return Totals()
         self.seconds[job.name] = time.monotonic() - began
         text = re.sub(r"\x1b\[[0-9;]*m", "", job.log.read_text(errors="replace"))
         totals = job.count(text)
         if status != 0:
             totals.failed, totals.checks = max(totals.failed, 1), 0
+        if self.record:
+            self.record.add(self.part_name, job.name, totals, self.seconds[job.name] / at_once)
         if totals.failed:
             if not self.keep_going:
                 self.stopping.set()
@@ -108,6 +138,8 @@ class Run:
                 job.command, cwd=job.directory, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=os.environ | job.env, process_group=0
             )
             self.running.add(process.pid)
+            if self.is_interrupted:
+                signal_group(process.pid, signal.SIGINT)
             try:
                 return process.wait(job.seconds_max)
             except subprocess.TimeoutExpired:
@@ -128,7 +160,7 @@ class Run:
         (LOGS / "seconds.txt").write_text("".join(f"{seconds:7.1f} {name}\n" for name, seconds in slowest))
         totals, minutes = self.totals, (time.monotonic() - self.began) / 60
         print(f"\n{totals.checks} builds and lints passed; the simulators played {totals.seeds:,} seeds; {minutes:.1f} minutes")
-        if totals.skipped and os.environ.get("SKIPS") == "fail":
+        if totals.skipped and SKIPS_FAIL:
             print("SKIPS=fail: each skipped test counts as failed")
             totals.failed, totals.skipped = totals.failed + len(totals.skipped), []
         print(totals, flush=True)

@@ -36,6 +36,10 @@ def of_check(_text: str) -> Totals:
     return Totals(checks=1)
 
 
+def of_mutant(text: str) -> Totals:
+    return Totals(passed=len(found(r"^passed: ", text)))
+
+
 def of_rust(text: str) -> Totals:
     """A test that lacks something (root, a loop device) prints SKIPPED, and its harness counts it as passed."""
     skipped = found(r"^SKIPPED: (.*)$", text)
@@ -52,9 +56,9 @@ def of_pytest(text: str) -> Totals:
 
 
 def of_simulator(text: str) -> Totals:
-    """A scenario is one test, however many seeds it was played with."""
+    """A job plays one scenario. That is one test, however many seeds it has."""
     seeds = [int(count) for count in found(r"^[\w-]+: (\d+) seeds in ", text)]
-    return Totals(passed=len(seeds), failed=len(found(r"^[\w-]+: seed \d+ failed", text)), seeds=sum(seeds))
+    return Totals(passed=min(len(seeds), 1), failed=len(found(r"^[\w-]+: seed \d+ failed", text)), seeds=sum(seeds))
 
 
 def of_faults(text: str) -> Totals:
