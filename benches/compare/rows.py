@@ -6,6 +6,7 @@ import brokers
 import clients
 import compacted
 import coordinated
+import latency
 import mirroring
 import omb
 import replicated
@@ -186,8 +187,9 @@ ROWS = [
         seconds=20,
         is_latency=True,
         agree=0.15,  # Two thousand requests a window, each on a core that slept.
-        extra=(Metric("p50_ms", "p50 ms", 3), Metric("p99_ms", "p99 ms")),
-        limits=(Limit("p50_ms", 0.3, 0.3),),
+        run=latency.run,
+        extra=(Metric("p50_ms", "p50 ms", 3), Metric("p99_ms", "p99 ms"), Metric("p99_by_bare", "x the p99 of a bare synchronous write")),
+        limits=(Limit("p50_ms", 0.3, 0.3), Limit("p99_by_bare", 1.5, 1.2)),
     ),
     Row(
         "two-shards",
