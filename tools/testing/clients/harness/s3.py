@@ -25,6 +25,7 @@ class Seaweed:
 
     def __init__(self, weed: str, folder: Path) -> None:
         folder.mkdir(parents=True)
+        self.folder = folder
         identity = {"name": "backup", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}], "actions": ["Read", "Write", "List"]}
         (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
         ports = {f"{part}.{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("port", "port.grpc")}

@@ -137,12 +137,13 @@ class History:
 
     def check(self, client: str = "flowstone") -> None:
         """Compares all that `flowstone`, `librdkafka` or `java` reads with what was written."""
+        jars = ":".join(str(jar) for name in ("kafka-clients", "slf4j-api") for jar in KAFKA_LIBS.glob(f"{name}-*.jar"))
         for partition in self.partitions:
             place = [self.bootstrap, self.topic, str(partition)]
             words = {
                 "flowstone": [*self.flowstone.words, *f"consume {self.topic} -p {partition} --from 0 --exit".split()],
                 "librdkafka": "kcat -CeqE -b {} -t {} -p {} -o 0 -X auto.offset.reset=error -X queued.max.messages.kbytes=262144".format(*place).split(),
-                "java": ["java", "-Xmx256m", "-XX:+UseSerialGC", "-cp", f"{KAFKA_LIBS}/*", str(HERE / "kafka/tiered/Values.java"), *place],
+                "java": ["java", "-Xmx256m", "-XX:+UseSerialGC", "-cp", jars, str(HERE / "kafka/tiered/Values.java"), *place],
             }[client]
             with subprocess.Popen(words, stdout=subprocess.PIPE, pipesize=MIB) as reader:
                 try:
