@@ -85,3 +85,16 @@ def test_a_kept_topic_is_undeleted_whole(run_folder: Path, name: str, request: p
         read = flowstone.run(f"consume orders -p {partition} --from beginning --exit").stdout.splitlines()
         assert read == [f"{partition}/{number}" for number in range(5, end)]
     assert [row["committed"] for row in flowstone("groups describe readers")["offsets"]] == [20, 20]
+
+
+def test_the_journals_of_743f2ae5_are_replayed(run_folder: Path, name: str, request: pytest.FixtureRequest) -> None:
+    site = Site(run_folder / name, None, ["broker,controller"])
+    request.addfinalizer(site.close)
+    (host,) = site.brokers
+    subprocess.run(["tar", "-xf", ARCHIVE.with_name("journals.tar.xz"), "-C", site.folder], check=True)
+    assert [b"/59." in segment.read_bytes() for segment in host.data.glob("orders-*/*.log")] == [False] * 4
+    host.configure("", {"controller.quorum.voters": f"1@{host.controller}"})
+    host.start()
+    read = Command(host.bootstrap, "--timeout", "120s").run("consume orders --from beginning --exit").stdout.splitlines()
+    written = [f"{partition}/{number}".ljust(9000 * (number % 2), ".") for partition in range(4) for number in range(60)]
+    assert sorted(read, key=lambda value: value[0]) == written
