@@ -44,6 +44,7 @@ pub async fn prepare(shard: Rc<Shard>, mut moves: Vec<Move>) -> Vec<Move> {
     moves.retain(|it| {
         shard.replicas.find(it.id).is_some_and(|it| {
             it.replica().may_change_shard()
+                && it.remote().is_none_or(|remote| remote.may_change_shard())
                 && !it.replica().awaits_overdue_follower(now())
                 && !has_slow_disk(&shard, &it.log)
         })
