@@ -1,0 +1,155 @@
+"""A replay from a store that is 30 ms away. Run it with an optimised build on an idle machine; `pytest -s` prints the figures."""
+
+import fcntl
+import hashlib
+import hmac
+import http.client
+import itertools
+import os
+import socket
+import socketserver
+import statistics
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import pytest
+from harness import s3
+from harness.batch import batch
+from harness.broker import Kafka, chosen
+from harness.command import PATIENT, Command
+from harness.remote_reads import EARLIEST_LOCAL, RangeStore, Reader, bucket_at
+from harness.requests import produce
+from harness.tiered import MIB
+from harness.until import until
+
+pytestmark = [pytest.mark.timing, pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")]
+
+DELAY, SECONDS = 0.03, 3
+# The topic is twelve times as large as the broker's memory for it.
+SEGMENTS, SEGMENT_MIB, MEMORY = 12, 64, {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2"}
+
+
+class DelayRequests(socketserver.BaseRequestHandler):
+    """One connection through the proxy. The kernel passes the responses on, without a copy."""
+
+    def handle(self):
+        with suppress(OSError), socket.create_connection(("127.0.0.1", self.server.upstream)) as store:
+            for side in store, self.request:
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=self.pass_responses, args=(store.dup(), self.request.dup()), daemon=True).start()
+            while request := self.request.recv(1 << 16):
+                time.sleep(DELAY * request.startswith(b"GET /"))
+                store.sendall(request)
+            store.shutdown(socket.SHUT_RDWR)
+
+    def pass_responses(self, store, client):
+        out, into = os.pipe()
+        fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, MIB)
+        with suppress(OSError), store, client, os.fdopen(out), os.fdopen(into, "w"):
+            while left := os.splice(store.fileno(), into, MIB):
+                while left:
+                    left -= os.splice(out, client.fileno(), left)
+            client.shutdown(socket.SHUT_RDWR)
+
+
+class Proxy(socketserver.ThreadingTCPServer):
+    daemon_threads, request_queue_size = True, 128
+
+
+@pytest.fixture(params=["memory", "seaweed"])
+def store(request):
+    """The port, and a function that lists a directory. The bucket in memory needs little CPU, like a store on other hosts."""
+    if request.param == "memory":
+        with RangeStore() as server:
+            server.delay = DELAY
+            yield server.port, lambda directory: [key.rsplit("/", 1)[1] for key in list(server.objects) if key.startswith(directory)]
+            server.shutdown()
+        return
+    seaweed = request.getfixturevalue("seaweed")
+    with Proxy(("127.0.0.1", 0), DelayRequests) as server:
+        server.upstream = seaweed.port
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server.server_address[1], seaweed.names
+        server.shutdown()
+
+
+def signed(port, path):
+    """The headers of a GET, with AWS Signature Version 4."""
+    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    headers, scope = {"host": f"127.0.0.1:{port}", "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": date}, f"{date[:8]}/us-east-1/s3/aws4_request"
+    canonical = "\n".join(["GET", path, "", *map(":".join, headers.items()), "", ";".join(headers), "UNSIGNED-PAYLOAD"])
+    key = f"AWS4{s3.SECRET_KEY}".encode()
+    for part in *scope.split("/"), f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}":
+        key = hmac.digest(key, part.encode(), "sha256")
+    return headers | {"authorization": f"AWS4-HMAC-SHA256 Credential={s3.ACCESS_KEY}/{scope}, SignedHeaders={';'.join(headers)}, Signature={key.hex()}"}
+
+
+def bare_rate(port, paths, connections, seconds=SECONDS):
+    """The MB/s of GETs of 1 MiB."""
+    ranges = itertools.cycle(
+        [(path, signed(port, path) | {"range": f"bytes={at * MIB}-{at * MIB + MIB - 1}"}) for path in paths for at in range(SEGMENT_MIB - 1)]
+    )
+
+    def read(_):
+        buffer, total = bytearray(MIB), 0
+        with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+            while time.monotonic() < began + seconds:
+                path, headers = next(ranges)
+                connection.request("GET", path, headers=headers)
+                assert connection.getresponse().readinto(buffer) == MIB
+                total += MIB
+        return total
+
+    with ThreadPoolExecutor(connections) as pool:
+        began = time.monotonic()
+        return sum(pool.map(read, range(connections))) / (time.monotonic() - began) / 1e6
+
+
+def test_a_replay_is_about_as_fast_as_bare_gets_and_delays_nobody(store, new_broker):
+    port, names = store
+    broker = new_broker(settings=bucket_at(port) | MEMORY).start()
+    flowstone, writer, reader = Command(broker.bootstrap, *PATIENT), Reader(broker.port), Reader(broker.port)
+    configs = ["remote.storage.enable=true", "retention.ms=-1", f"local.retention.bytes={MIB}", f"segment.bytes={SEGMENT_MIB * MIB}"]
+    directory = "old-{id}/0".format(**flowstone(f"topics create old -p 1 --config {' --config '.join(configs)}"))
+    flowstone("topics create new -p 1")
+    large, small, tiered = batch([os.urandom(MIB // 8 - 100)]), batch([b"a"], timestamp=int(time.time() * 1000)), SEGMENTS * SEGMENT_MIB * 8
+
+    def write(count):
+        with Reader(broker.port) as connection:
+            return all(produce(connection, "old", large)[0] == 0 for _ in range(count))
+
+    with ThreadPoolExecutor(8) as pool:
+        assert all(pool.map(write, [tiered // 8 + 2] * 8))
+    until(lambda: reader.offset("old", EARLIEST_LOCAL) == tiered, what="the uploads")
+    paths = [f"/{s3.BUCKET}/{directory}/{name}" for name in names(directory) if name.endswith(".log")]
+
+    def replay(seconds=SECONDS):
+        return flowstone(f"bench consume -t old --warm-up 500ms -s {seconds}s")["bytes_per_second"] / 1e6
+
+    def p99_beside(load):
+        with ThreadPoolExecutor() as pool:
+            running = pool.submit(load)
+            report = flowstone(f"bench produce -t new --rate 500 -i 64 --batch-bytes 2KiB --warm-up 500ms -s {SECONDS}s")
+            running.result()
+        assert report["requests"] > 1000
+        return report["latency_ms"]["p99"]
+
+    def local_wait(others):
+        """The milliseconds of a fetch that finds a local record."""
+        offset, began = produce(writer, "new", small)[1], time.monotonic()
+        reader.send_fetch(others | {("new", 0): offset})
+        assert reader.fetched()["new", 0].records
+        return (time.monotonic() - began) * 1000
+
+    bare, rate = {connections: bare_rate(port, paths, connections) for connections in (8, 32)}, replay()
+    os.sync()
+    idle, with_gets, with_replay = map(p99_beside, [lambda: None, lambda: bare_rate(port, paths, 32, SECONDS + 0.5), replay])
+    waits = [(local_wait({}), local_wait({("old", 0): offset})) for offset in range(0, tiered, 64)]
+    alone, together = (statistics.quantiles(it, n=10)[-1] for it in zip(*waits, strict=True))
+    print(f"\nMB/s: 8 bare GETs {bare[8]:.0f}, 32 bare GETs {bare[32]:.0f}, one consumer {rate:.0f}")
+    print(f"p99 of a producer in ms: alone {idle:.2f}, beside 32 bare GETs {with_gets:.2f}, beside the replay {with_replay:.2f}")
+    print(f"p90 of a local fetch in ms: alone {alone:.2f}, with a remote partition {together:.2f}")
+    # The store and the clients share this machine, so bare GETs delay the producer too.
+    assert (rate >= 0.8 * bare[32], with_replay <= 1.25 * max(idle, with_gets), together < alone + 5) == (True, True, True)
