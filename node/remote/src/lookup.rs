@@ -73,7 +73,8 @@ impl RemoteLog {
     pub async fn tiered_end(&self) -> Result<Option<Offset>, RemoteError> {
         let term = self.term()?;
         let end = match self.progress.get().tiered_end {
-            Some(end) => end,
+            // Local retention may have seen a former leader's copy since.
+            Some(end) => end.max(self.log()?.local_start()),
             None => self.find_tiered_end(term).await?,
         };
         Ok((end > self.log()?.log_start()).then_some(end))
