@@ -51,7 +51,8 @@ pub fn delete(path: &Path, depth: usize) -> io::Result<()> {
 /// Appends the files whose paths below `root` begin with `prefix` and follow `after`, in the order of those paths.
 pub fn list(root: &Path, prefix: &str, after: &str, found: &mut Vec<Object>) -> io::Result<()> {
     let directory = &prefix[..prefix.rfind('/').map_or(0, |at| at + 1)];
-    let mut entries = Vec::new();
+    // A directory may have far more than a page. Then only the names up to the file `last` are kept and sorted.
+    let (mut entries, mut last) = (Vec::new(), None::<String>);
     for entry in if_exists(fs::read_dir(root.join(directory)))?.into_iter().flatten() {
         let entry = entry?;
         let (Ok(name), Some(kind)) =
@@ -65,9 +66,18 @@ pub fn list(root: &Path, prefix: &str, after: &str, found: &mut Vec<Object>) -> 
             || (kind.is_file() && name.starts_with(".nfs"));
         if !is_foreign
             && key.starts_with(prefix)
+            && last.as_ref().is_none_or(|last| key < *last)
             && (&*key > after || (kind.is_dir() && after.starts_with(&key)))
         {
             entries.push((key, entry));
+            if entries.len() == 2 * PAGE_OBJECTS_MAX {
+                let (_, (middle, _), _) = entries
+                    .select_nth_unstable_by(PAGE_OBJECTS_MAX, |one, other| one.0.cmp(&other.0));
+                if !middle.ends_with('/') {
+                    last = Some(middle.clone());
+                    entries.truncate(PAGE_OBJECTS_MAX + 1);
+                }
+            }
         }
     }
     entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
@@ -83,7 +93,11 @@ pub fn list(root: &Path, prefix: &str, after: &str, found: &mut Vec<Object>) -> 
             found.push(Object { key, bytes: file.len(), modified });
         }
     }
-    Ok(())
+    match last {
+        // Files were deleted meanwhile, and a short page would end the listing.
+        Some(last) if found.len() < PAGE_OBJECTS_MAX => list(root, prefix, &last, found),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// An object that is being written to a temporary file.
