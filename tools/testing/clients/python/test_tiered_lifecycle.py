@@ -13,7 +13,7 @@ from harness.command import PATIENT, Command
 from harness.places import RELEASED
 from harness.requests import fetch, produce
 from harness.site import Site
-from harness.tiered import Directory
+from harness.tiered import MIB, Bucket, Directory, History
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
@@ -166,6 +166,41 @@ def test_an_upgrade_after_a_rollback_finds_the_remote_records_again(new_broker, 
         broker.stop()
     topic.until_offloaded(broker.start())
     topic.check(0)
+
+
+@pytest.mark.whole
+def test_a_store_that_hangs_delays_no_write_stop_or_start(new_broker, seaweed):
+    store = Bucket(seaweed)
+    patient = {f"rsm.config.storage.s3.api.call.{key}": "3600000" for key in ("timeout", "attempt.timeout")}
+    broker = new_broker(settings=store.settings | patient).start()
+    history = History(broker.bootstrap, "t")
+    history.write(3 * MIB)
+    history.wait_until_tiered()
+    with store.outage():
+        history.write(2 * MIB)
+        assert broker.stop() == 0
+        broker.start()
+        history.write(MIB)
+    history.wait_until_tiered()
+    history.check()
+
+
+@pytest.mark.timing
+def test_uploads_begin_at_once_keep_the_quota_and_leave_an_idle_store_alone(new_broker, store):
+    settings = {"flowstone.log.filter": "info,flowstone_remote=debug", "remote.log.manager.copy.max.bytes.per.second": str(MIB)}
+    broker = new_broker(settings=store.settings | settings).start()
+    topic = Topic(broker, store, "-p 50")
+    topic.write(broker, 2)
+    topic.until_offloaded(broker)
+    topic.write(broker, 1)
+    until(lambda: 1 in topic.remote(), 1, "the upload after a roll")
+    history, began = History(broker.bootstrap, "large"), time.monotonic()
+    history.write(22 * MIB)
+    history.wait_until_tiered()
+    assert time.monotonic() - began > 8
+    listings = broker.log.read_text().count("listed remote segments")
+    time.sleep(3)
+    assert 0 < broker.log.read_text().count("listed remote segments") == listings < 50
 
 
 @pytest.mark.timing
