@@ -101,7 +101,7 @@ dist: cargo
 	$(VERSIONED) cargo build --profile dist --locked -p flowstone-blast $(if $(FLOWSTONED),,-p flowstone-broker -p flowstone-cli)
 
 bench: dist ## Flowstone beside Apache Kafka: CPU per GB and request, throughput, latency. ROWS=, BROKERS=, ROUNDS=, OMB= choose (benches/README.md).
-	@$(SETUP) base jars python rdkafka-perf charts $(if $(OMB),omb)
+	@$(SETUP) base jars python rdkafka-perf charts $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
 	@$(COMPARE) $(BENCH)
 
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.

@@ -18,6 +18,7 @@ import omb
 import report
 from brokers import SIDES, running
 from clients import Feeder
+from harness import aiven
 from machine import described
 from rows import ROWS
 
@@ -105,7 +106,8 @@ def options_of(arguments):
     parser.add_argument("--flame", metavar="ROW", choices=names, help="no figures: a flame graph of Flowstone under this row's load")
     options = parser.parse_args(arguments)
     options.rounds = options.rounds or (1 if options.quick else 3)
-    possible = [name for name in names if omb.CHECKOUT or not name.startswith("omb-")]
+    checkouts = {"omb": omb.CHECKOUT, "tiered": aiven.CHECKOUT}
+    possible = [name for name in names if checkouts.get(name.split("-")[0], True)]
     options.rows = options.rows.split(",") if options.rows else QUICK_ROWS if options.quick else possible
     options.brokers = options.brokers.split(",") if options.brokers else QUICK_SIDES if options.quick else list(SIDES)
     for given, known in ((options.rows, names), (options.brokers, SIDES)):

@@ -15,6 +15,7 @@ import secured
 import server
 import starts
 import steady
+import tiered
 from steady import FanOut, Fetch, Produce, Tool
 
 
@@ -547,6 +548,18 @@ ROWS = [
         extra=(Metric("seconds", "s", 1), CPU_GB),
         limits=(Limit("more_mib", 144, 136),),
         rounds_max=2,
+    ),
+    *(
+        Row(
+            name,
+            f"1 GB of 64 KiB batches is uploaded to SeaweedFS{how} and replayed; Kafka has Aiven's plugin",
+            ("flowstone", "kafka"),
+            CPU_GB,
+            goals=(Goal("kafka", 2, 3),),
+            run=lambda bench, _row, side, how=how: tiered.cost(bench, side, encrypts=bool(how)),
+            extra=(Metric("upload_per_gb", "CPU-s/GB uploaded"), Metric("replay_per_gb", "CPU-s/GB replayed"), MB_S),
+        )
+        for name, how in (("tiered-s3", ""), ("tiered-encrypted", " with encryption"))
     ),
     Row(
         "offsets-10m",
