@@ -14,8 +14,9 @@ from typing import Any
 from confluent_kafka import Producer  # type: ignore[import-not-found]
 
 from harness import s3
+from harness.broker import Broker, server_properties
 from harness.command import PATIENT, Command
-from harness.places import HERE, KAFKA_LIBS
+from harness.places import HERE, KAFKA_LIBS, free_port
 from harness.until import HANG_SECONDS, until
 
 MIB = 1 << 20
@@ -83,6 +84,13 @@ def encrypted(folder: Path, *pairs: str) -> dict[str, str]:
             subprocess.run(["openssl", "pkey", "-in", private, "-pubout", "-out", public], check=True)
         keys |= {f"key.pairs.{pair}.private.key.file": str(private), f"key.pairs.{pair}.public.key.file": str(public)}
     return {f"rsm.config.encryption.{key}": value for key, value in keys.items()}
+
+
+def properties_of(broker: Broker, changes: dict[str, str] | None = None) -> Path:
+    """A file with the settings of a `flowstoned dev`, for `flowstone tiered`."""
+    file: Path = broker.folder / "tool.properties"
+    file.write_text(server_properties(broker, free_port(), broker.settings | (changes or {})))
+    return file
 
 
 class History:

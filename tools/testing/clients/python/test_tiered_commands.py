@@ -5,10 +5,10 @@ import os
 import subprocess
 
 import pytest
-from harness.broker import Flowstone, Kafka, chosen, server_properties
+from harness.broker import Flowstone, Kafka, chosen
 from harness.command import Command
 from harness.places import free_port
-from harness.tiered import MIB, Bucket, Directory, History, encrypted
+from harness.tiered import MIB, Bucket, Directory, History, encrypted, properties_of
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin for tiered storage")
@@ -38,9 +38,7 @@ class Site:
         return self.flowstone("tiered status")["partitions"][0]["tiered_end"] == active
 
     def line(self, words, settings=None):
-        file = self.broker.folder / "tool.properties"
-        file.write_text(server_properties(self.broker, free_port(), METADATA_TOPIC | self.broker.settings | (settings or {})))
-        return f"tiered {words} -c {file}"
+        return f"tiered {words} -c {properties_of(self.broker, METADATA_TOPIC | (settings or {}))}"
 
     def verify(self, status, options="", settings=None):
         """The text of each finding that is not ok."""
