@@ -144,12 +144,13 @@ impl Sweeper {
             return Ok(store_use == StoreUse::Used);
         }
         let node = &tier.base.node;
-        // An empty directory may be a mount point. So only one broker decides, and only if it knows that nothing was tiered yet.
+        // An empty store may be the wrong one, so the broker must know that nothing was tiered yet. An empty directory may
+        // also be a mount point on some hosts, so only one broker decides.
         let is_bucket =
             node.config.tiered.as_ref().is_some_and(|it| matches!(it.backend, Backend::Bucket(_)));
         let is_lowest = tier.base.view.image().brokers.keys().min() == Some(&node.id);
         let may_claim =
-            (is_bucket || (is_lowest && store_use == StoreUse::Unused)) && !tier.is_read_only();
+            store_use == StoreUse::Unused && (is_bucket || is_lowest) && !tier.is_read_only();
         if may_claim && matches!(tier.read_cluster().await, Err(RemoteError::Unmarked(_))) {
             let claimed = self.write_cluster_object().await;
             claimed.inspect_err(|error| {

@@ -6,6 +6,7 @@ import pytest
 from harness.batch import batch
 from harness.broker import Kafka, chosen
 from harness.command import Command
+from harness.tiered import Bucket, properties_of
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka serves tiered storage")
@@ -35,6 +36,25 @@ def test_a_tiered_replica_stays_offline_until_tiering_is_turned_off(new_broker):
     assert flowstone.run("consume local --from beginning --exit").stdout == "a\n"
     assert Command(broker.bootstrap, "--timeout", "2s").run("produce tiered", "b\n").returncode != 0
     until(lambda: "partition is offline: the topic has remote.storage.enable=true" in broker.log_tail(200))
+    assert "no leader answers" in flowstone.fails("tiered status", 1)
 
     flowstone("configs set --topic tiered remote.storage.enable=false remote.log.delete.on.disable=true")
     assert flowstone.run("consume tiered --from beginning --exit").stdout == "a\n"
+
+
+@pytest.mark.whole
+def test_an_empty_bucket_is_not_taken_for_the_store_of_an_older_topic(new_broker, seaweed):
+    """The topic's segments may be under another prefix, or in the format of another plugin."""
+    broker = new_broker().start()
+    flowstone = Command(broker.bootstrap, "--timeout", "120s")
+    flowstone("topics create tiered -p 1")
+    broker.stop()
+    append_topic_config(broker, "tiered", "remote.storage.enable", "true")
+    broker.settings |= Bucket(seaweed).settings
+
+    broker.start()
+    until(lambda: "verify --adopt" in broker.log_tail(200) or seaweed.filer("GET", "flowstone-cluster")[0] == 200)
+    flowstone(f"tiered verify -c {properties_of(broker)}", status=1)
+    assert flowstone("tiered status", status=1)["brokers"][0]["store"] == "failing"
+    flowstone(f"tiered verify --adopt -c {properties_of(broker)}")
+    until(lambda: flowstone.run("tiered status").returncode == 0)
