@@ -6,8 +6,8 @@ use bytes::Bytes;
 use flowstone_base::remote_counters::RemoteWork;
 use flowstone_log::{Epochs, ProducerState, RemotePart};
 use flowstone_objects::ObjectError;
-use flowstone_runtime::{offload, wall_clock};
-use flowstone_segments::{Decoder, Manifest, Part};
+use flowstone_runtime::wall_clock;
+use flowstone_segments::{Manifest, Part};
 use flowstone_tiering::{RemoteSegment, Summary, Wanted};
 use flowstone_types::{LeaderEpoch, Offset};
 use std::ops::Range;
@@ -46,9 +46,7 @@ impl RemoteLog {
         manifest: &Manifest,
     ) -> Result<(RemotePart, ProducerState), RemoteError> {
         let (tier, key) = (&self.tier, self.key(segment, Part::Indexes));
-        let (owned, keyring) = (manifest.clone(), tier.settings.keyring.clone());
-        let decoder = offload(move || Decoder::new(&owned, &keyring)).await;
-        let decoder = decoder.map_err(|what| RemoteError::damaged(&key, what))?;
+        let decoder = self.decoder(manifest).await?;
         let read = async |range: &Range<u64>| -> Result<Bytes, RemoteError> {
             if range.is_empty() {
                 return Ok(Bytes::new());

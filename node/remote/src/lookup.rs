@@ -5,7 +5,7 @@ use crate::log::{Progress, RemoteLog, Term};
 use crate::tier::Tier;
 use flowstone_objects::ObjectError;
 use flowstone_runtime::{guarded_clock, now, offload};
-use flowstone_segments::{Manifest, Object, Part, SegmentId, names};
+use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, names};
 use flowstone_store::gather;
 use flowstone_tiering::{
     ABANDONED_AFTER_MS, Catalogue, Depth, History, Listed, Missing, RemoteSegment, Summary, Wanted,
@@ -59,6 +59,17 @@ impl RemoteLog {
             self.list_again(segment);
         }
         manifest
+    }
+
+    /// Decrypts the key of a segment. A failure is no damage: the operator can add the missing key pair.
+    pub(crate) async fn decoder(&self, manifest: &Manifest) -> Result<Decoder, RemoteError> {
+        let (copy, keyring) = (manifest.clone(), self.tier.settings.keyring.clone());
+        let make = move || Decoder::new(&copy, &keyring);
+        let decoder = if manifest.key.is_some() { offload(make).await } else { make() };
+        decoder.map_err(|why| {
+            let key = manifest.metadata.segment.key(&self.prefix, Part::Manifest);
+            RemoteError::Local(format!("{key}: {why}"))
+        })
     }
 
     /// An object of this segment was not found. Another segment may have replaced it, or a former leader has deleted it.

@@ -120,7 +120,7 @@ async fn upload_due(remote: &RemoteLog, term: Term) -> Result<Instant, RemoteErr
     Ok(Instant::NEVER)
 }
 
-/// How far a new listing shows copies from `start` on. It does not look beyond `end`.
+/// How far a new listing shows copies from `start` on that this broker can decrypt. It does not look beyond `end`.
 async fn seen_end(remote: &RemoteLog, start: Offset, end: Offset) -> Result<Offset, RemoteError> {
     let _turn = remote.tier.chores.acquire().await;
     remote.outdate(|it| it.outdate_near(start)).await;
@@ -134,14 +134,20 @@ async fn seen_end(remote: &RemoteLog, start: Offset, end: Offset) -> Result<Offs
             copy = remote.search(at, Wanted::SeenCopy).await.ok();
         }
         let Some(copy) = copy else { break };
-        at = copy.end;
+        // If only the broker that uploaded it has the key pair, the records would be lost with that broker.
+        let opened = async { remote.decoder(&*remote.manifest(&copy).await?).await };
+        match opened.await {
+            Ok(_) => at = copy.end,
+            Err(error) if at == start => return Err(error),
+            Err(_) => break,
+        }
     }
     // The log may have been truncated and filled again meanwhile.
     let seen = |at: &Offset| {
         remote.ask(|it, history| it.find(*at, Wanted::SeenCopy, Depth::Near, history)).ok()?.ok()?
     };
     let start = remote.log()?.local_start();
-    Ok(std::iter::successors(Some(start), |at| Some(seen(at)?.end)).last().unwrap_or(start))
+    Ok(std::iter::successors(Some(start), |at| Some(seen(at)?.end)).last().unwrap_or(start).min(at))
 }
 
 /// Asks about the local segments, after reading the timestamps that the answer needs.

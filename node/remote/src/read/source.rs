@@ -119,13 +119,7 @@ impl Source {
         let _turn = slot.opening.acquire().await;
         if slot.layout.get().is_none() {
             let manifest = Box::pin(log.manifest(&segment)).await?;
-            let (copy, keyring) = (Manifest::clone(&manifest), log.tier.settings.keyring.clone());
-            let make = move || Decoder::new(&copy, &keyring);
-            let decoder = if manifest.key.is_some() { offload(make).await } else { make() };
-            // Consumers try again, because the operator can add a missing key pair.
-            let decoder = decoder.map_err(|why| {
-                RemoteError::Local(format!("{}: {why}", log.key(&segment, Part::Manifest)))
-            })?;
+            let decoder = log.decoder(&manifest).await?;
             if manifest.chunks.is_compressed() {
                 reads.sources.keep(
                     key,
