@@ -199,6 +199,11 @@ impl RemoteLog {
     }
 }
 
+/// The base of the first local segment. It is above the local start if a mirror or a restore has skipped 2^31 offsets there.
+pub(crate) fn first_base(log: &Log) -> Offset {
+    log.local_segments()[0].base
+}
+
 /// Asks about the local segments of a log.
 pub(crate) fn local_segments<T>(log: &Log, question: impl FnOnce(&LocalSegments<'_>) -> T) -> T {
     question(&LocalSegments {

@@ -1,7 +1,7 @@
 //! Finds segments: makes the calls that the catalogue asks for, until it has an answer.
 
 use crate::error::RemoteError;
-use crate::log::{Progress, RemoteLog, Term};
+use crate::log::{Progress, RemoteLog, Term, first_base};
 use crate::tier::Tier;
 use flowstone_objects::ObjectError;
 use flowstone_runtime::{guarded_clock, now, offload};
@@ -93,7 +93,7 @@ impl RemoteLog {
 
     /// The first offset from the local start on that has no copy.
     pub(crate) async fn find_tiered_end(&self, term: Term) -> Result<Offset, RemoteError> {
-        let mut end = self.log()?.local_start();
+        let mut end = self.log().map(|log| log.local_start().max(first_base(&log)))?;
         while term.is_tiered && end < self.log()?.log_end() {
             let Some(copy) = self.find(end, Wanted::Copy, Depth::Near).await? else { break };
             end = copy.end;

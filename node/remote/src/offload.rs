@@ -1,7 +1,7 @@
 //! Moves records off the local disk: the leader uploads segments, and each replica applies local retention.
 
 use crate::error::RemoteError;
-use crate::log::{RemoteLog, Term, local_segments};
+use crate::log::{RemoteLog, Term, first_base, local_segments};
 use crate::upload::upload;
 use flowstone_config::TopicTiering;
 use flowstone_runtime::{guarded_clock, now, wall_clock};
@@ -42,10 +42,14 @@ impl Offload {
         is_check: bool,
     ) -> Result<Instant, RemoteError> {
         let term = remote.term()?;
-        if term.deletes_all && remote.log()?.has_remote_part() {
-            let log = remote.log()?;
+        let log = remote.log()?;
+        if term.deletes_all && log.has_remote_part() {
             log.advance_log_start(log.local_start()).await?;
+        } else if term.is_tiered && !log.has_remote_part() && first_base(&log) > log.log_start() {
+            // No segment has these offsets, so they would be a hole in the store.
+            log.advance_log_start(first_base(&log)).await?;
         }
+        drop(log);
         let config = remote.settings()?.tiering;
         let Some(config) = config.filter(|it| !it.is_copy_disabled && !term.is_read_only) else {
             return Ok(Instant::NEVER);

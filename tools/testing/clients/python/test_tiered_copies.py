@@ -27,3 +27,33 @@ def test_a_local_segment_stays_while_its_copy_cannot_be_decrypted(new_broker, tm
     broker.start()
     history.wait_until_tiered()
     history.check()
+
+
+def test_a_restored_topic_with_high_offsets_uploads_each_segment_once(new_broker, tmp_path):
+    store, start = Directory(tmp_path / "store"), 1 << 32
+    broker = new_broker(settings=store.settings).start()
+    flowstone, home = Command(broker.bootstrap, *PATIENT), broker.data / "t-0"
+    history = History(broker.bootstrap, "t")
+    until((home / "partition.metadata").exists, what="the log")
+    broker.stop()
+    for file in home.glob("0*"):
+        file.unlink()
+    (home / f"{start:020}.log").touch()
+    broker.start()
+    flowstone(f"topics trim t -p 0 --before {start} --yes")
+    history.write(3 * MIB)
+    written = flowstone.run("consume t --from beginning --exit").stdout
+    flowstone.fails(f"backup run {tmp_path}/backup --once", 0)
+    flowstone("topics delete t")
+    flowstone.fails(f"backup restore {tmp_path}/backup t", 0)
+
+    def is_tiered():
+        uploads = [(file.parent, file.name[:20]) for file in store.root.rglob("*.rsm-manifest")]
+        assert len(uploads) == len(set(uploads))
+        return history.describe()[0]["local_start"] > start
+
+    until(is_tiered, what="local retention", pause=0.2)
+    broker.stop()
+    broker.start()
+    assert written
+    assert flowstone.run("consume t --from beginning --exit").stdout == written
