@@ -232,6 +232,15 @@ fn only_a_new_listing_of_all_three_objects_lets_a_local_segment_go() {
 }
 
 #[test]
+fn an_upload_that_ends_during_its_deletion_is_no_copy() {
+    let mut sut = Sut::default();
+    let id = sut.put(&[(0, 0)], 10, &Part::ALL);
+    sut.catalogue.condemn(&[id]);
+    sut.catalogue.uploaded(id, sut.store[&id].0.clone(), sut.now);
+    assert_eq!([Wanted::SeenCopy, Wanted::Copy].map(|it| sut.near(0, it, ONE_EPOCH)), [None; 2]);
+}
+
+#[test]
 fn an_unfinished_upload_goes_after_a_day_unless_it_may_be_the_only_copy() {
     let mut sut = Sut::with([(0, 10), (20, 30)]);
     let [needless, _only, finished] =
