@@ -47,7 +47,6 @@ impl Summary {
             base: id.start,
             id: id.id,
             end,
-            is_whole: end == self.end,
             bytes: share(self.bytes, id.start..self.end, id.start..end),
             largest_timestamp: self.largest_timestamp,
             has_aborted: self.has_aborted,
@@ -62,11 +61,9 @@ pub struct RemoteSegment {
     pub base: Offset,
     /// The id of its upload.
     pub id: Uuid,
-    /// Records from here on are not the log's.
+    /// Records from here on are not the log's. An unclean election leaves such records.
     pub end: Offset,
-    /// Whether it has no such records. An unclean election leaves segments that do.
-    pub is_whole: bool,
-    /// Bytes of batches. An estimate unless it is whole.
+    /// Bytes of batches. An estimate if it has such records.
     pub bytes: u64,
     /// The largest timestamp of all its records.
     pub largest_timestamp: Timestamp,
