@@ -7,7 +7,7 @@ use flowstone_config::{Backend, Config, KeyPairFiles, Tiered};
 use flowstone_host::read_secrets;
 use flowstone_objects::{BucketSettings, CredentialSource, Credentials, Location, SettingNames};
 use flowstone_runtime::wall_clock;
-use flowstone_segments::{Encoding, Keyring, RsaKeyPair};
+use flowstone_segments::{Encoding, Keyring, MANIFEST_BYTES_MAX, RsaKeyPair};
 use flowstone_tls::{ClientTls, Settings};
 use std::collections::BTreeMap;
 use std::io;
@@ -56,6 +56,7 @@ impl RemoteSettings {
         // A longer time would overflow a deadline.
         let time = |ms: i64| Duration::from_millis(ms.unsigned_abs()).min(Duration::from_hours(24));
         let limits = &mut location.limits;
+        limits.object_bytes = MANIFEST_BYTES_MAX; // All larger objects are read in ranges.
         limits.call = plugin.call_timeout_ms.map_or(limits.call, time);
         limits.silence = plugin.attempt_timeout_ms.map_or(limits.silence, time);
         Ok(Self {
