@@ -69,12 +69,15 @@ impl Expiry {
         let counted = leader.count().await;
         let mut has_more = matches!(counted, Ok(false));
         if !term.is_read_only {
-            has_more |= self.delete_obsolete(leader).await?;
+            // Records also expire while the store refuses deletions.
+            let deleted = self.delete_obsolete(leader).await;
+            has_more |= matches!(deleted, Ok(true));
             if self.is_check_due {
                 has_more |= leader.retain().await?;
                 has_more = has_more || leader.delete_orphans().await?;
                 self.is_check_due = has_more;
             }
+            deleted?;
         }
         if has_more { Ok(now()) } else { counted.map(|_| Instant::NEVER) }
     }

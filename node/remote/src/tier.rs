@@ -13,10 +13,10 @@ use flowstone_metadata::features::{self, TIERED};
 use flowstone_objects::{ObjectError, ObjectStore};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::local::{Notify, Semaphore};
-use flowstone_runtime::{sleep, spawn};
+use flowstone_runtime::{now, sleep, spawn};
 use flowstone_segments::{Manifest, SegmentId, names};
 use flowstone_store::Lru;
-use flowstone_types::{NodeId, PartitionId};
+use flowstone_types::{Instant, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -30,6 +30,8 @@ const CHORES_AT_ONCE: usize = 8;
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// The pause between two checks of a store that is down.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
+/// How long a refused call counts as a problem. It is longer than the pause between two attempts, so an alert does not flap.
+const REFUSAL_SHOWN: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Availability {
@@ -61,6 +63,8 @@ pub struct Tier {
     this: Weak<Self>,
     availability: Cell<Availability>,
     problem: RefCell<Option<RemoteError>>,
+    /// Until then, the problem counts although the store is up.
+    shown_until: Cell<Instant>,
     probed: Notify,
 }
 
@@ -84,13 +88,14 @@ impl Tier {
             this: Weak::clone(this),
             availability: Cell::new(Availability::Unknown),
             problem: RefCell::default(),
+            shown_until: Cell::default(),
             probed: Notify::new(),
         }))
     }
 
-    /// Why the store counts as down, or what it has last refused.
+    /// Why the store counts as down, or what it has refused lately.
     pub fn problem(&self) -> Option<RemoteError> {
-        self.problem.borrow().clone()
+        self.problem.borrow().clone().filter(|_| !self.is_up() || now() < self.shown_until.get())
     }
 
     /// Whether nothing may be uploaded or deleted. Apache Kafka would not know of it, and repaired metadata may be wrong.
@@ -113,7 +118,6 @@ impl Tier {
     /// Notes the result of a call.
     pub fn note<T>(&self, result: &Result<T, ObjectError>) {
         match result {
-            Ok(_) if self.is_up() => drop(self.problem.take()),
             Ok(_) | Err(ObjectError::NotFound(_) | ObjectError::Damaged(_)) => {}
             Err(error) => {
                 self.problem.replace(Some(error.clone().into()));
@@ -189,10 +193,13 @@ impl Tier {
             info!(shard, "tiered storage is available again");
         }
         // A store may allow this read and refuse writes.
-        let has_passed = |it: &mut RemoteError| {
-            failures > 0 || !matches!(it, RemoteError::Store(ObjectError::Refused(_)))
-        };
-        self.problem.borrow_mut().take_if(has_passed);
+        let is_refusal =
+            matches!(*self.problem.borrow(), Some(RemoteError::Store(ObjectError::Refused(_))));
+        self.shown_until.set(if is_refusal && failures == 0 {
+            now().after(REFUSAL_SHOWN)
+        } else {
+            now()
+        });
         self.availability.set(Availability::Up);
         self.probed.notify_all();
     }
