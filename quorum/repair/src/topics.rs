@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use flowstone_config::Overrides;
+use flowstone_config::{Overrides, TopicTiering};
 use flowstone_metadata::{ConfigResource, Topic};
 use flowstone_types::{NodeId, Timestamp, Uuid, is_compacted_internal_topic, is_internal_topic};
 
@@ -253,7 +253,7 @@ fn describe<'a>(
     let (told, latest, resource) =
         (sources.topic(id), &sources.latest, ConfigResource::topic(name));
     let backup = sources.backup.as_ref().filter(|it| it.topics.with_id(id).is_some());
-    let (configs, change) = match (latest.kept.with_id(id), latest.topics.with_id(id), backup) {
+    let (mut configs, change) = match (latest.kept.with_id(id), latest.topics.with_id(id), backup) {
         (Some(kept), ..) => (Overrides::clone(&kept.configs), None),
         (None, Some(_), Some(backup)) => (
             restore::configs(latest, backup, &resource, false),
@@ -267,6 +267,10 @@ fn describe<'a>(
         (None, None, Some(backup)) => (restore::configs_of(backup, &resource), None),
         (None, None, None) => (keep_everything(name), Some(TopicChange::OnlyOnDisks)),
     };
+    if !TopicTiering::is_set(&configs) {
+        // Tiered storage may have been turned on again since. With this key, the brokers would delete all remote records.
+        configs.remove("remote.log.delete.on.disable");
+    }
     let found = partition_count(told.map_or(0, |it| it.partition_count() as i32), logs.iter());
     let logs = by_partition(logs.iter().copied().filter(|it| it.log.index < found));
     // A power failure can remove the directory of an empty partition. Group ids and transactional ids are hashed to

@@ -99,6 +99,8 @@ def test_changes_after_a_damaged_record_survive(start):
     flowstone("users set reader", "secret")
     flowstone("quotas set --user damaged producer_byte_rate=1000000")
     flowstone("configs set --topic orders retention.ms=-1")
+    # An order to delete remote records may be outdated, so it alone does not survive.
+    flowstone("configs set --topic orders remote.log.delete.on.disable=true")
     flowstone("users delete reader --yes")
     cluster.write("orders", "old", age_days=30)
     cluster.stop()
