@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 from harness.broker import Flowstone, Kafka, chosen
-from harness.command import Command
+from harness.command import PATIENT, Command
 from harness.places import free_port
 from harness.tiered import MIB, Bucket, Directory, History, encrypted, properties_of
 from harness.until import until
@@ -22,6 +22,7 @@ class Site:
 
     def __init__(self, broker):
         self.broker = broker.start()
+        assert Command(broker.bootstrap, *PATIENT)("tiered status")["brokers"][0]["store"] == "not tried"
         history = History(broker.bootstrap, "orders")
         self.flowstone = history.flowstone
         for _ in range(2):
