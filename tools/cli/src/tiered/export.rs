@@ -68,7 +68,7 @@ impl Export {
         let topics = tiered_topics(cluster, &[])?;
         require_no_uploads(cluster, &topics)?;
         let others = prefixes::unknown(store, cluster, &topics).await?;
-        if let Some(hidden) = others.iter().find(|it| it.state == State::Unknown) {
+        if let Some(hidden) = others.findings.iter().find(|it| it.state == State::Unknown) {
             bail!("the export would be incomplete: {}", hidden.found);
         }
         if !cluster.topics().contains_key(TOPIC) {

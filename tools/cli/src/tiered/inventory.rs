@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
+use flowstone_objects::ObjectError;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, names};
@@ -70,28 +71,7 @@ impl Inventory {
         let local_start = leader::offset(cluster, &topic.name, index, survey::LOCAL_START)?;
         let id = PartitionId { topic: topic.id, index };
         let prefix = names::partition_prefix(&topic.name, id);
-        let mut listed = BTreeMap::<SegmentId, Sizes>::new();
-        for object in Box::pin(store.objects.list_all(&prefix, None)).await? {
-            if let Some((_, _, Object::Segment(segment, part))) = names::parse_key(&object.key) {
-                listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
-            }
-        }
-        let reader =
-            Rc::new(Reader { store: store.clone(), prefix: prefix.clone(), partition: id, depth });
-        let mut reads = listed.into_iter().map(|(id, sizes)| {
-            let (reader, (done, read)) = (Rc::clone(&reader), oneshot::<Segment>());
-            spawn(async move { drop(done.send(reader.read(id, sizes).await)) });
-            read
-        });
-        let mut under_way: VecDeque<_> = reads.by_ref().take(SEGMENTS_AT_ONCE).collect();
-        let mut segments = Vec::new();
-        while let Some(read) = under_way.pop_front() {
-            match read.await.expect("each task sends its segment") {
-                Segment { fault: Some(Fault::Store(error)), .. } => return Err(error.into()),
-                segment => segments.push(segment),
-            }
-            under_way.extend(reads.next());
-        }
+        let segments = segments(store, &prefix, id, depth).await?;
         let log = LeaderLog::ask(cluster, &topic.name, index)?;
         Ok(Self { id, prefix, segments, log, local_start })
     }
@@ -121,6 +101,38 @@ impl Inventory {
         coverage.holes.retain(|hole| !hole.is_empty());
         coverage
     }
+}
+
+/// Reads the segments below a partition's prefix, in the order of their ids.
+pub async fn segments(
+    store: &Store,
+    prefix: &str,
+    partition: PartitionId,
+    depth: Depth,
+) -> Result<Vec<Segment>, ObjectError> {
+    let mut listed = BTreeMap::<SegmentId, Sizes>::new();
+    for object in Box::pin(store.objects.list_all(prefix, None)).await? {
+        if let Some((_, _, Object::Segment(segment, part))) = names::parse_key(&object.key) {
+            listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
+        }
+    }
+    let reader =
+        Rc::new(Reader { store: store.clone(), prefix: prefix.to_owned(), partition, depth });
+    let mut reads = listed.into_iter().map(|(id, sizes)| {
+        let (reader, (done, read)) = (Rc::clone(&reader), oneshot::<Segment>());
+        spawn(async move { drop(done.send(reader.read(id, sizes).await)) });
+        read
+    });
+    let mut under_way: VecDeque<_> = reads.by_ref().take(SEGMENTS_AT_ONCE).collect();
+    let mut segments = Vec::new();
+    while let Some(read) = under_way.pop_front() {
+        match read.await.expect("each task sends its segment") {
+            Segment { fault: Some(Fault::Store(error)), .. } => return Err(error),
+            segment => segments.push(segment),
+        }
+        under_way.extend(reads.next());
+    }
+    Ok(segments)
 }
 
 struct Reader {

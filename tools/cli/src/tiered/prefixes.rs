@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_objects::ObjectError;
 use flowstone_segments::names;
+use flowstone_types::PartitionId;
 use flowstone_wire::ErrorCode;
 
 use super::leader::TieredTopic;
@@ -15,15 +16,23 @@ use crate::output::bytes_text;
 /// Unknown prefixes that are named, besides those of topics. A bucket may be shared with other programs.
 const PREFIXES_MAX: usize = 1_000;
 
+/// What no tiered topic uses now.
+pub struct Unused {
+    pub findings: Vec<Finding>,
+    /// The partitions among it, by their prefixes.
+    pub partitions: BTreeMap<String, PartitionId>,
+}
+
 /// Lists the whole store. A prefix has the state `Unknown` if its topic may exist.
 pub async fn unknown(
     store: &Store,
     cluster: &mut Cluster,
     topics: &[TieredTopic],
-) -> Result<Vec<Finding>, ObjectError> {
+) -> Result<Unused, ObjectError> {
     let used: BTreeSet<_> =
         topics.iter().map(|it| names::topic_prefix(&it.layout.name, it.layout.id)).collect();
     let (mut unknown, mut token) = (BTreeMap::<String, Unknown>::new(), None::<String>);
+    let mut partitions = BTreeMap::new();
     loop {
         let page = Box::pin(store.objects.list("", None, token.as_deref())).await?;
         for object in &page.objects {
@@ -31,7 +40,9 @@ pub async fn unknown(
             if used.contains(prefix) || [names::CLUSTER, names::DELETED].contains(&prefix) {
                 continue;
             }
-            let topic = names::parse_key(&object.key).map(|(topic, ..)| topic.to_owned());
+            let parsed = names::parse_key(&object.key).map(|(topic, id, _)| (topic, id));
+            partitions.extend(parsed.map(|(topic, id)| (names::partition_prefix(topic, id), id)));
+            let topic = parsed.map(|(topic, ..)| topic.to_owned());
             let is_named =
                 topic.is_some() || unknown.len() < PREFIXES_MAX || unknown.contains_key(prefix);
             let entry = unknown
@@ -43,7 +54,8 @@ pub async fn unknown(
         }
         token = page.next;
         if token.is_none() {
-            return Ok(unknown.iter().map(|(prefix, it)| it.finding(prefix, cluster)).collect());
+            let findings = unknown.iter().map(|(prefix, it)| it.finding(prefix, cluster)).collect();
+            return Ok(Unused { findings, partitions });
         }
     }
 }
@@ -67,7 +79,7 @@ impl Unknown {
                 Finding::unknown("topic", format!("{found} was not checked: {failure}"))
             }
             _ => {
-                let advice = "No tiered topic uses these objects. They may belong to a deleted topic, or to another program.";
+                let advice = "No tiered topic uses these objects. They may belong to another program, or to a deleted topic that needs them for an undelete.";
                 Finding::new("unknown prefix", State::Warning, found, advice)
             }
         }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use clap::Args;
 use flowstone_objects::ObjectError;
-use flowstone_segments::names;
+use flowstone_segments::{Manifest, names};
 use flowstone_types::Offset;
 use indicatif::{ProgressBar, ProgressFinish, ProgressIterator};
 use serde_json::json;
 
 use super::contents::Fault;
-use super::inventory::{Depth, Inventory};
+use super::inventory::{self, Depth, Inventory};
 use super::leader::{TieredTopic, tiered_topics};
 use super::prefixes;
 use super::store::{Store, StoreOption};
@@ -134,7 +134,15 @@ impl Verify {
             }
         }
         if self.topics.is_empty() {
-            report.findings.extend(prefixes::unknown(store, cluster, topics).await?);
+            let unused = prefixes::unknown(store, cluster, topics).await?;
+            report.findings.extend(unused.findings);
+            // A deleted topic needs its key pairs if it is undeleted.
+            for (prefix, id) in unused.partitions {
+                let segments = inventory::segments(store, &prefix, id, Depth::Manifests).await?;
+                for manifest in segments.iter().filter_map(|it| it.manifest.as_ref()) {
+                    report.count_key(manifest);
+                }
+            }
         }
         Ok(())
     }
@@ -153,8 +161,7 @@ impl Report {
             if let Some(manifest) = &segment.manifest {
                 count += 1;
                 stored_bytes += manifest.object_bytes().iter().map(|(_, bytes)| bytes).sum::<u64>();
-                *self.keys.entry(manifest.key.as_ref().map(|key| key.pair.clone())).or_default() +=
-                    1;
+                self.count_key(manifest);
             }
             match &segment.fault {
                 Some(Fault::Incomplete(part)) => {
@@ -208,6 +215,10 @@ impl Report {
             json!(count),
             json!(stored_bytes),
         ]);
+    }
+
+    fn count_key(&mut self, manifest: &Manifest) {
+        *self.keys.entry(manifest.key.as_ref().map(|key| key.pair.clone())).or_default() += 1;
     }
 
     fn print(&self, json: bool) -> anyhow::Result<()> {

@@ -154,6 +154,17 @@ def test_wrong_arguments_do_not_pass(site):
     Command(f"127.0.0.1:{free_port()}", "--timeout", "200ms").fails(site.line("verify"), 3)
 
 
+def test_a_key_pair_counts_while_its_topic_can_be_undeleted(new_broker, tmp_path):
+    keeping = {"flowstone.undelete.ms": "86400000", "flowstone.undelete.free.percent": "0"}
+    broker = new_broker(settings=Directory(tmp_path / "store").settings | encrypted(tmp_path, "a") | keeping).start()
+    history = History(broker.bootstrap, "t")
+    history.write(3 * MIB)
+    history.wait_until_tiered()
+    history.flowstone("topics delete t")
+    [pair] = history.flowstone(f"tiered verify --quick -c {properties_of(broker)}")["keys"]
+    assert pair["segments"] > 0
+
+
 def test_an_export_writes_only_the_difference(site, store):
     def export():
         [row] = site.flowstone(site.line("export"))
