@@ -38,10 +38,10 @@ pub async fn gather(shard: &Rc<Shard>) -> Option<TieredStatus> {
 
 fn of_shard(shard: &Shard) -> (Option<String>, Vec<TieredPartition>) {
     let problem = shard.replicas.tier.as_ref().and_then(|tier| tier.problem());
-    (
-        problem.map(|it| it.to_string()),
-        shard.replicas.all().iter().filter_map(|it| of_leader(it)).collect(),
-    )
+    let replicas = shard.replicas.all();
+    let of_replica = || replicas.iter().find_map(|it| it.remote()?.problem());
+    let problem = problem.map(|it| it.to_string()).or_else(of_replica);
+    (problem, replicas.iter().filter_map(|it| of_leader(it)).collect())
 }
 
 fn of_leader(partition: &Partition) -> Option<TieredPartition> {

@@ -10,6 +10,7 @@ use flowstone_store::Log;
 use flowstone_tiering::{Catalogue, Extent, History, LocalSegments, RemoteSegment};
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -85,6 +86,8 @@ pub struct RemoteLog {
     pub(crate) leftovers: RefCell<Vec<String>>,
     pub(crate) progress: Cell<Progress>,
     pub(crate) changed: Notify,
+    /// The tasks that keep failing, each with its last error.
+    pub(crate) failing: RefCell<BTreeMap<&'static str, RemoteError>>,
     log: RefCell<Weak<Log>>,
 }
 
@@ -106,6 +109,7 @@ impl RemoteLog {
             leftovers: RefCell::default(),
             progress: Cell::default(),
             changed: Notify::new(),
+            failing: RefCell::default(),
             log: RefCell::new(Rc::downgrade(log)),
         });
         remote.spawn_tasks();

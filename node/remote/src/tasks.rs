@@ -15,6 +15,8 @@ use tracing::warn;
 /// The pause after a failed round. It doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// A task counts as failing once its pause has grown to this, which is at the third failure in a row.
+const RETRY_OF_FAILING: Duration = Duration::from_secs(2);
 /// The shortest time between two retention checks.
 const CHECK_MS_MIN: i64 = 500;
 
@@ -29,6 +31,13 @@ impl RemoteLog {
         spawn(run(Rc::clone(self), what, async move |it, is_check| {
             expiry.round(it, is_check).await
         }));
+    }
+
+    /// What keeps failing for this replica although the store answers: it may be full, or lack a segment, or a key pair may be wrong.
+    pub fn problem(&self) -> Option<String> {
+        let failing = self.failing.borrow();
+        let (what, error) = failing.first_key_value()?;
+        Some(format!("{}-{}: cannot {what}: {error}", self.topic, self.id.index))
     }
 
     fn check_interval(&self) -> Duration {
@@ -56,6 +65,7 @@ async fn run(
         match result {
             Ok(next) => {
                 pause = RETRY_MIN;
+                remote.failing.borrow_mut().remove(what);
                 yield_now().await;
                 deadline(next.min(next_check), changed).await;
             }
@@ -68,6 +78,9 @@ async fn run(
                 remote.tier.lines.line(|left_out| {
                     warn!(topic, partition, left_out, "cannot {what}; will try again: {error}");
                 });
+                if pause >= RETRY_OF_FAILING {
+                    remote.failing.borrow_mut().insert(what, error);
+                }
                 let until = now().after(pause);
                 pause = RETRY_MAX.min(pause * 2);
                 sleep(RETRY_MIN).await;

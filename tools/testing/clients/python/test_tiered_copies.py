@@ -22,6 +22,8 @@ def test_a_local_segment_stays_while_its_copy_cannot_be_decrypted(new_broker, tm
     history.flowstone(f"configs set --topic t local.retention.bytes={MIB}")
     until(lambda: "add that pair" in broker.log_tail() or history.describe()[0]["local_start"], what="local retention")
     assert history.describe()[0]["local_start"] == 0
+    until(lambda: history.flowstone.run("tiered status").returncode, what="the problem in the status", pause=0.3)
+    assert "add that pair" in history.flowstone("tiered status", status=1)["brokers"][0]["problem"]
     broker.stop()
     broker.settings |= encrypted(tmp_path, "a", "b")
     broker.start()
