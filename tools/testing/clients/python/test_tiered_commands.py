@@ -150,6 +150,9 @@ def test_wrong_arguments_do_not_pass(site):
     site.flowstone("topics create local")
     assert "remote.storage.enable" in site.flowstone.fails(site.line("verify local"), 2)
     site.flowstone.fails(site.line("verify absent"), 4)
+    url = {"backend.class": "io.aiven.kafka.tieredstorage.storage.s3.S3Storage", "s3.bucket.name": "s3://history"}
+    url |= {"s3.endpoint.url": f"http://127.0.0.1:{free_port()}", "aws.access.key.id": "id", "aws.secret.access.key": "secret"}
+    assert "only the bucket's name" in site.flowstone.fails(site.line("verify", {f"rsm.config.storage.{key}": it for key, it in url.items()}), 1)
     site.flowstone.fails(site.line("verify", {"remote.log.storage.system.enable": "false"}), 2)
     Command(f"127.0.0.1:{free_port()}", "--timeout", "200ms").fails(site.line("verify"), 3)
 
