@@ -4,7 +4,6 @@ use super::file::{KnownTopics, StoreUse};
 use crate::error::RemoteError;
 use crate::tier::Tier;
 use bytes::Bytes;
-use flowstone_config::Backend;
 use flowstone_runtime::{now, sleep};
 use flowstone_segments::names;
 use flowstone_store::gather;
@@ -144,13 +143,10 @@ impl Sweeper {
             return Ok(store_use == StoreUse::Used);
         }
         let node = &tier.base.node;
-        // An empty store may be the wrong one, so the broker must know that nothing was tiered yet. An empty directory may
-        // also be a mount point on some hosts, so only one broker decides.
-        let is_bucket =
-            node.config.tiered.as_ref().is_some_and(|it| matches!(it.backend, Backend::Bucket(_)));
+        // An empty store may be the wrong one, so the broker must know that nothing was tiered yet. Only one broker decides:
+        // another may have a different bucket or prefix, or an empty mount point, and would split the history.
         let is_lowest = tier.base.view.image().brokers.keys().min() == Some(&node.id);
-        let may_claim =
-            store_use == StoreUse::Unused && (is_bucket || is_lowest) && !tier.is_read_only();
+        let may_claim = store_use == StoreUse::Unused && is_lowest && !tier.is_read_only();
         if may_claim && matches!(tier.read_cluster().await, Err(RemoteError::Unmarked(_))) {
             let claimed = self.write_cluster_object().await;
             claimed.inspect_err(|error| {

@@ -1,9 +1,12 @@
 """Which remote segments count as copies of local ones."""
 
+from contextlib import closing
+
 import pytest
 from harness.broker import Kafka, chosen
+from harness.cluster import Cluster
 from harness.command import PATIENT, Command
-from harness.tiered import MIB, Directory, History, encrypted
+from harness.tiered import MIB, Bucket, Directory, History, encrypted
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
@@ -59,3 +62,21 @@ def test_a_restored_topic_with_high_offsets_uploads_each_segment_once(new_broker
     broker.start()
     assert written
     assert flowstone.run("consume t --from beginning --exit").stdout == written
+
+
+@pytest.mark.whole
+def test_a_broker_with_another_prefix_starts_no_second_store(seaweed, tmp_path):
+    with closing(Cluster(tmp_path / "cluster", settings=Bucket(seaweed).settings)) as cluster:
+        odd = cluster.brokers[-1]
+        odd.settings["rsm.config.key.prefix"] = "other/"
+        odd.configure(kafka=False)
+        cluster.start()
+        flowstone = History(cluster.bootstrap, "t").flowstone
+
+        def is_claimed(prefix):
+            return seaweed.filer("GET", f"{prefix}flowstone-cluster")[0] == 200
+
+        until(lambda: is_claimed(""), what="the cluster's object")
+        until(lambda: "lacks the object" in odd.log_tail(200) or is_claimed("other/"), what="the broker's first calls")
+        assert not is_claimed("other/")
+        assert flowstone("tiered status", status=1)["brokers"][-1]["store"] == "failing"

@@ -101,6 +101,8 @@ pub fn play(world: &World) -> Stats {
         for topic in TOPICS {
             admin::create(cluster, topic, &configs()).await;
         }
+        // If the lowest broker lost its disk before its first object, an operator would have to adopt the store.
+        until(SESSION_MS, || !run.store.bucket.objects.borrow().is_empty()).await;
         let clients = Clients::new(&run).await;
         for topic in TOPICS {
             control.spawn_on(desk, clients.another().keep_writing(topic));
