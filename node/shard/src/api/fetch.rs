@@ -257,11 +257,11 @@ fn tell_leaders(shard: &Shard, client: &Client, response: &mut FetchResponse) {
 }
 
 fn wanted(request: &FetchRequest) -> Vec<Wanted<PartitionKey>> {
-    let topics = request.topics.iter();
-    topics
-        .flat_map(|topic| {
-            let (name, id) = (own(&topic.topic), topic.topic_id);
-            topic.partitions.iter().map(move |partition| Wanted {
+    let mut all = Vec::with_capacity(request.topics.iter().map(|it| it.partitions.len()).sum());
+    for topic in &request.topics {
+        let (name, id) = (own(&topic.topic), topic.topic_id);
+        all.extend(topic.partitions.iter().map(|partition| {
+            Wanted {
                 key: key(&name, id, partition.partition),
                 offset: LogEnd::of(&partition.unknown_tags)
                     .map_or(i64::MIN, |it| it.0)
@@ -272,9 +272,10 @@ fn wanted(request: &FetchRequest) -> Vec<Wanted<PartitionKey>> {
                 last_fetched_epoch: partition.last_fetched_epoch,
                 log_start: partition.log_start_offset,
                 high_watermark: partition.high_watermark,
-            })
-        })
-        .collect()
+            }
+        }));
+    }
+    all
 }
 
 /// Copies a topic name. A slice would keep the request's frame in memory as long as the session lives.
