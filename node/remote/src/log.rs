@@ -82,7 +82,7 @@ pub struct RemoteLog {
     pub(crate) is_cache_read: Cell<bool>,
     /// Until then, an offset without a segment causes no new search.
     pub(crate) next_search: Cell<Instant>,
-    /// Old temporary files of a directory store.
+    /// Old temporary objects.
     pub(crate) leftovers: RefCell<Vec<String>>,
     pub(crate) progress: Cell<Progress>,
     pub(crate) changed: Notify,

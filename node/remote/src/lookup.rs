@@ -273,7 +273,7 @@ async fn read_manifest(
     Ok(manifest)
 }
 
-/// Whether a directory store has begun an object under this name.
+/// Whether an upload has used this name for a temporary object.
 fn is_temporary(name: &str) -> bool {
     let unfinished = name.strip_suffix(".tmp").and_then(|name| name.rsplit_once('.'));
     unfinished.is_some_and(|(object, _)| Object::parse(object).is_some())

@@ -1,14 +1,18 @@
 //! Sends the requests that `flowstone_s3` makes.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_links::http::{Call, Head, HttpError, Request, Server};
 use flowstone_runtime::{deadline, now, offload, random_u64, sleep, wall_clock};
 use flowstone_s3::{
-    Action, Credentials, Exchange, Learned, Next, ObjectError, Outcome, Signed, Wanted,
+    Action, Credentials, Exchange, Framing, Learned, Next, ObjectError, Outcome, Retries, Signed,
+    Wanted,
 };
+use flowstone_types::Instant;
 use tracing::warn;
 
 use crate::credentials::Renewed;
@@ -20,6 +24,8 @@ const IDLE_MAX: usize = 64;
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 /// A longer body is hashed beside the shard.
 const HASHED_HERE_BYTES_MAX: usize = 32 << 10;
+/// A server that has not taken a trailing checksum is tested again after this time. The cause may have been an outage.
+const TEST_AGAIN: Duration = Duration::from_mins(10);
 
 pub struct Bucket {
     access: Arc<BucketAccess>,
@@ -27,6 +33,8 @@ pub struct Bucket {
     server: Server,
     credentials: Rc<Renewed>,
     pub learned: Learned,
+    /// Whether the server takes trailing checksums, and until when that counts.
+    takes_trailers: Cell<(bool, Instant)>,
 }
 
 impl Bucket {
@@ -39,7 +47,14 @@ impl Bucket {
             IDLE_MAX,
         );
         let credentials = Renewed::new(access.credentials.clone());
-        Self { access, limits, server, credentials, learned: Learned::default() }
+        Self {
+            access,
+            limits,
+            server,
+            credentials,
+            learned: Learned::default(),
+            takes_trailers: Cell::default(),
+        }
     }
 
     /// Returns whether the object was written.
@@ -57,7 +72,7 @@ impl Bucket {
         action: Action<'_>,
         body: Bytes,
     ) -> Result<Outcome, ObjectError> {
-        let mut exchange = self.exchange(key, action);
+        let mut exchange = self.exchange(key, action, self.limits.retries);
         let attempts = async {
             loop {
                 let next = match self.credentials.current().await {
@@ -83,7 +98,13 @@ impl Bucket {
         length: u64,
         mut next: impl AsyncFnMut() -> Result<Bytes, E>,
     ) -> Result<(), E> {
-        let mut exchange = self.exchange(key, Action::Stream);
+        let mut framing = Box::pin(self.test_trailers(key)).await?.then(|| Framing::new(length));
+        let (action, body_bytes) = match &framing {
+            Some(framing) => (Action::Framed(length), framing.body_bytes()),
+            None => (Action::Stream, length),
+        };
+        let mut exchange =
+            self.exchange(key, action, Retries { attempts: 1, ..self.limits.retries });
         let credentials = self.credentials.current().await;
         let credentials =
             credentials.map_err(|why| ObjectError::Unavailable(exchange.describe(&why)))?;
@@ -91,7 +112,7 @@ impl Bucket {
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
         let mut begun = self
             .server
-            .begin(&Request { method, target: &target, headers: &headers }, length)
+            .begin(&Request { method, target: &target, headers: &headers }, body_bytes)
             .await;
         let mut left = length;
         while left > 0
@@ -100,7 +121,11 @@ impl Bucket {
             let piece = next().await?;
             left =
                 left.checked_sub(piece.len() as u64).expect("the pieces have the announced length");
-            if !self.in_time(call.send(vec![piece])).await.ok_or_else(|| self.late(&exchange))? {
+            let parts = match &mut framing {
+                Some(framing) => framing.frame(piece),
+                None => vec![piece],
+            };
+            if !self.in_time(call.send(parts)).await.ok_or_else(|| self.late(&exchange))? {
                 break;
             }
         }
@@ -119,8 +144,37 @@ impl Bucket {
         }
     }
 
-    fn exchange<'a>(&'a self, key: &'a str, action: Action<'a>) -> Exchange<'a> {
-        Exchange::new(&self.access.bucket, &self.learned, self.limits.retries, key, action)
+    /// Whether the server takes a trailing checksum. Older servers refuse it with all kinds of errors, or store the framing as
+    /// a part of the object. So a temporary object beside `key` is written and read.
+    async fn test_trailers(&self, key: &str) -> Result<bool, ObjectError> {
+        let (takes, until) = self.takes_trailers.get();
+        if now() < until {
+            return Ok(takes);
+        }
+        let (key, content) = (format!("{key}.test.tmp"), Bytes::from_static(b"test"));
+        // A failure of all writes says nothing about checksums.
+        self.put(&key, Bytes::from_static(b"-"), true).await?;
+        let length = content.len() as u64;
+        let body = Framing::new(length).frame(content.clone()).concat();
+        let written = self.perform(&key, Action::Framed(length), body.into()).await;
+        let read = self.perform(&key, Action::Get(None), Bytes::new()).await;
+        drop(self.perform(&key, Action::Delete, Bytes::new()).await);
+        let takes = read? == Outcome::Object(content);
+        if !takes && until == Instant::default() {
+            let why = written
+                .map_or_else(|why| why.to_string(), |_| "it has stored other bytes".to_owned());
+            warn!(
+                "{} does not take trailing checksums, so only HTTPS protects uploads from damage in transit: {why}",
+                self.access.bucket.host
+            );
+        }
+        self.takes_trailers
+            .set((takes, if takes { Instant::NEVER } else { now().after(TEST_AGAIN) }));
+        Ok(takes)
+    }
+
+    fn exchange<'a>(&'a self, key: &'a str, action: Action<'a>, retries: Retries) -> Exchange<'a> {
+        Exchange::new(&self.access.bucket, &self.learned, retries, key, action)
     }
 
     async fn attempt(

@@ -134,6 +134,35 @@ fn a_read_gets_its_bytes_despite_each_fault() {
 }
 
 #[test]
+fn a_stream_that_is_damaged_in_transit_is_not_stored() {
+    with_bucket(KEYS, async |store, bucket| {
+        store.put_stream::<ObjectError>("a", 1_100_000, async || Ok(content())).await.unwrap();
+        assert_eq!(store.get("a", Some(1_000_000..1_100_000)).await, Ok(content()));
+        bucket.on_request(|_| Some(Fault::Flip));
+        assert!(
+            matches!(stream(&store, "b", 10).await, Err(Unavailable(why)) if why.contains("BadDigest"))
+        );
+        assert_eq!(bucket.objects.borrow().len(), 1);
+    });
+}
+
+#[test]
+fn a_server_without_trailing_checksums_gets_plain_streams() {
+    for fault in
+        [Fault::IgnoreTrailer, Fault::error(403, "SignatureDoesNotMatch"), Fault::LoseRequest]
+    {
+        with_bucket(KEYS, async move |store, bucket| {
+            bucket.on_request(move |it| {
+                it.values.contains_key("x-amz-trailer").then(|| fault.clone())
+            });
+            stream(&store, "a", 10).await.unwrap();
+            assert_eq!(store.get("a", None).await, Ok(content()));
+            assert_eq!(bucket.objects.borrow().len(), 1);
+        });
+    }
+}
+
+#[test]
 fn a_failing_bucket_is_neither_empty_nor_waited_for() {
     with_bucket(KEYS, async |store, bucket| {
         bucket.on_request(|_| Some(Fault::Delay(1000 * SECOND)));

@@ -11,6 +11,7 @@ use flowstone_client::http::{Head, escaped};
 use flowstone_types::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 
+use crate::framing::TRAILER;
 use crate::retries::{Attempts, Failure};
 use crate::signature::{Request, sign};
 use crate::{Bucket, Credentials, ObjectError, Page, Retries, error_code, listing};
@@ -41,8 +42,10 @@ pub enum Action<'a> {
     Put([u8; 32]),
     /// The same, unless the object exists.
     Create([u8; 32]),
-    /// Writes a body that is sent as it is read. There is only one request.
+    /// Writes a body that is sent as it is read.
     Stream,
+    /// The same for an object of this length, in a [`crate::Framing`].
+    Framed(u64),
     /// Deletes the object, if it exists.
     Delete,
     /// Lists the keys that begin with this one.
@@ -121,20 +124,18 @@ impl<'a> Exchange<'a> {
     pub fn new(
         bucket: &'a Bucket,
         learned: &'a Learned,
-        mut retries: Retries,
+        retries: Retries,
         key: &'a str,
         action: Action<'a>,
     ) -> Self {
         let (method, is_conditional) = match action {
             Action::Create(_) if !learned.lacks_conditions.get() => ("PUT", true),
             Action::Get(_) | Action::List { .. } | Action::Create(_) => ("GET", false),
-            Action::Put(_) | Action::Stream => ("PUT", false),
+            Action::Put(_) | Action::Stream | Action::Framed(_) => ("PUT", false),
             Action::Delete => ("DELETE", false),
         };
-        let mut has_checksum = !learned.lacks_checksums.get();
-        if matches!(action, Action::Stream) {
-            (retries.attempts, has_checksum) = (1, false);
-        }
+        let has_checksum =
+            matches!(action, Action::Put(_) | Action::Create(_)) && !learned.lacks_checksums.get();
         let attempts = Attempts::new(retries, &learned.retry_tokens_spent);
         Self {
             bucket,
@@ -172,7 +173,7 @@ impl<'a> Exchange<'a> {
         };
         let body_sha256 = match self.action {
             Action::Put(sha256) | Action::Create(sha256) if method == "PUT" => Some(sha256),
-            Action::Stream => None,
+            Action::Stream | Action::Framed(_) => None,
             _ => Some(flowstone_tls::sha256(&[])),
         };
         let mut headers = Vec::new();
@@ -183,6 +184,13 @@ impl<'a> Exchange<'a> {
             headers
                 .extend(checksum.map(|it| ("x-amz-checksum-sha256", BASE64_STANDARD.encode(it))));
             headers.extend(self.is_conditional.then(|| ("if-none-match", "*".to_owned())));
+            if let Action::Framed(length) = self.action {
+                headers.extend([
+                    ("content-encoding", "aws-chunked".to_owned()),
+                    ("x-amz-decoded-content-length", length.to_string()),
+                    ("x-amz-trailer", TRAILER.to_owned()),
+                ]);
+            }
         } else if let Action::Get(Some(range)) = self.action {
             headers.push(("range", format!("bytes={}-{}", range.start, range.end - 1)));
         }

@@ -5,6 +5,7 @@
 mod bucket;
 mod credentials;
 mod exchange;
+mod framing;
 mod retries;
 mod signature;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod xml;
 pub use bucket::{Bucket, SettingNames, is_amazon};
 pub use credentials::{CredentialSource, Credentials, Lease};
 pub use exchange::{Action, Exchange, Learned, Next, Outcome, Signed, Wanted};
+pub use framing::Framing;
 pub use retries::Retries;
 pub use xml::{Object, Page, error_code, listing};
 

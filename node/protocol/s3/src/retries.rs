@@ -33,9 +33,8 @@ impl Failure {
             (429, _) | (_, "SlowDown" | "Throttling" | "RequestLimitExceeded") => {
                 Some(Self::Throttled)
             }
-            (408 | 409 | 500 | 502..=504, _) | (_, "RequestTimeout" | "IncompleteBody") => {
-                Some(Self::Transient)
-            }
+            (408 | 409 | 500 | 502..=504, _)
+            | (_, "RequestTimeout" | "IncompleteBody" | "BadDigest") => Some(Self::Transient),
             _ => None,
         }
     }

@@ -31,7 +31,10 @@ pub fn sign(
     now: Timestamp,
 ) -> BTreeMap<&'static str, String> {
     let Request { method, host, path, query, .. } = *request;
-    let body = request.body_sha256.map_or_else(|| "UNSIGNED-PAYLOAD".to_owned(), |it| hex(&it));
+    let has_trailer = request.headers.iter().any(|(name, _)| *name == "x-amz-trailer");
+    let unsigned =
+        if has_trailer { "STREAMING-UNSIGNED-PAYLOAD-TRAILER" } else { "UNSIGNED-PAYLOAD" };
+    let body = request.body_sha256.map_or_else(|| unsigned.to_owned(), |it| hex(&it));
     let now = jiff::Timestamp::from_millisecond(now.0.max(0)).unwrap_or_default();
     let time = &*now.strftime("%Y%m%dT%H%M%SZ").to_string();
     let own = [("host", host), ("x-amz-content-sha256", &body), ("x-amz-date", time)];

@@ -176,6 +176,7 @@ def test_a_store_that_hangs_delays_no_write_stop_or_start(new_broker, seaweed):
     history = History(broker.bootstrap, "t")
     history.write(3 * MIB)
     history.wait_until_tiered()
+    assert "does not take trailing checksums" not in broker.log.read_text()
     with store.outage():
         history.write(2 * MIB)
         assert broker.stop() == 0

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flowstone_client::http::unescaped;
 use flowstone_runtime::{Buffer, Connection, Listener, now, random_u64, sleep, spawn, wall_clock};
@@ -66,6 +67,10 @@ pub enum Fault {
     Close,
     /// The response has the whole object.
     IgnoreRange,
+    /// The server does not know trailing checksums, and stores the body as it is.
+    IgnoreTrailer,
+    /// A bit in the middle of the request's body changes.
+    Flip,
     /// The body of the response comes in chunks.
     Chunked,
 }
@@ -116,6 +121,12 @@ impl Bucket {
             Some(Fault::LoseRequest) => return None,
             Some(Fault::Delay(time)) => sleep(time).await,
             Some(Fault::IgnoreRange) => drop(request.values.remove("range")),
+            Some(Fault::IgnoreTrailer) => drop(request.values.remove("x-amz-trailer")),
+            Some(Fault::Flip) => {
+                let mut body = request.body.to_vec();
+                body[request.body.len() / 2] ^= 1;
+                request.body = body.into();
+            }
             _ => {}
         }
         let (status, headers, body) = match &fault {
@@ -154,9 +165,15 @@ impl Bucket {
                 return plain(412, error("PreconditionFailed"));
             }
             ("PUT", before) => {
+                let bytes = if values.contains_key("x-amz-trailer") {
+                    unframed(body)
+                } else {
+                    Some(body.clone())
+                };
+                let Some(bytes) = bytes else { return plain(400, error("BadDigest")) };
                 let late = self.lists_late.get() * u32::from(random_u64() as u8) / 255;
                 let listed_from = before.map_or(now().after(late), |it| it.listed_from);
-                let object = Stored { bytes: body.clone(), modified: wall_clock(), listed_from };
+                let object = Stored { bytes, modified: wall_clock(), listed_from };
                 self.objects.borrow_mut().insert(key.clone(), object);
             }
             ("DELETE", _) => drop(self.objects.borrow_mut().remove(key)),
@@ -190,6 +207,19 @@ impl Bucket {
         }
         format!("<ListBucketResult>{text}</ListBucketResult>")
     }
+}
+
+/// The object in a body with the encoding `aws-chunked`, if its checksum is right.
+fn unframed(mut body: &[u8]) -> Option<Bytes> {
+    let mut object = Vec::new();
+    while let Ok(httparse::Status::Complete((head, bytes @ 1..))) = httparse::parse_chunk_size(body)
+    {
+        let (chunk, rest) = body[head..].split_at_checked(bytes as usize)?;
+        object.extend_from_slice(chunk);
+        body = rest.strip_prefix(b"\r\n")?;
+    }
+    let crc = BASE64_STANDARD.encode(crc_fast::crc32_iscsi(&object).to_be_bytes());
+    (body == format!("0\r\nx-amz-checksum-crc32c:{crc}\r\n\r\n").as_bytes()).then(|| object.into())
 }
 
 fn read(object: Bytes, range: Option<&String>) -> Response {
