@@ -12,6 +12,7 @@ use crate::xml;
 const RENEWED_BEFORE: Duration = Duration::from_mins(4);
 /// The shortest and the longest time until a server is asked for new credentials.
 const RENEWED_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(15));
+const QUOTES: [char; 2] = ['"', '\''];
 
 /// An access key. It has no `Debug`, so that no log shows it.
 #[derive(Clone, PartialEq, Eq)]
@@ -26,16 +27,18 @@ pub struct Credentials {
 
 impl Credentials {
     /// Reads one profile of a credentials file of the AWS tools. Keys before the first section belong to every profile.
-    /// They may be written as in a broker's configuration.
+    /// They may be written as in a broker's configuration. Quotes and comments are dropped.
     pub fn parse(file: &[u8], profile: &str) -> Option<Self> {
         let (mut values, mut is_wanted) = (BTreeMap::new(), true);
-        for line in flowstone_config::properties::decode(file).split(['\r', '\n']).map(str::trim) {
+        for line in
+            flowstone_config::properties::decode(file).split(['\r', '\n']).map(without_comment)
+        {
             if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
                 is_wanted = section.trim() == profile;
             } else if let Some((key, value)) = line.split_once('=').filter(|_| is_wanted) {
                 let key = key.trim().trim_start_matches("rsm.config.storage.").replace('.', "_");
                 // Java escapes the padding of a session token.
-                values.insert(key.to_ascii_uppercase(), value.trim().replace("\\=", "="));
+                values.insert(key.to_ascii_uppercase(), unquoted(value.trim()).replace("\\=", "="));
             }
         }
         Self::from_variables(|name| values.get(name).cloned())
@@ -46,6 +49,22 @@ impl Credentials {
         let (id, secret) = (value("AWS_ACCESS_KEY_ID")?, value("AWS_SECRET_ACCESS_KEY")?);
         Some(Self { id, secret, token: value("AWS_SESSION_TOKEN") })
     }
+}
+
+/// A comment follows white space. Other servers than Amazon's allow its signs within a secret, and at its start.
+fn without_comment(line: &str) -> &str {
+    let mut before = line.match_indices(['#', ';']).map(|(at, _)| &line[..at]);
+    let is_whole = |text: &&str| {
+        let value = text.split_once('=').map_or(*text, |(_, value)| value).trim();
+        let is_open =
+            |quote: char| value.strip_prefix(quote).is_some_and(|it| !it.ends_with(quote));
+        text.ends_with([' ', '\t']) && !value.is_empty() && !QUOTES.into_iter().any(is_open)
+    };
+    before.find(is_whole).unwrap_or(line).trim()
+}
+
+fn unquoted(value: &str) -> &str {
+    QUOTES.into_iter().find_map(|it| value.strip_prefix(it)?.strip_suffix(it)).unwrap_or(value)
 }
 
 /// Credentials, and the time for which they are used.

@@ -159,3 +159,15 @@ fn a_credentials_file_may_have_the_keys_of_a_broker() {
         b"rsm.config.storage.aws.access.key.id=a\r\nrsm.config.storage.aws.secret.access.key = b";
     assert!(Credentials::parse(file, "default") == Some(credentials()));
 }
+
+#[test]
+fn a_credentials_file_may_have_quotes_and_comments() {
+    for (written, secret) in
+        [("\"b\"", "b"), ("b= # c", "b="), ("'b #'\t; it's c", "b #"), ("#b;c'", "#b;c'")]
+    {
+        let file = format!(
+            "[other]\n[default] # c\naws_access_key_id=a\naws_secret_access_key = {written}"
+        );
+        assert_eq!(Credentials::parse(file.as_bytes(), "default").unwrap().secret, secret);
+    }
+}
