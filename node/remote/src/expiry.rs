@@ -86,7 +86,8 @@ impl Expiry {
     async fn delete_obsolete(&mut self, leader: Leader<'_>) -> Result<bool, RemoteError> {
         let Leader { remote, term, epoch } = leader;
         let start = remote.log_in(term)?.log_start();
-        let below = if term.deletes_all { Offset(i64::MAX) } else { start };
+        let deletes_all = leader.may_delete_all();
+        let below = if deletes_all { Offset(i64::MAX) } else { start };
         if self.second_look.take_if(|at| *at <= now()).is_some() {
             remote.outdate(Catalogue::outdate).await;
         }
@@ -106,12 +107,22 @@ impl Expiry {
         if !is_marked {
             leader.mark(marker).await?;
         }
-        leader.delete(ids).await?;
+        // The confirmation may have ended because a replica has left the ISR.
+        if !deletes_all || leader.may_delete_all() {
+            leader.delete(ids).await?;
+        }
         Ok(true)
     }
 }
 
 impl Leader<'_> {
+    /// Whether the copies of local segments go too. A replica that is away may have deleted its own segments for them, and never
+    /// learns of their deletion if tiered storage is turned on again before it returns.
+    fn may_delete_all(self) -> bool {
+        self.term.deletes_all
+            && self.remote.replica.upgrade().is_some_and(|it| it.is_fully_replicated())
+    }
+
     /// Raises the log start to where former leaders have deleted. Returns `false` while the high watermark is below that.
     async fn adopt_marker(self) -> Result<bool, RemoteError> {
         let marked = self

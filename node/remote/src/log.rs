@@ -19,6 +19,8 @@ use std::sync::Arc;
 pub trait Leadership {
     /// The leader epoch, if this broker leads.
     fn led_epoch(&self) -> Option<LeaderEpoch>;
+    /// Whether this broker leads, and all replicas are in sync.
+    fn is_fully_replicated(&self) -> bool;
     /// Whether the in-sync replicas confirm by `until` that this broker leads.
     fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>>;
 }

@@ -3,6 +3,7 @@
 use super::Partition;
 use flowstone_base::settings::TopicSettings;
 use flowstone_log::{ProducerState, RemotePart};
+use flowstone_partition::Role;
 use flowstone_remote::{Leadership, RemoteLog, Tier};
 use flowstone_runtime::spawn;
 use flowstone_store::Log;
@@ -84,6 +85,10 @@ impl Partition {
 impl Leadership for Partition {
     fn led_epoch(&self) -> Option<LeaderEpoch> {
         self.is_led().then(|| self.leader_epoch())
+    }
+
+    fn is_fully_replicated(&self) -> bool {
+        matches!(self.replica().role(), Role::Leader(it) if it.isr().committed().len() > it.followers().len())
     }
 
     fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>> {

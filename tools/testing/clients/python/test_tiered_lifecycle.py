@@ -293,3 +293,23 @@ def test_an_unclean_leader_serves_and_uploads_its_own_history(site, store):
     topic.check(0)
     topic.flowstone("topics trim t -p 0 --before 7 --yes")
     until(lambda: topic.remote() == [7], what="the deletion of both histories")
+
+
+@pytest.mark.whole
+def test_a_replica_that_is_away_while_tiering_is_off_keeps_its_remote_records(site, store):
+    first, second, third = site.brokers
+    topic = Topic(first, store, "--replica-assignment 2:3 -c min.insync.replicas=1")
+    topic.write(second, 2)
+    topic.until_offloaded(second, third)
+    topic.flowstone("configs set --broker 3 log.local.retention.bytes=1")
+    topic.flowstone("configs delete --topic t local.retention.bytes")
+    topic.write(second, 2)
+    topic.until_offloaded(third)
+    third.stop()
+    assert local(second) == [1, 2, 3]
+    topic.set("remote.storage.enable=false remote.log.delete.on.disable=true")
+    until(lambda: 0 not in topic.remote(), what="the deletion")
+    topic.set("remote.storage.enable=true remote.log.copy.disable=true local.retention.bytes=-2")
+    topic.move_to(third.start())
+    assert topic.remote() == [1, 2]
+    topic.check(1)
