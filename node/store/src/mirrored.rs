@@ -4,8 +4,8 @@
 //! of this cluster. The epoch is outside of the batch's CRC.
 
 use bytes::Bytes;
-use flowstone_batch::BatchHeader;
-use flowstone_log::NotMirrored;
+use flowstone_batch::{BatchHeader, gap_batch};
+use flowstone_log::{Active, NotMirrored};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
 use crate::log::Log;
@@ -24,9 +24,18 @@ impl Log {
         if !state.core.lacks(&header, from)? {
             return Ok(false);
         }
-        let header = BatchHeader { leader_epoch: epoch, ..header };
-        let batch = state.place_copy(&header, bytes, now).expect("its offsets were checked");
-        self.0.enqueue(&mut state, batch);
+        // An empty segment would move to a batch that its indexes cannot reach. No segment would have the offsets between, and
+        // tiered storage would take them for lost. A batch without records keeps the segment in its place on all replicas.
+        let end = state.core.end();
+        let is_far =
+            state.core.config().is_tiered && !Active::new(end, now).fits(header.last_offset());
+        let gap = is_far.then(|| gap_batch(end.plus(1), header.max_timestamp));
+        let gap = gap.map(|it| (BatchHeader::parse(&it).expect("the batch was just built"), it));
+        for (header, bytes) in gap.into_iter().chain([(header, bytes)]) {
+            let header = BatchHeader { leader_epoch: epoch, ..header };
+            let batch = state.place_copy(&header, bytes, now).expect("its offsets were checked");
+            self.0.enqueue(&mut state, batch);
+        }
         self.0.count_indexes(&mut state);
         drop(state);
         self.0.queue();

@@ -6,7 +6,7 @@ import pytest
 from harness.broker import Kafka, chosen
 from harness.cluster import Cluster
 from harness.command import PATIENT, Command
-from harness.tiered import MIB, Bucket, Directory, History, encrypted
+from harness.tiered import MIB, Bucket, Directory, History, encrypted, properties_of
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
@@ -34,9 +34,10 @@ def test_a_local_segment_stays_while_its_copy_cannot_be_decrypted(new_broker, tm
     history.check()
 
 
-def test_a_restored_topic_with_high_offsets_uploads_each_segment_once(new_broker, tmp_path):
+@pytest.mark.whole
+def test_a_restored_topic_with_high_offsets_has_no_hole_and_uploads_each_segment_once(new_broker, tmp_path):
     store, start = Directory(tmp_path / "store"), 1 << 32
-    broker = new_broker(settings=store.settings).start()
+    broker = new_broker(settings=store.settings | dict.fromkeys(("remote.log.manager.task.interval.ms", "log.retention.check.interval.ms"), "3600000")).start()
     flowstone, home = Command(broker.bootstrap, *PATIENT), broker.data / "t-0"
     history = History(broker.bootstrap, "t")
     until((home / "partition.metadata").exists, what="the log")
@@ -46,11 +47,15 @@ def test_a_restored_topic_with_high_offsets_uploads_each_segment_once(new_broker
     (home / f"{start:020}.log").touch()
     broker.start()
     flowstone(f"topics trim t -p 0 --before {start} --yes")
-    history.write(3 * MIB)
-    written = flowstone.run("consume t --from beginning --exit").stdout
+    flowstone.run("produce t", "a\n")
+    flowstone("configs set --topic t segment.ms=1 local.retention.bytes=1")
     flowstone.fails(f"backup run {tmp_path}/backup --once", 0)
     flowstone("topics delete t")
     flowstone.fails(f"backup restore {tmp_path}/backup t", 0)
+    broker.stop()
+    broker.settings |= store.settings
+    broker.start()
+    flowstone.run("produce t", "b\n")
 
     def is_tiered():
         uploads = [(file.parent, file.name[:20]) for file in store.root.rglob("*.rsm-manifest")]
@@ -60,8 +65,9 @@ def test_a_restored_topic_with_high_offsets_uploads_each_segment_once(new_broker
     until(is_tiered, what="local retention", pause=0.2)
     broker.stop()
     broker.start()
-    assert written
-    assert flowstone.run("consume t --from beginning --exit").stdout == written
+    for offset in ("beginning", start - 1):
+        assert flowstone.run(f"consume t -p 0 --from {offset} --exit").stdout == "a\nb\n"
+    flowstone(f"tiered verify -c {properties_of(broker)}")
 
 
 @pytest.mark.whole

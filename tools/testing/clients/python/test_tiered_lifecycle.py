@@ -125,6 +125,27 @@ def test_tiering_is_paused_turned_off_and_turned_on_again(new_broker, store):
     topic.check(2)
 
 
+def test_a_mirror_that_skips_2_to_the_32_offsets_at_the_local_start_leaves_no_hole(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store, "-p 1 -c local.retention.ms=1 -c flowstone.mirror.state=following -c flowstone.mirror.source=a/t")
+
+    def is_written(offset):
+        """Produce v9 with the tagged field of a mirror."""
+        records, field = batch([b"%d" % offset], base_offset=offset, timestamp=topic.timestamp), bytes(9) + b"a/t"
+        partition = wire.int32(0) + bytes([len(records) + 1]) + records + b"\1\xd3\x8c\1" + bytes([len(field)]) + field
+        with wire.Connection(broker.port) as connection:
+            connection.ask(wire.PRODUCE, 9, b"\0\0" + wire.int16(-1) + wire.int32(60_000) + b"\2\2t\2" + partition + b"\0\0")
+        return topic.flowstone("topics describe t")[0]["partitions"][0]["end"] == offset + 1
+
+    for offset in (0, 1 << 32):
+        until(lambda at=offset: is_written(at), what="the write")
+        until(lambda at=offset: local(broker) == [at + 1], what="local retention")
+        topic.values.append(str(offset))
+    broker.stop()
+    broker.start()
+    topic.check(0)
+
+
 def test_a_deleted_topic_leaves_the_store_once_it_cannot_be_undeleted(new_broker, store):
     """RP 10315: the deletion outlives an outage and the process."""
     broker = new_broker(settings=store.settings | {"flowstone.undelete.ms": "3600000", "flowstone.undelete.free.percent": "0"}).start()
