@@ -9,6 +9,8 @@ use serde_json::json;
 
 use super::leader::tiered_topics;
 use crate::Common;
+use crate::client::Cluster;
+use crate::commands::configs::{self, ResourceKind};
 use crate::failure::Failure;
 use crate::output::{Table, print_json, say};
 use crate::survey;
@@ -19,7 +21,7 @@ Examples:
   flowstone tiered status orders --json
 
 The store has the offsets from START to TIERED END, and the leader's disk has those from LOCAL START to END.
-The exit status is 1 if a broker cannot use the store, or if a partition's leader does not answer.";
+The exit status is 1 if a broker lacks the store or cannot use it, or if a partition's leader does not answer.";
 
 /// `flowstone tiered status`.
 #[derive(Args, Debug)]
@@ -37,7 +39,10 @@ impl Status {
         let (mut led, mut answering, mut failing) = (BTreeMap::new(), Vec::new(), 0);
         for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
             let answer = survey::tiered(&mut cluster, id);
-            let (state, problem) = state(&answer, !topics.is_empty());
+            let (state, mut problem) = state(&answer, !topics.is_empty());
+            if matches!(answer, Ok(None)) && !topics.is_empty() {
+                problem = missing_store(&mut cluster, id);
+            }
             failing += usize::from(problem.is_some());
             answering.extend((!answer.as_ref().is_err_and(Failure::may_pass)).then_some(id));
             let status = answer.ok().flatten();
@@ -92,14 +97,14 @@ impl Status {
         } else {
             say(brokers.to_text()).and_then(|()| partitions.print(false))
         };
-        if failing > 0 {
-            bail!("{failing} of {} brokers have a problem", brokers.len());
-        }
         if unknown > 0 {
             bail!(
                 "no leader answers for {unknown} of {} partitions. `flowstone doctor` shows why",
                 partitions.len()
             );
+        }
+        if failing > 0 {
+            bail!("{failing} of {} brokers have a problem", brokers.len());
         }
         Ok(printed?)
     }
@@ -116,5 +121,22 @@ fn state(
         Ok(Some(it)) if !it.problem.is_empty() => ("failing", Some(it.problem.clone())),
         Ok(Some(it)) if it.is_read_only => ("read-only", None),
         Ok(Some(_)) => (if is_used { "ok" } else { "not tried" }, None),
+    }
+}
+
+/// The problem of a broker that reports no store. Apache Kafka reports none although it has one, so the config decides.
+fn missing_store(cluster: &mut Cluster, broker: i32) -> Option<String> {
+    const KEY: &str = "remote.log.storage.system.enable";
+    let keys = [KEY.to_owned()];
+    match configs::describe(
+        cluster,
+        ResourceKind::Broker,
+        &broker.to_string(),
+        Some(&keys[..]),
+        false,
+    ) {
+        Ok(found) if found.iter().any(|it| it.value.as_deref() == Some("true")) => None,
+        Ok(_) => Some(format!("{KEY} is false, so its tiered replicas are offline")),
+        Err(failure) => failure.to_string().lines().next().map(str::to_owned),
     }
 }

@@ -334,3 +334,15 @@ def test_a_replica_that_is_away_while_tiering_is_off_keeps_its_remote_records(si
     topic.move_to(third.start())
     assert topic.remote() == [1, 2]
     topic.check(1)
+
+
+@pytest.mark.whole
+def test_the_status_names_a_follower_without_a_store(site, store):
+    first, second, _ = site.brokers
+    topic = Topic(first, store, "--replica-assignment 1:2")
+    topic.write(first, 1)
+    second.stop()
+    second.configure(first.controller, {})
+    second.start()
+    until(lambda: len(json.loads(topic.flowstone.run("tiered status --json").stdout)["brokers"]) == 3, what="the broker", pause=0.2)
+    assert "replicas are offline" in topic.flowstone("tiered status", status=1)["brokers"][1]["problem"]
