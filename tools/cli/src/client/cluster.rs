@@ -7,7 +7,7 @@ use std::time::Duration;
 use flowstone_client::{Error, IsolationLevel, Topic};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
-use flowstone_wire::{Api, RunsOn};
+use flowstone_wire::{Api, ErrorCode, RunsOn};
 
 use super::connection::{Connection, NO_ANSWER, Polled};
 use super::{Security, block_on};
@@ -67,8 +67,40 @@ impl Cluster {
         fn topic(name: &str) -> Topic;
         fn topic_soon(name: &str) -> Topic;
         fn coordinator(group: &str) -> i32;
-        fn offsets(topic: &str, partitions: &[i32], at: i64) -> BTreeMap<i32, i64>;
-        fn visible_offsets(topic: &str, partitions: &[i32], at: i64, isolation: IsolationLevel) -> BTreeMap<i32, i64>;
+    }
+
+    /// The offsets for a reader of uncommitted records.
+    pub fn offsets(
+        &mut self,
+        topic: &str,
+        partitions: &[i32],
+        at: i64,
+    ) -> Result<BTreeMap<i32, i64>, Failure> {
+        self.visible_offsets(topic, partitions, at, IsolationLevel::ReadUncommitted)
+    }
+
+    /// A search by time may wait for tiered storage. The failure then says so and does not blame the connection.
+    pub fn visible_offsets(
+        &mut self,
+        topic: &str,
+        partitions: &[i32],
+        at: i64,
+        isolation: IsolationLevel,
+    ) -> Result<BTreeMap<i32, i64>, Failure> {
+        match block_on(self.0.visible_offsets(topic, partitions, at, isolation)) {
+            Err(Error::Unreachable { address, cause })
+                if at >= 0 && self.is_only_late(&address, &cause) =>
+            {
+                Err(Failure::Refused {
+                    what: format!("offsets of {topic}"),
+                    code: ErrorCode::RequestTimedOut as i16,
+                    message: Some(format!(
+                        "{address} answers, but its search by time takes longer than --timeout. If the topic is tiered, check the store with `flowstone tiered status`"
+                    )),
+                })
+            }
+            other => Ok(other?),
+        }
     }
 
     /// Asks any broker. If the request waits for a controller, the failure says so and does not blame the broker.
@@ -80,12 +112,17 @@ impl Cluster {
             Api::from_key(R::KEY).is_some_and(|api| api.row().runs_on == RunsOn::Controller);
         match block_on(self.0.call_any(build)) {
             Err(Error::Unreachable { address, cause })
-                if is_forwarded && cause == NO_ANSWER && self.open(&address).is_ok() =>
+                if is_forwarded && self.is_only_late(&address, &cause) =>
             {
                 Err(Failure::NoController { address })
             }
             other => Ok(other?),
         }
+    }
+
+    /// Whether a request has timed out at a broker that answers other requests.
+    fn is_only_late(&self, address: &str, cause: &str) -> bool {
+        cause == NO_ANSWER && self.open(address).is_ok()
     }
 
     /// A further connection to one of the brokers.

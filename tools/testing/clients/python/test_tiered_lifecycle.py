@@ -203,6 +203,8 @@ def test_a_store_that_hangs_delays_no_write_stop_or_start(new_broker, seaweed):
         assert broker.stop() == 0
         broker.start()
         history.write(MIB)
+        impatient = Command(broker.bootstrap, "--timeout", "2s")
+        until(lambda: "tiered status" in impatient.run("topics trim t --before-time 2020-01-01T00:00:00Z --yes").stderr, what="the advice")
     history.wait_until_tiered()
     history.check()
 
