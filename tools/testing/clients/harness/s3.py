@@ -112,7 +112,7 @@ class Forward(BaseHTTPRequestHandler):
 
 
 class Memory(ThreadingHTTPServer):
-    """A bucket that checks no signature and lacks If-None-Match. It also plays an HTTP proxy, but answers each request itself."""
+    """A bucket that checks no signature and lacks If-None-Match and trailers. It also plays an HTTP proxy, but answers each request itself."""
 
     request_queue_size = 128
 
@@ -122,6 +122,8 @@ class Memory(ThreadingHTTPServer):
         self.requests: list[tuple[str, str, dict[str, str]]] = []
         self.client_ports: set[int] = set()
         self.delay = delay
+        self.port = self.server_port
+        self.refused_method = ""
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         if identity:
             self.tls.load_cert_chain(identity.certificate, identity.key)
@@ -152,11 +154,14 @@ class Serve(BaseHTTPRequestHandler):
         """The status and the body of the response."""
         url, objects = urlsplit(self.path), self.server.objects
         key = unquote(url.path).removeprefix("/" if self.headers["Host"].startswith(f"{BUCKET}.") else f"/{BUCKET}/")
+        if self.command == self.server.refused_method:
+            return 403, b"<Error><Code>AccessDenied</Code></Error>"
         if "If-None-Match" in self.headers:
             return 501, b"<Error><Code>NotImplemented</Code></Error>"
         if url.query:
-            prefix = parse_qs(url.query)["prefix"][0]
-            names = sorted(f"<Contents><Key>{name}</Key></Contents>" for name in list(objects) if name.startswith(prefix))
+            prefix = parse_qs(url.query, keep_blank_values=True)["prefix"][0]
+            entry = time.strftime("<Contents><Key>{}</Key><Size>{}</Size><LastModified>%FT%TZ</LastModified></Contents>", time.gmtime())
+            names = sorted(entry.format(name, len(content)) for name, content in objects.copy().items() if name.startswith(prefix))
             return 200, f"<ListBucketResult>{''.join(names)}</ListBucketResult>".encode()
         if self.command == "GET":
             return (200, objects[key]) if key in objects else (404, b"<Error><Code>NoSuchKey</Code></Error>")

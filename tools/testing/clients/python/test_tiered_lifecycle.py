@@ -6,7 +6,7 @@ import shutil
 import time
 
 import pytest
-from harness import wire
+from harness import s3, wire
 from harness.batch import batch
 from harness.broker import Kafka, chosen
 from harness.command import PATIENT, Command
@@ -207,6 +207,25 @@ def test_a_store_that_hangs_delays_no_write_stop_or_start(new_broker, seaweed):
         until(lambda: "tiered status" in impatient.run("topics trim t --before-time 2020-01-01T00:00:00Z --yes").stderr, what="the advice")
     history.wait_until_tiered()
     history.check()
+
+
+def test_records_expire_and_the_problem_stays_while_the_store_refuses_deletions(new_broker, store, request):
+    server = s3.Memory()
+    request.addfinalizer(server.shutdown)
+    server.refused_method = "DELETE"
+    broker = new_broker(settings=Bucket(server).settings).start()
+    topic = Topic(broker, store)
+    size = len(topic.write(broker, 5))
+    topic.until_offloaded(broker)
+    topic.flowstone("topics trim t -p 0 --before 1 --yes")
+    until(lambda: "cannot apply retention" in broker.log_tail(), what="the refusal")
+    topic.set(f"retention.bytes={3 * size}")
+    until(lambda: topic.flowstone("topics describe t")[0]["partitions"][0]["start"] == 2, what="retention", pause=0.2)
+    topic.check(2)
+    # Calls that succeed do not end the alert.
+    until(lambda: topic.flowstone("tiered status", status=1)["brokers"][0]["problem"].startswith("DELETE of"), what="the store's problem")
+    server.refused_method = ""
+    until(lambda: sum(key.endswith(".log") for key in list(server.objects)) == 2, what="the deletion")
 
 
 @pytest.mark.timing
