@@ -33,6 +33,15 @@ pub enum Failure {
         /// The broker, as host:port.
         address: String,
     },
+    /// A broker answers, but its search by time did not end.
+    #[error(
+        "the search by time takes longer than --timeout, although {address} answers\n\
+         If the topic is tiered, check the store with `flowstone tiered status`."
+    )]
+    SlowSearch {
+        /// The broker, as host:port.
+        address: String,
+    },
     /// The broker said no.
     #[error("{}", refusal(.what, *.code, .message.as_deref()))]
     Refused {
@@ -106,7 +115,7 @@ impl Failure {
     pub const fn status(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::Unreachable { .. } | Self::NoController { .. } => 3,
+            Self::Unreachable { .. } | Self::NoController { .. } | Self::SlowSearch { .. } => 3,
             Self::Refused { .. } | Self::Unsupported { .. } => 4,
             Self::Damaged(_) => 5,
             Self::Fips(_) => fips::EXIT_UNUSABLE,
@@ -117,7 +126,7 @@ impl Failure {
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Refused { code, .. } => is_retriable(*code),
-            Self::Unreachable { .. } | Self::NoController { .. } => true,
+            Self::Unreachable { .. } | Self::NoController { .. } | Self::SlowSearch { .. } => true,
             Self::Usage(_) | Self::Unsupported { .. } | Self::Damaged(_) | Self::Fips(_) => false,
         }
     }

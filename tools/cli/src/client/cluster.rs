@@ -7,7 +7,7 @@ use std::time::Duration;
 use flowstone_client::{Error, IsolationLevel, Topic};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
-use flowstone_wire::{Api, ErrorCode, RunsOn};
+use flowstone_wire::{Api, RunsOn};
 
 use super::connection::{Connection, NO_ANSWER, Polled};
 use super::{Security, block_on};
@@ -91,13 +91,7 @@ impl Cluster {
             Err(Error::Unreachable { address, cause })
                 if at >= 0 && self.is_only_late(&address, &cause) =>
             {
-                Err(Failure::Refused {
-                    what: format!("offsets of {topic}"),
-                    code: ErrorCode::RequestTimedOut as i16,
-                    message: Some(format!(
-                        "{address} answers, but its search by time takes longer than --timeout. If the topic is tiered, check the store with `flowstone tiered status`"
-                    )),
-                })
+                Err(Failure::SlowSearch { address })
             }
             other => Ok(other?),
         }
