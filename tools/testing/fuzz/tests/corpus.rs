@@ -89,8 +89,8 @@ macro_rules! targets {
 
 targets! {
     frame, request, response, batch, inflate, segment, journal, index, producers, checkpoint, store, raft, control, metadata, snapshot,
-    json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3, tls,
-    tiered, config, group_records, group_requests,
+    json, avro, protobuf, key_file, encrypted, mirror_config, mirror_progress, mirror_fetch, backup, s3, tiered,
+    tls, config, group_records, group_requests,
 }
 
 #[test]
