@@ -17,7 +17,8 @@ use tracing::{info, warn};
 /// The pause between two rounds, and after a failed one.
 const PAUSE: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(1);
-/// How often the markers are listed, for those that only other brokers know of.
+/// How often the markers are listed, for those that only other brokers know of. A broker that has just become the
+/// lowest lists sooner, because its first listing may be late.
 const LIST_EVERY: Duration = Duration::from_mins(10);
 /// A marker goes once a second sweep, this much later, has found nothing. Uploads and listings may be late.
 const SWEEP_AGAIN: Duration = Duration::from_secs(30);
@@ -28,6 +29,7 @@ struct Sweeper {
     tier: Rc<Tier>,
     known: Rc<RefCell<KnownTopics>>,
     next_listing: Instant,
+    listing_pause: Duration,
     /// Marked topics with their names, and when each was last swept.
     marked: BTreeMap<Uuid, (String, Option<Instant>)>,
 }
@@ -37,8 +39,13 @@ pub(super) async fn run(
     known: Rc<RefCell<KnownTopics>>,
     is_registered: impl Fn() -> bool,
 ) {
-    let mut sweeper =
-        Sweeper { tier: Rc::clone(&tier), known, next_listing: now(), marked: BTreeMap::new() };
+    let mut sweeper = Sweeper {
+        tier: Rc::clone(&tier),
+        known,
+        next_listing: now(),
+        listing_pause: SWEEP_AGAIN,
+        marked: BTreeMap::new(),
+    };
     while is_registered() && !tier.is_stopping() {
         let result = Box::pin(sweeper.round()).await;
         if let Err(error) = &result
@@ -75,7 +82,7 @@ impl Sweeper {
         if image.brokers.keys().filter(|id| image.is_active(**id)).min() != Some(&tier.base.node.id)
         {
             self.marked.clear();
-            self.next_listing = now();
+            (self.next_listing, self.listing_pause) = (now(), SWEEP_AGAIN);
             return Ok(());
         }
         if now() >= self.next_listing {
@@ -83,7 +90,8 @@ impl Sweeper {
             for (name, id) in markers.iter().filter_map(|it| names::parse_deleted_marker(&it.key)) {
                 self.marked.entry(id).or_insert_with(|| (name.to_owned(), None));
             }
-            self.next_listing = now().after(LIST_EVERY);
+            self.next_listing = now().after(self.listing_pause);
+            self.listing_pause = (self.listing_pause * 2).min(LIST_EVERY);
         }
         for (id, (name, swept)) in self.marked.clone() {
             if !self.is_gone(id) || swept.is_some_and(|at| now().since(at) < SWEEP_AGAIN) {
