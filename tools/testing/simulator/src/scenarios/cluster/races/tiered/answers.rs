@@ -17,6 +17,8 @@ use crate::workload::code;
 pub struct Expected {
     pub log: Vec<Rc<Batch>>,
     pub states: Vec<ReplicaState>,
+    /// The log start of the leader. A follower that truncates fully refuses earlier offsets before its state shows that.
+    pub leader_start: Offset,
     pub reads_committed: bool,
 }
 
@@ -34,7 +36,7 @@ impl Expected {
         let (states, error) = (&self.states, code(answer.error_code));
         if error == ErrorCode::OffsetOutOfRange {
             assert!(
-                self.was(|it| !(it.start..=it.end).contains(&offset)),
+                offset < self.leader_start || self.was(|it| !(it.start..=it.end).contains(&offset)),
                 "a consumer is told to skip offset {offset}: {states:?}"
             );
         } else if error == ErrorCode::None {

@@ -319,6 +319,7 @@ impl Clients {
             Expected {
                 log: twin.logs[&epoch].clone(),
                 states: twin.states[&node][first..].to_vec(),
+                leader_start: leader.start,
                 reads_committed,
             },
         ))
