@@ -144,10 +144,13 @@ def test_only_cheap_connections_move_to_the_shard_of_their_partition(make_node, 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with contextlib.ExitStack() as stack:
-        for client in [stack.enter_context(Connection(port)) for _ in range(4)]:
+        clients = [stack.enter_context(Connection(port)) for _ in range(4)]
+        until(lambda: sum(metric(node, connections)) == 4)
+        # The broker closes a connection whose handshake waits for the requests of the others.
+        for client in clients if kind == "tls" else ():
+            client.socket = context.wrap_socket(client.socket)
+        for client in clients:
             until(lambda: sum(metric(node, connections)) == 4)
-            if kind == "tls":
-                client.socket = context.wrap_socket(client.socket)
             assert all(produce(client, "t", records)[0] == 0 for _ in range(66))
         assert sorted(metric(node, connections + '{listener="APPS"')) == spread
 
