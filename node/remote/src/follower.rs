@@ -11,6 +11,7 @@ use flowstone_segments::{Manifest, Part};
 use flowstone_tiering::{RemoteSegment, Summary, Wanted};
 use flowstone_types::{LeaderEpoch, Offset};
 use std::ops::Range;
+use std::rc::Rc;
 
 impl RemoteLog {
     /// The state behind a segment that reaches at least to the end of `skipped`, which begins at the leader's log start.
@@ -22,21 +23,43 @@ impl RemoteLog {
     ) -> Result<(RemotePart, ProducerState), RemoteError> {
         let _turn = self.tier.chores.acquire().await;
         let find = async {
-            let mut denied = Vec::new();
-            loop {
-                let segment = self.search(skipped.end.plus(-1), Wanted::AnyExcept(&denied)).await?;
-                let manifest = self.manifest(&segment).await?;
-                let end = leader_end_of(Summary::of(&manifest).last_epoch()).await;
-                if end.map_err(RemoteError::Local)? >= Some(segment.end) {
-                    return self.read_state(skipped.start, &segment, &manifest).await;
+            let (segment, manifest) = self.leaders_segment(skipped.end, &leader_end_of).await?;
+            let (mut part, producers) = self.read_state(skipped.start, &segment, &manifest).await?;
+            // The replica that has uploaded the segment may have had a higher log start than the leader has.
+            let mut known_from = part.epochs.entries()[0].1;
+            while known_from > skipped.start {
+                let (earlier, manifest) = self.leaders_segment(known_from, &leader_end_of).await?;
+                let mut epochs = Epochs::default();
+                for (epoch, start) in &manifest.metadata.epochs {
+                    epochs.assign(*epoch, *start);
                 }
-                denied.push(segment.segment_id()); // It is of a history that an unclean election has ended.
+                part.epochs.prepend(&RemotePart::new(skipped.start, known_from, epochs).epochs);
+                known_from = earlier.base;
             }
+            Ok::<_, RemoteError>((part, producers))
         };
         let (counters, work) = (&self.tier.counters, RemoteWork::AuxState);
         let found = Box::pin(find).await.inspect_err(|_| counters.failed(&self.topic, work))?;
         counters.succeeded(&self.topic, work, 0);
         Ok(found)
+    }
+
+    /// A segment of the leader's history that has the offset before `end`.
+    async fn leaders_segment(
+        &self,
+        end: Offset,
+        leader_end_of: &impl AsyncFn(LeaderEpoch) -> Result<Option<Offset>, String>,
+    ) -> Result<(RemoteSegment, Rc<Manifest>), RemoteError> {
+        let mut denied = Vec::new();
+        loop {
+            let segment = self.search(end.plus(-1), Wanted::AnyExcept(&denied)).await?;
+            let manifest = self.manifest(&segment).await?;
+            let leader_end = leader_end_of(Summary::of(&manifest).last_epoch()).await;
+            if leader_end.map_err(RemoteError::Local)? >= Some(segment.end) {
+                return Ok((segment, manifest));
+            }
+            denied.push(segment.segment_id()); // It is of a history that an unclean election has ended.
+        }
     }
 
     async fn read_state(

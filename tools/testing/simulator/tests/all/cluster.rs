@@ -1,7 +1,7 @@
 //! A few seeds of the cluster scenario: several daemons under faults, in `cargo test`.
 
 use flowstone_runtime::sim::World;
-use flowstone_simulator::scenarios::cluster::{play, repair};
+use flowstone_simulator::scenarios::cluster::{play, races, repair};
 use flowstone_simulator::scenarios::{groups, loss, share_group, transactions};
 use std::time::Duration;
 
@@ -25,6 +25,18 @@ fn the_first_seeds_pass() {
 #[test]
 fn the_seeds_that_found_something_pass() {
     pass_each(play, &[103, 142, 155, 217, 362, 2378, 2739, 3223, 2_712_271_328]);
+}
+
+/// A follower continues behind a remote segment whose epochs begin above the log start of its leader, and then leads.
+#[test]
+fn a_new_tiered_replica_has_the_epochs_back_to_the_log_start() {
+    pass_each(races::tiered::play, &[435_420_088]);
+}
+
+/// The lowest broker starts while the store does not list the marker yet.
+#[test]
+fn a_deleted_tiered_topic_is_swept_soon_after_a_late_listing() {
+    pass_each(races::tiered::play, &[435_420_004]);
 }
 
 /// A partition waits for two brokers without a state file. One of them starts again, and the other one is lost.
