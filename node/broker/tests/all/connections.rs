@@ -250,7 +250,7 @@ fn a_length_alone_costs_no_memory() {
     const CLIENTS: usize = 300;
     let dir = fresh_dir("length-alone");
     let daemon = Daemon::dev(&dir, &[]);
-    let before = daemon.metric("process_resident_memory_bytes");
+    let before = daemon.allocated_bytes();
     let mut header = (100 * 1024 * 1024_i32).to_be_bytes().to_vec();
     header.extend([0, 0, 0, 3]); // Produce 3
     let mut open: Vec<TcpStream> = (0..CLIENTS).map(|_| daemon.connect()).collect();
@@ -259,7 +259,7 @@ fn a_length_alone_costs_no_memory() {
     }
     // The kernel hands over the connections in order, and each header came before this request.
     assert!(daemon.serves());
-    let grown = daemon.metric("process_resident_memory_bytes") - before;
+    let grown = daemon.allocated_bytes() - before;
     let each = grown / CLIENTS as f64;
     assert!(each < 32.0 * 1024.0, "{each} bytes for each of {CLIENTS}");
 }

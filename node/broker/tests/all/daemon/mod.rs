@@ -104,6 +104,14 @@ impl Daemon {
         self.process.pid()
     }
 
+    /// Its resident memory without the program's file, whose pages the kernel maps and evicts by megabytes.
+    pub fn allocated_bytes(&self) -> f64 {
+        let path = format!("/proc/{}/status", self.pid().as_raw_nonzero());
+        let status = std::fs::read_to_string(path).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<f64>().unwrap() * 1024.0
+    }
+
     /// Sends a signal, and waits for the end.
     pub fn end_by(mut self, signal: Signal) -> ExitStatus {
         self.process.signal(signal).unwrap();
