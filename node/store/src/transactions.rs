@@ -56,6 +56,11 @@ impl Log {
         state.core.first_undecided(state.high_watermark())
     }
 
+    /// See [`flowstone_log::Log::follow_stable`].
+    pub fn follow_stable(&self, start: Offset, stable: Offset, high_watermark: Offset) {
+        self.0.state.borrow_mut().core.follow_stable(start, stable, high_watermark);
+    }
+
     /// When the oldest open transaction was last written to, or when the log was opened.
     pub fn oldest_transaction_seen(&self) -> Option<Timestamp> {
         self.0.state.borrow().core.producers.first_open_seen()

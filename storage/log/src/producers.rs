@@ -400,6 +400,16 @@ impl ProducerState {
         self.open.first().map(|(first, _)| *first)
     }
 
+    /// Forgets the open transactions that have no record from `start` on. A log that began there does not know them either.
+    pub(crate) fn forget_transactions_below(&mut self, start: Offset) {
+        let is_deleted = |(_, id): &(Offset, i64)| {
+            let producer = self.producers.get_mut(id).expect("an open transaction has a producer");
+            let is_deleted = producer.batches.back().is_some_and(|last| last.last_offset < start);
+            producer.transaction.take_if(|_| is_deleted).is_some()
+        };
+        self.open.extract_if(..(start, i64::MIN), is_deleted).for_each(drop);
+    }
+
     /// The open transaction of a producer.
     pub(crate) fn open_transaction(&self, ProducerId(id): ProducerId) -> Option<OpenTransaction> {
         let known = self.producers.get(&id)?;

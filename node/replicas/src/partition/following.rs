@@ -25,8 +25,8 @@ impl Partition {
         })
     }
 
-    /// The leader has answered the fetch at `asked`. `records` has the batches.
-    pub fn fetched(&self, asked: &FetchPosition, answer: &Fetched, records: Bytes) {
+    /// The leader has answered the fetch at `asked`. `stable` is its last stable offset, and `records` has the batches.
+    pub fn fetched(&self, asked: &FetchPosition, answer: &Fetched, stable: Offset, records: Bytes) {
         if self.shell.holds_inputs() {
             return; // The answer is outdated.
         }
@@ -39,6 +39,8 @@ impl Partition {
         if is_refused {
             self.shell
                 .cannot_copy(format_args!("the response does not continue this log: {answer:?}"));
+        } else if answer.diverging.is_none() && asked.leader_epoch == self.leader_epoch() {
+            self.log.follow_stable(answer.log_start, stable, answer.high_watermark);
         }
         self.shell.set_alarm();
     }

@@ -70,7 +70,7 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartiti
         batches,
     };
     let bytes = records.len();
-    partition.fetched(asked, &fetched, records);
+    partition.fetched(asked, &fetched, Offset(answer.last_stable_offset), records);
     add(&partition.traffic.replicated_in, bytes as u64);
     partition.has_received(bytes);
     bytes

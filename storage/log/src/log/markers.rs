@@ -71,6 +71,18 @@ impl Log {
             .map(|first| first.max(self.start))
     }
 
+    /// Takes the offsets of a leader whose log does not diverge from this one. A leader that began at its log start lacks the
+    /// transactions whose records were all deleted before. If such a transaction hangs, nobody can find and abort it.
+    pub fn follow_stable(&mut self, start: Offset, stable: Offset, high_watermark: Offset) {
+        // A leader that knew of it would hold its last stable offset at `start`, until a marker is below the high watermark.
+        if self.producers.first_open().is_some_and(|first| first < start)
+            && stable > start
+            && self.end >= high_watermark
+        {
+            self.producers.forget_transactions_below(start);
+        }
+    }
+
     /// Each transactional record below this offset is known to have its marker below the high watermark.
     pub fn decided_below(&self, high_watermark: Offset) -> Offset {
         if high_watermark < self.unlisted_below {

@@ -203,6 +203,21 @@ fn a_transaction_whose_records_are_deleted_holds_the_last_stable_offset_at_the_l
 }
 
 #[test]
+fn a_follower_forgets_only_a_deleted_transaction_that_its_leader_lacks() {
+    let first_open = |start, stable, high_watermark| {
+        let mut log = log();
+        for (producer, sequence) in [(1, 0), (2, 0), (2, 1)] {
+            write(&mut log, v1(producer, 0, sequence)).unwrap();
+        }
+        log.follow_stable(Offset(start), Offset(stable), Offset(high_watermark));
+        log.producers.first_open().map(|first| first.0)
+    };
+    assert_eq!(first_open(2, 3, 3), Some(1), "the second one has a record left");
+    assert_eq!(first_open(2, 2, 3), Some(0), "the leader may know the first one");
+    assert_eq!(first_open(2, 4, 4), Some(0), "its marker may still come");
+}
+
+#[test]
 fn a_marker_that_begins_a_segment_is_in_its_index_and_not_in_the_snapshot_before() {
     let config = LogConfig { segment_bytes: 100, ..LogConfig::default() };
     let mut log = Log::new(Arc::new(config), 0, Opened::empty(NOW));
