@@ -3,7 +3,7 @@
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, local_segments};
 use flowstone_base::remote_counters::RemoteWork;
-use flowstone_runtime::{guarded_clock, now, yield_now};
+use flowstone_runtime::{deadline, guarded_clock, now, sleep, yield_now};
 use flowstone_segments::{Part, SegmentId, StartMarker};
 use flowstone_store::gather;
 use flowstone_tiering::{Catalogue, Extent, Retention};
@@ -14,6 +14,9 @@ use tracing::info;
 
 /// How long the in-sync replicas have to confirm the leadership.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(2);
+/// How long the followers have to turn tiered storage off, and the pause between two questions.
+const FOLLOWERS_OFF_MAX: Duration = Duration::from_secs(2);
+const FOLLOWERS_OFF_PAUSE: Duration = Duration::from_millis(100);
 /// The pause until the high watermark is compared with a start marker again.
 const MARKER_PAUSE: Duration = Duration::from_millis(100);
 /// After a deletion, the store is listed once more after this time. A listing may be late, and so may a former leader's upload.
@@ -94,7 +97,12 @@ impl Expiry {
         if std::mem::replace(&mut self.deleting_below, below) != below {
             self.second_look.get_or_insert(now().after(SECOND_LOOK));
         }
-        let ids = remote.resolve(|it, _| it.obsolete(below, epoch)).await?;
+        // The segments below the log start go first, because they need no follower's consent.
+        let mut ids = remote.resolve(|it, _| it.obsolete(start, epoch)).await?;
+        let are_copies = ids.is_empty() && deletes_all;
+        if are_copies {
+            ids = remote.resolve(|it, _| it.obsolete(below, epoch)).await?;
+        }
         if ids.is_empty() {
             return Ok(false);
         }
@@ -107,20 +115,41 @@ impl Expiry {
         if !is_marked {
             leader.mark(marker).await?;
         }
-        // The confirmation may have ended because a replica has left the ISR.
-        if !deletes_all || leader.may_delete_all() {
-            leader.delete(ids).await?;
+        if are_copies {
+            leader.await_followers_off().await?;
         }
+        leader.delete(ids).await?;
         Ok(true)
     }
 }
 
 impl Leader<'_> {
-    /// Whether the copies of local segments go too. A replica that is away may have deleted its own segments for them, and never
-    /// learns of their deletion if tiered storage is turned on again before it returns.
+    /// Whether the copies of local segments go too. That takes an answer of each replica.
     fn may_delete_all(self) -> bool {
         self.term.deletes_all
             && self.remote.replica.upgrade().is_some_and(|it| it.is_fully_replicated())
+    }
+
+    /// A follower may have deleted its own segments for these copies. If it gets no metadata until tiered storage is turned on
+    /// again, it keeps its log start, and still needs them.
+    async fn await_followers_off(self) -> Result<(), RemoteError> {
+        let until = now().after(FOLLOWERS_OFF_MAX);
+        let mut why = "a follower does not answer".to_owned();
+        loop {
+            self.remote.log_in(self.term)?;
+            let asked = self.remote.replica.upgrade().map(|it| it.ask_followers_off());
+            match deadline(until, asked.ok_or(RemoteError::Closed)?).await.flatten() {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(told)) => why = told,
+                None => {}
+            }
+            sleep(FOLLOWERS_OFF_PAUSE).await;
+            if now() >= until {
+                return Err(RemoteError::Local(format!(
+                    "the copies stay until all replicas have turned tiered storage off, and {why}. Check that broker's log"
+                )));
+            }
+        }
     }
 
     /// Raises the log start to where former leaders have deleted. Returns `false` while the high watermark is below that.

@@ -3,7 +3,7 @@
 use crate::error::RemoteError;
 use crate::tier::Tier;
 use flowstone_base::settings::TopicSettings;
-use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::local::{Notify, Receiver, Semaphore};
 use flowstone_runtime::{guarded_clock, now};
 use flowstone_segments::{Part, names};
 use flowstone_store::Log;
@@ -23,6 +23,8 @@ pub trait Leadership {
     fn is_fully_replicated(&self) -> bool;
     /// Whether the in-sync replicas confirm by `until` that this broker leads.
     fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>>;
+    /// Asks each follower whether it [is off](RemoteLog::is_off). The error names one that is not.
+    fn ask_followers_off(&self) -> Receiver<Result<(), String>>;
 }
 
 /// What a leader knows of its remote segments.
@@ -53,6 +55,8 @@ pub(crate) struct Progress {
     /// Where the next upload continues.
     pub tiered_end: Option<Offset>,
     pub extent: Option<Extent>,
+    /// See [`RemoteLog::is_off`].
+    pub is_off: bool,
 }
 
 /// A replica's role and setting.
@@ -163,6 +167,11 @@ impl RemoteLog {
             delete_lag_bytes,
             delete_lag_segments,
         }
+    }
+
+    /// Whether tiered storage was turned off, and the stored log start says that this replica needs no remote segment.
+    pub fn is_off(&self) -> bool {
+        self.term().is_ok() && self.progress.get().is_off
     }
 
     pub(crate) fn settings(&self) -> Result<Rc<TopicSettings>, RemoteError> {

@@ -1,7 +1,7 @@
 //! Moves records off the local disk: the leader uploads segments, and each replica applies local retention.
 
 use crate::error::RemoteError;
-use crate::log::{RemoteLog, Term, first_base, local_segments};
+use crate::log::{Progress, RemoteLog, Term, first_base, local_segments};
 use crate::upload::upload;
 use flowstone_config::TopicTiering;
 use flowstone_runtime::{guarded_clock, now, wall_clock};
@@ -50,6 +50,7 @@ impl Offload {
             log.advance_log_start(first_base(&log)).await?;
         }
         drop(log);
+        remote.progress.update(|it| Progress { is_off: term.deletes_all && it.term == term, ..it });
         let config = remote.settings()?.tiering;
         let Some(config) = config.filter(|it| !it.is_copy_disabled && !term.is_read_only) else {
             return Ok(Instant::NEVER);

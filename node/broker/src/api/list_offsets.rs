@@ -181,7 +181,9 @@ async fn find(partition: Rc<Partition>, question: Question) -> Result<Found, Ref
 
 /// The offset for [`LATEST_TIERED`] or [`EARLIEST_PENDING_UPLOAD`].
 async fn tiered_offset(partition: &Partition, question: Question) -> Option<Offset> {
-    let (remote, until) = (partition.remote()?, question.until.min(now().after(LISTING_WAIT_MAX)));
+    // A leader that deletes all remote segments relies on this answer of its followers.
+    let remote = partition.remote().filter(|it| !it.is_off())?;
+    let until = question.until.min(now().after(LISTING_WAIT_MAX));
     let end = deadline(until, remote.tiered_end()).await.and_then(Result::ok).flatten();
     let start = partition.log.log_start();
     match (question.timestamp, end) {

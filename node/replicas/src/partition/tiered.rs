@@ -5,6 +5,7 @@ use flowstone_base::settings::TopicSettings;
 use flowstone_log::{ProducerState, RemotePart};
 use flowstone_partition::Role;
 use flowstone_remote::{Leadership, RemoteLog, Tier};
+use flowstone_runtime::local::Receiver;
 use flowstone_runtime::spawn;
 use flowstone_store::Log;
 use flowstone_types::{Instant, LeaderEpoch, Offset};
@@ -93,5 +94,9 @@ impl Leadership for Partition {
 
     fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>> {
         Box::pin(async move { self.confirm_leadership(until).await.is_ok() })
+    }
+
+    fn ask_followers_off(&self) -> Receiver<Result<(), String>> {
+        self.shell.work.ask_followers_off(self.id)
     }
 }

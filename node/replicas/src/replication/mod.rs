@@ -11,7 +11,7 @@
 //! | `follower_session.rs` | the replicas of one connection, and what a request and its response leave out |
 //! | `answers.rs` | gives a leader's answer to its replica |
 //! | `first_writes.rs` | tells followers which new logs to open first |
-//! | `ranges.rs` | asks a leader where its log starts and ends |
+//! | `ranges.rs` | asks a leader where its log starts and ends, and a follower whether it needs tiered storage |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
 
 mod answers;

@@ -1,12 +1,13 @@
 //! Asks a leader where its logs start and end. A follower needs that if the leader does not have its fetch offset.
 //! A follower whose disk is full does not fetch, and asks for the high watermark too.
 //! A follower of a tiered partition skips the records that the leader has only in tiered storage (KIP-405, KIP-1023).
+//! A leader asks its followers for their offsets before it deletes remote segments above its log start.
 
 use super::broker_address;
 use super::context::Context;
 use crate::partition::Partition;
 use flowstone_links::{Link, Links};
-use flowstone_partition::LeaderRange;
+use flowstone_partition::{LeaderRange, Role};
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_store::LogState;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
@@ -30,6 +31,8 @@ const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
 /// The first offset that is not in tiered storage. A leader without ListOffsets v11 refuses it.
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
+/// The replica id with which a follower answers too.
+const ANY_REPLICA: NodeId = NodeId(-2);
 /// How long a follower waits for tiered storage, before it asks its leader again.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the leader may ask the store for `EARLIEST_PENDING_UPLOAD`. Other replicas wait meanwhile.
@@ -94,6 +97,44 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
             }
         });
     }
+}
+
+/// Asks for all leaders that must know whether their followers have turned tiered storage off.
+pub fn ask_followers(context: &Rc<Context>, links: &Rc<Links>) {
+    for (id, answer) in context.replicas.work.take_followers_off() {
+        let Some(partition) = context.replicas.find(id) else { continue };
+        let (context, links) = (Rc::clone(context), Rc::clone(links));
+        // The leader may have given up.
+        spawn(async move { drop(answer.send(followers_off(&context, &links, partition).await)) });
+    }
+}
+
+/// Only a replica that has turned tiered storage off has neither an offset that waits for its upload, nor a remote part.
+async fn followers_off(
+    context: &Context,
+    links: &Links,
+    partition: Rc<Partition>,
+) -> Result<(), String> {
+    let followers: Vec<NodeId> = match partition.replica().role() {
+        Role::Leader(leader) => leader.followers().iter().map(|it| it.node).collect(),
+        Role::Follower(_) | Role::Offline(_) => return Err("this broker does not lead".to_owned()),
+    };
+    let asking = [(Rc::clone(&partition), partition.leader_epoch())];
+    for follower in followers {
+        let ask = async |timestamp| {
+            let found =
+                offsets(context, links, (ANY_REPLICA, Some(follower)), &asking, timestamp).await;
+            let found = found.map_err(|why| format!("broker {follower} cannot be asked: {why}"))?;
+            told(&partition, &found)
+                .ok_or_else(|| format!("broker {follower} answers with an error"))
+        };
+        if ask(EARLIEST_PENDING_UPLOAD).await? >= Offset::ZERO
+            || ask(EARLIEST).await? < ask(EARLIEST_LOCAL).await?
+        {
+            return Err(format!("broker {follower} has not"));
+        }
+    }
+    Ok(())
 }
 
 /// Gives a replica what its leader has told.
@@ -174,13 +215,18 @@ fn link_to(
     let config = context.base.view.config();
     let address =
         broker_address::address(&context.base.view.image(), leader, &config.inter_broker_listener);
-    let link = links.to(&address.ok_or("the leader is not registered")?);
+    let link = links.to(&address.ok_or("the broker is not registered")?);
     let timeout = config.settings.replica_socket_timeout_ms;
     let timeout = Duration::from_millis(timeout.max(0).unsigned_abs().into());
     Ok((link, timeout))
 }
 
 fn of(partition: &Partition, found: &Found) -> Option<Offset> {
+    told(partition, found).filter(|offset| *offset >= Offset::ZERO)
+}
+
+/// The same with -1, which means that there is no such offset.
+fn told(partition: &Partition, found: &Found) -> Option<Offset> {
     found.get(&*partition.topic)?.get(&partition.id.index).copied()
 }
 
@@ -216,7 +262,7 @@ async fn offsets(
         for answer in topic.partitions {
             let by = format_args!("broker {}", leader.unwrap_or(NodeId::NONE));
             context.base.own_rights.note(answer.error_code, by, "Describe on all topics");
-            if answer.error_code == 0 && answer.offset >= 0 {
+            if answer.error_code == 0 {
                 of_topic.insert(answer.partition_index, Offset(answer.offset));
             }
         }

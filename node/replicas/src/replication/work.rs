@@ -8,7 +8,7 @@ use crate::wakes::WaitingFetches;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::throttles::Throttles;
 use flowstone_partition::AlterPartition;
-use flowstone_runtime::local::Notify;
+use flowstone_runtime::local::{Notify, Receiver, Sender, oneshot};
 use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
@@ -44,6 +44,8 @@ pub struct Work {
     fetches: RefCell<BTreeMap<Source, Vec<PartitionId>>>,
     /// Replicas that must know where the leader's log starts and ends.
     ranges: RefCell<Vec<(PartitionId, LeaderEpoch)>>,
+    /// Leaders that must know whether their followers have turned tiered storage off.
+    followers_off: RefCell<BTreeMap<PartitionId, Sender<Result<(), String>>>>,
     /// There is something to fetch or to ask.
     pub fetches_wait: Notify,
     isr_changes: RefCell<BTreeMap<PartitionId, AlterPartition>>,
@@ -133,6 +135,19 @@ impl Work {
     /// Takes the replicas that must know the range of their leader's log.
     pub fn take_ranges(&self) -> Vec<(PartitionId, LeaderEpoch)> {
         self.ranges.take()
+    }
+
+    /// This leader must know whether its followers have turned tiered storage off.
+    pub fn ask_followers_off(&self, id: PartitionId) -> Receiver<Result<(), String>> {
+        let (answer, answered) = oneshot();
+        self.followers_off.borrow_mut().insert(id, answer);
+        self.fetches_wait.notify_all();
+        answered
+    }
+
+    /// Takes those questions.
+    pub fn take_followers_off(&self) -> BTreeMap<PartitionId, Sender<Result<(), String>>> {
+        self.followers_off.take()
     }
 
     /// The controller must be asked for this ISR.

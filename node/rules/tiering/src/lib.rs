@@ -6,6 +6,7 @@
 //! 2. A segment counts where its epochs agree with those of the log, and it needs all three objects ([`History`]).
 //! 3. Each replica sees the copy in a new listing before it deletes a local segment ([`Wanted::SeenCopy`]).
 //! 4. A start marker comes before a deletion, and no leader deletes a segment of a later epoch ([`Catalogue::obsolete`]).
+//!    A segment above the log start goes only after each replica has said that it has turned tiered storage off.
 //! 5. Absence proves nothing: a hole is an error, and retention stops there.
 //! 6. Nothing local waits for the store. node/remote keeps this one.
 

@@ -33,6 +33,16 @@ fn a_new_tiered_replica_has_the_epochs_back_to_the_log_start() {
     pass_each(races::tiered::play, &[435_420_088]);
 }
 
+#[test]
+fn a_follower_forgets_a_deleted_transaction_that_its_leader_lacks() {
+    pass_each(races::tiered::cases::leader_lacks_a_transaction, &[1]);
+}
+
+#[test]
+fn a_follower_that_misses_a_disablement_keeps_its_remote_records() {
+    pass_each(races::tiered::cases::follower_misses_a_disablement, &[1]);
+}
+
 /// The lowest broker starts while the store does not list the marker yet.
 #[test]
 fn a_deleted_tiered_topic_is_swept_soon_after_a_late_listing() {

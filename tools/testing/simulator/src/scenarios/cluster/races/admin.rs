@@ -129,7 +129,8 @@ pub async fn elect(cluster: &Cluster, topic: &str, election: Election) {
     ask(cluster, 1, &request.with_election_type(election as i8).with_timeout_ms(TIMEOUT_MS)).await;
 }
 
-async fn assign(cluster: &Cluster, topic: &str, target: Option<&[NodeId]>) {
+/// Reassigns a partition, or cancels its reassignment.
+pub async fn assign(cluster: &Cluster, topic: &str, target: Option<&[NodeId]>) {
     cluster.control.note(format_args!("assigns {topic} to {target:?}"));
     // A late request may meet another topic with this name.
     let request =
@@ -145,16 +146,29 @@ pub async fn configure(
     value: Option<&'static str>,
 ) {
     cluster.control.note(format_args!("configures {topic}: {key}={value:?}"));
+    ask(cluster, 0, &alteration((ResourceKind::Topic, topic), key, value)).await;
+}
+
+/// Sets a config of one broker.
+pub async fn configure_broker(cluster: &Cluster, node: NodeId, key: &str, value: &str) {
+    let request = alteration((ResourceKind::Broker, &node.to_string()), key, Some(value));
+    ask_broker(cluster, node, 0, &request).await;
+}
+
+fn alteration(
+    (kind, name): (ResourceKind, &str),
+    key: &str,
+    value: Option<&str>,
+) -> IncrementalAlterConfigsRequest {
     let config = AlterableConfig::default()
         .with_name(string(key))
         .with_config_operation(i8::from(value.is_none()))
         .with_value(value.map(string));
     let resource = AlterConfigsResource::default()
-        .with_resource_type(ResourceKind::Topic.number())
-        .with_resource_name(string(topic))
+        .with_resource_type(kind.number())
+        .with_resource_name(string(name))
         .with_configs(vec![config]);
-    ask(cluster, 0, &IncrementalAlterConfigsRequest::default().with_resources(vec![resource]))
-        .await;
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
 
 /// Deletes some or all committed records.
@@ -177,7 +191,7 @@ pub async fn delete_below(cluster: &Cluster, topic: &str, leader: NodeId, offset
 }
 
 /// Asks any active broker.
-async fn ask<R: Request>(cluster: &Cluster, version: i16, request: &R) {
+pub async fn ask<R: Request>(cluster: &Cluster, version: i16, request: &R) {
     let ((image, _), mut brokers) = (cluster.witness().image(), cluster.brokers());
     brokers.retain(|node| image.is_active(*node));
     if !brokers.is_empty() {

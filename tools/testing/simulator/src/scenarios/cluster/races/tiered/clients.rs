@@ -192,6 +192,12 @@ impl Clients {
         Ok(())
     }
 
+    /// Writes a batch. One of a transaction leaves that open.
+    pub async fn write_one(&mut self, topic: &str, is_in_transaction: bool) -> Result<(), String> {
+        let written = self.write(topic, is_in_transaction.then(|| self.producers[0])).await;
+        written.map(drop).ok_or_else(|| format!("a write to {topic}"))
+    }
+
     async fn write(&mut self, topic: &str, producer: Option<Producer>) -> Option<Offset> {
         let (node, state) = self.run.leader(topic)?;
         let mut batch = BatchBuilder::new(Offset::ZERO);

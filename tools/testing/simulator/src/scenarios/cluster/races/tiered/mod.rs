@@ -6,11 +6,13 @@
 //! | `store.rs` | the faults of the store, and the rules for its objects |
 //! | `clients.rs` | writes records and transactions, and asks questions |
 //! | `answers.rs` | compares each answer with the twin |
+//! | `cases.rs` | fixed stories under the same rules |
 //!
 //! After the faults, a hanging store must stop neither replication nor local reads. Then each replica must apply local retention
 //! and serve all its records, and the store must keep no segment that is deleted.
 
 mod answers;
+pub mod cases;
 mod clients;
 mod store;
 mod twin;
@@ -23,7 +25,7 @@ use std::time::Duration;
 use flowstone_broker::ReplicaState;
 use flowstone_config::TopicTiering;
 use flowstone_metadata::ConfigResource;
-use flowstone_runtime::sim::World;
+use flowstone_runtime::sim::{MachineId, World};
 use flowstone_runtime::{now, random_u64, sleep};
 use flowstone_types::{NodeId, Offset};
 
@@ -60,41 +62,13 @@ struct Run {
 pub fn play(world: &World) -> Stats {
     let (control, server, desk) =
         (world.control(), world.machine("store"), world.machine("clients"));
-    let (address, coin) =
-        (SocketAddr::new(world.address(server), 9000), || control.random().is_multiple_of(2));
+    let coin = || control.random().is_multiple_of(2);
     let retention = [Retention::None, Retention::Bytes(8_000), Retention::Ms(5_000)]
         [control.random() as usize % 3];
     let options =
         OPTIONS.into_iter().filter(|_| coin()).collect::<String>() + &retention.property();
     control.note(format_args!("{options:?}"));
-    let properties = format!(
-        "remote.log.storage.system.enable=true\n\
-         rsm.config.storage.s3.endpoint.url=http://{address}\n\
-         rsm.config.storage.s3.bucket.name=bucket\n\
-         rsm.config.storage.aws.access.key.id=id\n\
-         rsm.config.storage.aws.secret.access.key=secret\n\
-         rsm.config.storage.s3.api.call.attempt.timeout=300\n\
-         transaction.state.log.num.partitions=1\n\
-         transaction.state.log.min.isr=1\n\
-         {options}"
-    );
-    let cluster = Cluster::new(world, &properties, || 1 + usize::from(coin()));
-    let twins = Rc::new(RefCell::new(Twins::new(retention)));
-    let store = Store::new(&cluster, &twins);
-    world.spawn_on(server, Rc::clone(&store.bucket).serve(address));
-    let run = Rc::new(Run { cluster, twins, store });
-    let watching = Rc::downgrade(&run);
-    run.cluster.witness().also_check(move |node, state, log| {
-        let Some(run) = watching.upgrade().filter(|_| TOPICS.contains(&&**log.topic())) else {
-            return;
-        };
-        let before = run.twins.borrow_mut().changed(node, state, log);
-        let outline = |it: ReplicaState| (it.leads_in, it.start, it.local_start);
-        if before.map(outline) != Some(outline(state)) {
-            run.cluster.control.note(format_args!("node {node} has {}: {state:?}", log.topic()));
-            run.store.check_copies(node, state, log);
-        }
-    });
+    let run = Run::new(world, server, retention, &options, || 1 + usize::from(coin()));
     world.run(async move {
         let cluster = &run.cluster;
         cluster.start().await;
@@ -169,6 +143,48 @@ async fn fall_behind(cluster: &Cluster, faults: &mut Faults, topic: &str) -> Opt
 }
 
 impl Run {
+    /// A cluster that is not started yet, with its store on `server`.
+    fn new(
+        world: &World,
+        server: MachineId,
+        retention: Retention,
+        options: &str,
+        shards: impl Fn() -> usize,
+    ) -> Rc<Self> {
+        let address = SocketAddr::new(world.address(server), 9000);
+        let properties = format!(
+            "remote.log.storage.system.enable=true\n\
+             rsm.config.storage.s3.endpoint.url=http://{address}\n\
+             rsm.config.storage.s3.bucket.name=bucket\n\
+             rsm.config.storage.aws.access.key.id=id\n\
+             rsm.config.storage.aws.secret.access.key=secret\n\
+             rsm.config.storage.s3.api.call.attempt.timeout=300\n\
+             transaction.state.log.num.partitions=1\n\
+             transaction.state.log.min.isr=1\n\
+             {options}"
+        );
+        let cluster = Cluster::new(world, &properties, shards);
+        let twins = Rc::new(RefCell::new(Twins::new(retention)));
+        let store = Store::new(&cluster, &twins);
+        world.spawn_on(server, Rc::clone(&store.bucket).serve(address));
+        let run = Rc::new(Self { cluster, twins, store });
+        let watching = Rc::downgrade(&run);
+        run.cluster.witness().also_check(move |node, state, log| {
+            let Some(run) = watching.upgrade().filter(|_| TOPICS.contains(&&**log.topic())) else {
+                return;
+            };
+            let before = run.twins.borrow_mut().changed(node, state, log);
+            let outline = |it: ReplicaState| (it.leads_in, it.start, it.local_start);
+            if before.map(outline) != Some(outline(state)) {
+                run.cluster
+                    .control
+                    .note(format_args!("node {node} has {}: {state:?}", log.topic()));
+                run.store.check_copies(node, state, log);
+            }
+        });
+        run
+    }
+
     /// Changes the topics, until the faults have ended.
     async fn administer(self: Rc<Self>) {
         // A run has few kinds of changes, so that they meet each other, and no deletion hides a hole.

@@ -1,0 +1,117 @@
+//! Fixed stories for the topic `safe`, which begins on two brokers. Each is the smallest case of a fault.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_broker::ReplicaState;
+use flowstone_config::TopicTiering;
+use flowstone_runtime::sim::World;
+use flowstone_runtime::sleep;
+use flowstone_types::{NodeId, Offset};
+use flowstone_wire::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
+use flowstone_wire::messages::{BrokerId, CreateTopicsRequest};
+use flowstone_wire::{string, topic_name};
+
+use super::clients::Clients;
+use super::twin::Retention;
+use super::{Run, reach};
+use crate::scenarios::cluster::races::faults::{End, Faults, Traffic, Way};
+use crate::scenarios::cluster::races::{RISKY, SAFE, admin};
+use crate::seeds::Stats;
+
+/// All records of an open transaction are deleted. A new replica never learns of it, and then leads.
+pub fn leader_lacks_a_transaction(world: &World) -> Stats {
+    play(world, async |run, mut clients, [first, second, third]| {
+        let cluster = &run.cluster;
+        reach("no transaction begins", async || clients.write_one(SAFE, true).await).await;
+        let end = run.state_of(first, |it| it.high_watermark == it.end).await.end;
+        run.twins.borrow_mut().deletions.insert((SAFE, end));
+        admin::delete_below(cluster, SAFE, first, end.0).await;
+        run.state_of(second, |it| it.start == end).await;
+        admin::assign(cluster, SAFE, Some(&[third, second])).await;
+        run.state_of(third, |it| it.leads_in.is_some()).await;
+        reach("no write succeeds", async || clients.write_one(SAFE, false).await).await;
+        run.state_of(second, |it| it.stable > end).await;
+    })
+}
+
+/// A follower keeps fewer segments than its leader. It stays in sync, gets no metadata while tiered storage is off, and then leads.
+pub fn follower_misses_a_disablement(world: &World) -> Stats {
+    play(world, async |run, mut clients, [leader, follower, _]| {
+        let (cluster, mut faults) = (&run.cluster, Faults::new(Rc::clone(&run.cluster)));
+        admin::configure_broker(cluster, follower, "log.local.retention.ms", "200").await;
+        for _ in 0..3 {
+            reach("no write succeeds", async || clients.write_one(SAFE, false).await).await;
+            sleep(Duration::from_millis(500)).await;
+        }
+        run.state_of(follower, |it| it.local_start > Offset::ZERO).await;
+        faults.delay(follower, Traffic::Metadata, Way::Received);
+        run.set_tiered(false).await;
+        sleep(Duration::from_secs(3)).await;
+        faults.end(leader, End::Kill);
+        run.set_tiered(true).await;
+        faults.release(follower, Traffic::Metadata);
+        let state = run.state_of(follower, |it| it.leads_in.is_some()).await;
+        assert!(state.start < state.local_start, "the follower has seen the disablement");
+        let mut at = Offset::ZERO;
+        reach("records cannot be read", async || clients.read_all(SAFE, follower, &mut at).await)
+            .await;
+
+        // Once both replicas know, all copies go.
+        faults.mend().await;
+        run.set_tiered(false).await;
+        reach("deleted segments stay in the store", async || run.is_swept()).await;
+    })
+}
+
+/// `story` gets the leader, the follower and another broker.
+fn play(world: &World, story: impl AsyncFnOnce(&Run, Clients, [NodeId; 3]) + 'static) -> Stats {
+    let run = Run::new(world, world.machine("store"), Retention::None, "", || 1);
+    world.run(async move {
+        let cluster = &run.cluster;
+        cluster.start().await;
+        let brokers = *cluster.brokers().first_chunk().expect("there are four");
+        let replicas = brokers[..2].iter().map(|node: &NodeId| BrokerId(node.0)).collect();
+        let configs = [
+            (TopicTiering::KEY, "true"),
+            ("remote.log.delete.on.disable", "true"),
+            ("segment.ms", "400"),
+            ("min.insync.replicas", "1"),
+        ];
+        let config = |(key, value)| {
+            CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
+        };
+        let topic = CreatableTopic::default()
+            .with_name(topic_name(SAFE))
+            .with_num_partitions(-1)
+            .with_replication_factor(-1)
+            .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(replicas)])
+            .with_configs(configs.map(config).into());
+        admin::ask(cluster, 5, &CreateTopicsRequest::default().with_topics(vec![topic])).await;
+        admin::create(cluster, RISKY, &[]).await;
+        story(&run, Clients::new(&run).await, brokers).await;
+        cluster.stats.get()
+    })
+}
+
+impl Run {
+    /// Waits for a state of a replica.
+    async fn state_of(&self, node: NodeId, holds: impl Fn(&ReplicaState) -> bool) -> ReplicaState {
+        let find = || self.replicas(SAFE).into_iter().find(|it| it.0 == node && holds(&it.1));
+        let why = || format!("node {node} of {:?}", self.replicas(SAFE));
+        reach("a replica stays behind", async || find().map(drop).ok_or_else(why)).await;
+        find().expect("it was just found").1
+    }
+
+    async fn set_tiered(&self, is_tiered: bool) {
+        self.twins.borrow_mut().disabled.insert(SAFE);
+        let value = if is_tiered { "true" } else { "false" };
+        reach("a config stays", async || {
+            admin::configure(&self.cluster, SAFE, TopicTiering::KEY, Some(value)).await;
+            (self.is_tiered(SAFE) == is_tiered).then_some(()).ok_or_else(|| value.to_owned())
+        })
+        .await;
+    }
+}
