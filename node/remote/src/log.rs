@@ -2,6 +2,7 @@
 
 use crate::error::RemoteError;
 use crate::tier::Tier;
+use flowstone_base::budget::Held;
 use flowstone_base::settings::TopicSettings;
 use flowstone_runtime::local::{Notify, Receiver, Semaphore};
 use flowstone_runtime::{guarded_clock, now};
@@ -94,6 +95,8 @@ pub struct RemoteLog {
     pub(crate) changed: Notify,
     /// The tasks that keep failing, each with its last error.
     pub(crate) failing: RefCell<BTreeMap<&'static str, RemoteError>>,
+    /// The memory of the catalogue, as it was last counted.
+    memory: RefCell<Held>,
     log: RefCell<Weak<Log>>,
 }
 
@@ -116,6 +119,7 @@ impl RemoteLog {
             progress: Cell::default(),
             changed: Notify::new(),
             failing: RefCell::default(),
+            memory: RefCell::new(Held::none(&tier.catalogues)),
             log: RefCell::new(Rc::downgrade(log)),
         });
         remote.spawn_tasks();
@@ -200,6 +204,11 @@ impl RemoteLog {
     /// The local log, if this term still lasts.
     pub(crate) fn log_in(&self, term: Term) -> Result<Rc<Log>, RemoteError> {
         if self.term()? == term { self.log() } else { Err(RemoteError::Closed) }
+    }
+
+    /// Counts the catalogue for the shard's memory.
+    pub(crate) fn count_memory(&self) {
+        self.memory.borrow_mut().set(self.catalogue.borrow().memory() as u64);
     }
 
     /// Asks the catalogue, with the log's epochs.

@@ -155,6 +155,7 @@ impl RemoteLog {
             let _looking = self.looking.acquire().await;
             if let Err(missing) = self.ask(&question)? {
                 Box::pin(self.supply(missing)).await?;
+                self.count_memory();
             }
         }
     }

@@ -61,6 +61,7 @@ async fn run(
         }
         // Boxed, so that an idle replica takes little memory.
         let result = Box::pin(round(&remote, is_check)).await;
+        remote.count_memory();
         Box::pin(remote.write_cache()).await;
         match result {
             Ok(next) => {

@@ -6,6 +6,7 @@
 use crate::error::RemoteError;
 use crate::read::Reads;
 use flowstone_base::Base;
+use flowstone_base::budget::Budget;
 use flowstone_base::life::Stage;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::remote_counters::RemoteCounters;
@@ -58,6 +59,8 @@ pub struct Tier {
     pub(crate) uploads: Semaphore,
     pub(crate) chores: Semaphore,
     pub(crate) manifests: RefCell<Lru<(PartitionId, SegmentId), Rc<Manifest>>>,
+    /// Counts the catalogues of all replicas. Nothing waits for it: the cache of local records makes room.
+    pub(crate) catalogues: Rc<Budget>,
     pub(crate) lines: PeerLog,
     pub(crate) next_number: Cell<u64>,
     this: Weak<Self>,
@@ -83,6 +86,7 @@ impl Tier {
             uploads: Semaphore::new(UPLOADS_AT_ONCE),
             chores: Semaphore::new(CHORES_AT_ONCE),
             manifests: RefCell::new(Lru::new(MANIFEST_BYTES_MAX)),
+            catalogues: Budget::new(base.node.memory.shard_bytes),
             lines: PeerLog::default(),
             next_number: Cell::new(0),
             this: Weak::clone(this),
@@ -91,6 +95,11 @@ impl Tier {
             shown_until: Cell::default(),
             probed: Notify::new(),
         }))
+    }
+
+    /// The memory of the catalogues, and of the manifests that are kept whole.
+    pub fn catalogue_bytes(&self) -> u64 {
+        self.catalogues.used() + self.manifests.borrow().weight() as u64
     }
 
     /// Why the store counts as down, or what it has refused lately.

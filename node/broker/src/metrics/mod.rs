@@ -646,7 +646,7 @@ metrics! {
         "Connections that could not be accepted: too many open files, most likely." =
         |all, out| out.put(&[], all.accepts_failed);
     Gauge "flowstone_memory_bytes" [shard, kind]
-        "Memory by use: log tails, cached reads from disk, indexes, unwritten batches, large requests being received, requests being handled, unsent responses, and pinned pages: sent without a copy and not read yet, or free within a huge page that is in use." =
+        "Memory by use: log tails, cached reads from disk, indexes, catalogues of remote segments, unwritten batches, large requests being received, requests being handled, unsent responses, and pinned pages: sent without a copy and not read yet, or free within a huge page that is in use." =
         |all, out| all.memory_by_kind(out);
     Gauge "flowstone_memory_limit_bytes" [kind]
         "Each shard's share of flowstone.memory.bytes (store), and the parts of it for requests being received, requests being handled, and responses." =

@@ -65,7 +65,8 @@ fn shrink_cache(shard: &Shard) {
     let (node, memory) = (&shard.node, &shard.connections.memory);
     let mut bytes = memory.response_bytes() + memory.fetches.used() + memory.windows.used();
     bytes += shard.shares.dead_letters.memory.used();
-    bytes += shard.replicas.tier.as_ref().map_or(0, |tier| tier.reads.shrink());
+    bytes +=
+        shard.replicas.tier.as_ref().map_or(0, |tier| tier.reads.shrink() + tier.catalogue_bytes());
     if node.data_shards.contains(&shard.index) {
         let coordinators: u64 =
             shard.coordinators.memory.usage().iter().map(|(_, it)| it.bytes as u64).sum();

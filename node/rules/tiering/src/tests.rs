@@ -298,6 +298,24 @@ fn the_cache_file_saves_calls_for_reads_but_proves_no_copy() {
     );
 }
 
+#[test]
+fn the_memory_follows_the_segments_and_their_epochs() {
+    let mut sut = Sut::with((0..100).map(|at| (at, at + 1)));
+    sut.extent(0);
+    let before = sut.catalogue.memory();
+    assert!((100 * 200..100 * 400).contains(&before), "{before}");
+    let cached = Catalogue::from_cache(&sut.catalogue.take_cache().unwrap()).unwrap();
+    assert_eq!(cached.memory(), before);
+    let epochs: Vec<_> = (0..1_000).map(|at| (at, 100 + i64::from(at))).collect();
+    let id = sut.put(&epochs, 1_100, &Part::ALL);
+    for _ in 0..2 {
+        sut.catalogue.uploaded(id, sut.store[&id].0.clone(), sut.now);
+        assert_eq!((sut.catalogue.memory() - before) / 1_000, 16);
+    }
+    sut.catalogue.forget_below(END);
+    assert_eq!(sut.catalogue.memory(), 0);
+}
+
 /// KIP-405, and the lags of KIP-1241.
 #[test]
 fn a_segment_is_uploaded_once_it_is_decided_and_either_lag_is_reached() {

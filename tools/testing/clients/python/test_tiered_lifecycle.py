@@ -312,6 +312,21 @@ def test_a_new_replica_takes_epochs_and_producers_from_the_store(site, store):
 
 
 @pytest.mark.whole
+def test_the_catalogue_counts_as_memory_until_its_replica_leaves(site, store):
+    first, second, _ = site.brokers
+
+    def counted():
+        return sum(value for series, value in first.metrics().items() if 'kind="catalogues"' in series)
+
+    topic = Topic(first, store, "--replica-assignment 1")
+    topic.write(first, 11)
+    topic.until_offloaded(first)
+    before = counted()
+    topic.move_to(second)
+    until(lambda: counted() <= before - 10 * 200, what="the release of ten entries", pause=0.2)
+
+
+@pytest.mark.whole
 def test_an_unclean_leader_serves_and_uploads_its_own_history(site, store):
     """KAFKA-15241. The former leader diverges below its local start, and must not lose the log start over that."""
     first, second, third = site.brokers

@@ -117,6 +117,7 @@ pub struct OfShard {
     request_bytes: u64,
     response_bytes: u64,
     pinned_bytes: usize,
+    catalogue_bytes: u64,
     /// Bytes of the fetch responses that it has sent.
     pub fetched: Sent,
     idle_share: f64,
@@ -276,6 +277,7 @@ impl OfShard {
             request_bytes: shard.connections.memory.requests.used(),
             response_bytes: shard.connections.memory.response_bytes(),
             pinned_bytes: pinned_bytes(),
+            catalogue_bytes: shard.replicas.tier.as_ref().map_or(0, |tier| tier.catalogue_bytes()),
             fetched: shard.connections.fetched.get(),
             idle_share: shard.metrics.idle_share(),
             groups,

@@ -152,6 +152,7 @@ impl Scrape {
             out.put(&[&index, "tails"], store.tail_bytes);
             out.put(&[&index, "reads"], store.read_bytes);
             out.put(&[&index, "indexes"], store.index_bytes);
+            out.put(&[&index, "catalogues"], shard.catalogue_bytes);
             out.put(&[&index, "waiting"], store.waiting_bytes);
             out.put(&[&index, "arriving"], shard.arriving_bytes);
             out.put(&[&index, "requests"], shard.request_bytes);

@@ -70,6 +70,12 @@ impl Catalogue {
             let entry = Entry { summary, parts: [true; 3], stored_bytes, ..Entry::default() };
             entries.push((SegmentId { start: Offset(start), id }, entry));
         }
-        Some(Self { entries: entries.into_iter().collect(), span_max, ..Self::default() })
+        let epoch_bytes = entries.iter().map(|(_, entry)| entry.epoch_bytes()).sum();
+        Some(Self {
+            entries: entries.into_iter().collect(),
+            span_max,
+            epoch_bytes,
+            ..Self::default()
+        })
     }
 }

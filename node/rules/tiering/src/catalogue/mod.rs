@@ -23,6 +23,9 @@ const MANIFESTS_AT_ONCE: usize = 16;
 /// The segments before an offset that [`Depth::Near`] looks at.
 const NEAR_SEGMENTS: usize = 32;
 
+/// The memory of an entry without its epochs. A tree that grows at its end has nodes that are half full.
+const ENTRY_BYTES: usize = 2 * size_of::<(SegmentId, Entry)>();
+
 /// The known objects of one partition.
 #[derive(Default)]
 pub struct Catalogue {
@@ -37,6 +40,8 @@ pub struct Catalogue {
     whole_round: u64,
     /// Summaries that the cache file lacks.
     unsaved: usize,
+    /// The memory of the epochs of all summaries.
+    epoch_bytes: usize,
 }
 
 /// One upload.
@@ -68,6 +73,10 @@ impl Entry {
 
     const fn has_manifest(&self) -> bool {
         self.parts[Part::Manifest as usize]
+    }
+
+    fn epoch_bytes(&self) -> usize {
+        self.summary.as_ref().map_or(0, |it| size_of_val(&*it.epochs))
     }
 
     fn is_unread(&self) -> bool {
@@ -118,6 +127,11 @@ pub enum Depth {
 }
 
 impl Catalogue {
+    /// About how many bytes of memory it takes.
+    pub fn memory(&self) -> usize {
+        self.entries.len() * ENTRY_BYTES + self.epoch_bytes
+    }
+
     /// A segment with `offset` among those whose manifests are known.
     pub fn known_at(
         &self,
@@ -231,13 +245,16 @@ impl Catalogue {
             self.span_max = self.span_max.max(summary.end.0 - id.start.0);
             self.unsaved += 1;
         }
+        self.epoch_bytes -= entry.epoch_bytes();
         (entry.is_unreadable, entry.summary) = (summary.is_none(), summary);
+        self.epoch_bytes += entry.epoch_bytes();
     }
 
     /// This replica has written all objects of a segment.
     pub fn uploaded(&mut self, id: SegmentId, summary: Summary, now: Timestamp) {
         // If the store's clock is a day behind, the upload may have been taken for an abandoned one.
         let is_condemned = self.entries.get(&id).is_some_and(|entry| entry.is_condemned);
+        self.forget(&[id]);
         self.entries
             .insert(id, Entry { is_new: true, is_condemned, modified: now, ..Entry::default() });
         self.read(id, Some(summary));
@@ -246,7 +263,7 @@ impl Catalogue {
     /// These segments were deleted, or one of their objects was not found.
     pub fn forget(&mut self, ids: &[SegmentId]) {
         for id in ids {
-            self.entries.remove(id);
+            self.epoch_bytes -= self.entries.remove(id).map_or(0, |entry| entry.epoch_bytes());
         }
     }
 
