@@ -20,10 +20,12 @@ pub struct Deletion {
     pub topic: String,
     /// The value of each of [`RETENTION_KEYS`], if a file shows it, on the broker that deletes most.
     pub configs: [Option<String>; 3],
-    /// The records of the new leaders.
+    /// The records of the new leaders, in both tiers.
     pub records: i64,
     /// Those of them that retention would delete now.
     pub expired: i64,
+    /// Further records that retention may delete. They are in tiered storage, so no disk shows their age and size.
+    pub may_expire: i64,
     /// The records of other replicas that the new leaders lack.
     pub truncated: i64,
 }
@@ -45,7 +47,7 @@ pub fn of_topic(
         let in_file = in_file.find(|it| it.key == key).map(|it| &*it.value);
         topic.configs.get(key).map(String::as_str).or_else(dynamic).or(in_file).map(String::from)
     };
-    let mut most = 0_i64;
+    let mut most = (0, 0);
     for placed in partitions {
         let Some(logs) = topic.logs.get(&placed.index) else { continue };
         let leader = placed.eligible.first().or(placed.replicas.first()).copied();
@@ -61,22 +63,26 @@ pub fn of_topic(
             .chain([&leader.broker])
             .map(|broker| {
                 let configs = RETENTION_KEYS.map(|key| value(*broker, key));
-                (if is_internal { 0 } else { expired(leader.log, &configs, sources.time) }, configs)
+                (
+                    if is_internal { (0, 0) } else { expired(leader.log, &configs, sources.time) },
+                    configs,
+                )
             });
         let (count, configs) = by_broker.max_by_key(|it| it.0).expect("there is a leader");
-        row.expired += count;
+        row.expired += count.0;
+        row.may_expire += count.1;
         if count >= most {
             (most, row.configs) = (count, configs);
         }
     }
     let is_in_doubt = sources.may_be_outdated && !is_internal && row.records > 0;
-    (is_in_doubt || row.expired > 0 || row.truncated > 0).then_some(row)
+    (is_in_doubt || row.expired > 0 || row.may_expire > 0 || row.truncated > 0).then_some(row)
 }
 
-/// Retention deletes whole segments, the oldest first.
-fn expired(log: &Replica, [policy, ms, bytes]: &[Option<String>; 3], now: Timestamp) -> i64 {
+/// Retention deletes whole segments, the oldest first. Returns [`Deletion::expired`] and [`Deletion::may_expire`].
+fn expired(log: &Replica, [policy, ms, bytes]: &[Option<String>; 3], now: Timestamp) -> (i64, i64) {
     if policy.as_ref().is_some_and(|policy| !policy.contains("delete")) {
-        return 0;
+        return (0, 0);
     }
     let limit = |text: &String| text.trim().parse::<i64>().ok().filter(|limit| *limit >= 0);
     let (ms, bytes) = (ms.as_ref().and_then(limit), bytes.as_ref().and_then(limit));
@@ -87,5 +93,10 @@ fn expired(log: &Replica, [policy, ms, bytes]: &[Option<String>; 3], now: Timest
         bytes.is_none_or(|limit| left < limit) && ms.is_none_or(|limit| age <= limit)
     });
     let all = if log.segments.is_empty() { log.start } else { log.end };
-    (first_kept.map_or(all, |segment| segment.base).min(log.end) - log.start).max(0)
+    let kept_from = first_kept.map_or(all, |segment| segment.base).min(log.end);
+    if kept_from > log.local_start() {
+        (kept_from - log.start, 0)
+    } else {
+        (0, ms.or(bytes).map_or(0, |_| log.local_start() - log.start))
+    }
 }

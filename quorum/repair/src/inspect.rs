@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use flowstone_config::Config;
 use flowstone_log::journal::{FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
 use flowstone_log::{
-    End, Epochs, FileKind, KeptLog, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
-    decode_partition_metadata, names,
+    End, Epochs, FileKind, KeptLog, MetaProperties, Offsets, RemotePart, decode_clean_shutdown,
+    decode_offsets, decode_partition_metadata, names,
 };
 use flowstone_metadata::LoadError;
 use flowstone_metadata::format::METADATA_LOG_DIR;
@@ -65,7 +65,7 @@ pub fn inspect(
     let mut state = NodeState { saved_at_ms: now.0, ..NodeState::default() };
     state.config = node_config(config, host_name);
     for path in config.all_dirs() {
-        let log_dir = LogDir::open(disk, path)?;
+        let log_dir = LogDir::open(disk, path, config.settings.remote_storage_enable)?;
         let (dir, owner) = (&log_dir.dir, &log_dir.owner);
         if path == metadata_dir {
             state.cluster_id.clone_from(&owner.cluster_id);
@@ -143,10 +143,12 @@ struct LogDir<'a> {
     starts: Offsets,
     high_watermarks: Offsets,
     journal: Journal,
+    /// Whether the broker has tiered storage.
+    has_store: bool,
 }
 
 impl<'a> LogDir<'a> {
-    fn open(disk: &'a dyn Disk, path: &str) -> Result<Self, InspectError> {
+    fn open(disk: &'a dyn Disk, path: &str, has_store: bool) -> Result<Self, InspectError> {
         let dir = Directory::open(disk, path)?;
         let owner = MetaProperties::decode(&dir.text(names::META_PROPERTIES)?);
         let owner = owner.map_err(|_| InspectError::NotFormatted(path.into()))?;
@@ -159,7 +161,7 @@ impl<'a> LogDir<'a> {
         for entry in dir.entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL)) {
             read_journal(disk, &dir.path_of(&entry.name), &mut journal)?;
         }
-        Ok(Self { dir, owner, recovery_points, starts, high_watermarks, journal })
+        Ok(Self { dir, owner, recovery_points, starts, high_watermarks, journal, has_store })
     }
 
     fn id(&self) -> Uuid {
@@ -239,7 +241,9 @@ impl<'a> LogDir<'a> {
         let files = dir.segments();
         let segments = files.iter().map(|segment| summary(dir, *segment));
         let mut segments: Vec<SegmentSummary> = segments.collect::<Result<_, _>>()?;
-        let start = Offset(stored.start).max(files.first().map(|it| it.base).unwrap_or_default());
+        let (stored_start, first) =
+            (Offset(stored.start), files.first().map(|it| it.base).unwrap_or_default());
+        let mut start = stored_start.max(first);
         let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
         // The next start reads such a log from its start, and truncates it at the damage.
         let is_cut_allowed = dir.find(names::CUT_ALLOWED).is_some();
@@ -251,6 +255,15 @@ impl<'a> LogDir<'a> {
             }
         }
         .max(start);
+        let part = RemotePart::decode(&dir.text(names::TIERED)?);
+        if let Some(part) = part.filter(|it| files.last().is_some_and(|last| last.base >= it.end)) {
+            start = part.log_start(stored_start, first).min(end);
+            epochs.prepend(&part.epochs);
+        } else if self.has_store && epochs.entries().first().is_some_and(|it| it.1 <= stored_start)
+        {
+            // Apache Kafka has no such file. Both its checkpoints reach back to the log start.
+            start = stored_start;
+        }
         epochs.truncate_from_end(end);
         let last_epoch = epochs.latest().filter(|_| start < end).unwrap_or(LeaderEpoch::NONE);
         Ok(Replica {

@@ -106,8 +106,8 @@ pub fn place(
     }
     in_sync.sort_by_key(|broker| *broker != told.leader);
     let absent = |brokers: &[NodeId]| brokers.iter().copied().filter(|it| is_absent(*it)).collect();
-    // Records below a log start offset were committed. A log that ends before it is behind, whatever its epoch.
-    let start = found.iter().map(|it| it.log.start).max().unwrap_or(0);
+    // Records below a local start were committed. A log that ends before it is behind, whatever its epoch.
+    let start = found.iter().map(|it| it.log.local_start()).max().unwrap_or(0);
     let mut ranked = found.to_vec();
     ranked.sort_by_key(|it| core::cmp::Reverse((it.log.end >= start, it.rank())));
     let Some(longest) = ranked.first() else {

@@ -128,7 +128,7 @@ schema! {
         directory: Uuid,
         /// Whether the directory is the target of a move between log directories.
         is_future: bool,
-        /// The log start offset.
+        /// The log start offset. Records before the first segment are only in tiered storage.
         start: i64,
         /// The log end offset.
         end: i64,
@@ -166,6 +166,11 @@ impl NodeState {
 }
 
 impl Replica {
+    /// The first offset on the broker's disk.
+    pub fn local_start(&self) -> i64 {
+        self.segments.first().map_or(self.start, |first| first.base.max(self.start))
+    }
+
     /// The size of its segments.
     pub fn bytes(&self) -> i64 {
         self.segments.iter().map(|segment| segment.bytes).sum()

@@ -1,8 +1,11 @@
 //! The plan of a repair, from state files that the tests make up. The simulator tests the reading of real disks.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::{Bytes, BytesMut};
+use flowstone_config::Config;
+use flowstone_log::{FileKind, names};
 use flowstone_metadata::features::{ELR_VERSION, bootstrap_records};
 use flowstone_metadata::records::{
     AccessControlEntryRecord, ConfigRecord, ProducerIdsRecord, RegisterBrokerRecord,
@@ -14,8 +17,9 @@ use flowstone_metadata::{
 use flowstone_raft::SnapshotId;
 use flowstone_raft::control::{KraftVoters, VoterEndpoint};
 use flowstone_repair::{
-    Backup, Change, Choices, InternalTopic, ItemKind, Metadata, NodeState, Outcome, Plan,
-    PlanError, Registration, Replica, Saved, SavedError, SegmentSummary, TopicChange, TopicDefault,
+    Backup, Change, Choices, Disk, DiskError, Entry, InternalTopic, ItemKind, Metadata, NodeState,
+    Outcome, Plan, PlanError, Registration, Replica, Saved, SavedError, SegmentSummary,
+    TopicChange, TopicDefault,
 };
 use flowstone_types::{
     CONSUMER_OFFSETS, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid,
@@ -626,6 +630,70 @@ fn the_plan_counts_the_records_that_expire_or_are_truncated() {
         (40, Some("70")),
         "by the follower's file"
     );
+}
+
+/// Files by their paths.
+struct Files(BTreeMap<String, String>);
+
+impl Disk for Files {
+    fn list(&self, dir: &str) -> Result<Vec<Entry>, DiskError> {
+        let entry = |(path, text): (&String, &String)| {
+            let rest = path.strip_prefix(dir)?.strip_prefix('/')?;
+            let name = rest.split('/').next()?.to_owned();
+            Some(Entry { is_dir: name != rest, name, bytes: text.len() as u64 })
+        };
+        let mut entries: Vec<Entry> = self.0.iter().filter_map(entry).collect();
+        entries.dedup_by(|a, b| a.name == b.name);
+        Ok(entries)
+    }
+
+    fn read(&self, path: &str, at: u64, len: usize) -> Result<Bytes, DiskError> {
+        Ok(self.0[path].bytes().skip(at as usize).take(len).collect())
+    }
+}
+
+/// The inspected log `t-0`. It starts at offset 10, and has segments of 10 bytes at 40 and 50. It ends at 60.
+fn inspected(has_store: bool, files: &[(&str, &str)]) -> Replica {
+    let of_dir = [
+        (names::META_PROPERTIES, "version=1\nnode.id=4\ncluster.id=c\n"),
+        (names::CLEAN_SHUTDOWN, ""),
+        (names::RECOVERY_POINTS, "0\n1\nt 0 60\n"),
+        (names::LOG_STARTS, "0\n1\nt 0 10\n"),
+    ];
+    let segments = [40, 50].map(|base| names::segment_file(Offset(base), FileKind::Log));
+    let of_log = segments.iter().map(|name| (&**name, "0123456789")).chain(files.iter().copied());
+    let of_log = of_log.map(|(name, text)| (format!("/d/t-0/{name}"), text.to_owned()));
+    let of_dir = of_dir.map(|(name, text)| (format!("/d/{name}"), text.to_owned()));
+    let mut config = Config::dev("/d", 9092, &[]).unwrap().config;
+    (config.settings.node_id, config.settings.remote_storage_enable) = (4, has_store);
+    let disk = Files(of_log.chain(of_dir).collect());
+    let mut state = flowstone_repair::inspect(&disk, &config, "host", Timestamp(0)).unwrap();
+    Replica { topic_id: T, directory: Uuid(1_004), ..state.replicas.remove(0) }
+}
+
+#[test]
+fn the_plan_counts_the_records_in_tiered_storage() {
+    let local_epochs = (names::EPOCHS, "0\n1\n2 40\n");
+    let all_epochs = (names::EPOCHS, "0\n2\n0 10\n2 30\n");
+    let remote_part = (names::TIERED, "0\n10 40\n0\n2\n0 10\n2 30\n");
+    let counts = |log: &Replica, key, value| {
+        let mut nodes = nodes();
+        nodes[1].replicas.push(log.clone());
+        // This log differs from offset 30 on, where the leader has only remote records.
+        add_log(&mut nodes, "t", T, (5, &[(0, 10), (1, 30)], 35));
+        let told = with(cluster(&[4, 5], &[4], 2), [config("t", key, value)]);
+        let row = plan(Some(&backup(&told)), &nodes, &[]).unwrap().deletions.remove(0);
+        (row.records, row.expired, row.may_expire, row.truncated)
+    };
+    // Apache Kafka has no file for the remote part.
+    for log in [inspected(false, &[local_epochs, remote_part]), inspected(true, &[all_epochs])] {
+        assert_eq!(counts(&log, "retention.bytes", "10"), (50, 40, 0, 5));
+        assert_eq!(counts(&log, "retention.bytes", "15"), (50, 0, 30, 5));
+        assert_eq!(counts(&log, "retention.ms", "-1"), (50, 0, 0, 5));
+    }
+    for log in [inspected(true, &[local_epochs]), inspected(false, &[all_epochs])] {
+        assert_eq!(counts(&log, "retention.bytes", "15"), (20, 0, 0, 0), "the checkpoint is old");
+    }
 }
 
 #[test]

@@ -219,13 +219,23 @@ impl Report<'_> {
             "retention_bytes",
             "records",
             "expired",
+            "may_expire",
             "truncated",
         ]);
         for it in &self.plan.deletions {
             let [policy, ms, bytes] = it.configs.each_ref().map(|value| json!(value));
-            let [records, expired, truncated] =
-                [it.records, it.expired, it.truncated].map(Value::from);
-            table.push([json!(it.topic), policy, ms, bytes, records, expired, truncated]);
+            let [records, expired, may_expire, truncated] =
+                [it.records, it.expired, it.may_expire, it.truncated].map(Value::from);
+            table.push([
+                json!(it.topic),
+                policy,
+                ms,
+                bytes,
+                records,
+                expired,
+                may_expire,
+                truncated,
+            ]);
         }
         table
     }
