@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut};
+use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut, point_from_end};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now, turn_began};
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 
@@ -150,6 +150,11 @@ impl Tail {
         turn_began() < self.read_until.get()
     }
 
+    /// How many runs there are before the first one that is not `is_before`.
+    fn count_while(&self, is_before: impl Fn(&Run) -> bool) -> usize {
+        point_from_end(self.runs.len(), |at| is_before(&self.runs[at]))
+    }
+
     /// Memory for a run, beside that of runs that will be evicted at about the same time.
     fn buffer(&self, bytes: usize) -> Buffer {
         match bytes {
@@ -161,7 +166,7 @@ impl Tail {
 
     /// Merges the newest runs that are in their segment, which ends at `written`, as far as they are small.
     pub fn merge_small_runs(&mut self, written: Offset) {
-        let end = self.runs.partition_point(|run| run.next <= written);
+        let end = self.count_while(|run| run.next <= written);
         let is_small = |run: &&Run| {
             run.memory() <= SMALL_BYTES_MAX && run.segment == self.runs[end - 1].segment
         };
@@ -233,7 +238,7 @@ impl Tail {
     /// What is not in its segment, where that ends at `written`: as much as one write takes. All of it
     /// is of one segment: the next one is begun only once this one is whole.
     pub fn unwritten(&self, written: Offset) -> Option<Unwritten> {
-        let from = self.runs.partition_point(|run| run.next <= written);
+        let from = self.count_while(|run| run.next <= written);
         let to = self.runs.len().min(from + WRITE_RUNS_MAX);
         let (first, last) = (self.runs.get(from)?, &self.runs[to - 1]);
         let mut parts = Vec::with_capacity(to - from);
@@ -282,14 +287,18 @@ impl Tail {
 
     /// Whether the batch with `offset` is here.
     pub fn covers(&self, offset: Offset) -> bool {
-        self.runs.front().is_some_and(|run| run.first <= offset)
-            && self.runs.back().is_some_and(|run| offset < run.next)
+        self.run_with(offset).is_some()
+    }
+
+    fn run_with(&self, offset: Offset) -> Option<usize> {
+        let at = self.count_while(|run| run.first <= offset).checked_sub(1)?;
+        (offset < self.runs.back()?.next).then_some(at)
     }
 
     /// The position of the batch with `offset` in its segment, if it is here or follows the last run. That segment is the one at
     /// `active`, and has a batch at `indexed`, which is not behind it.
     pub fn position(&self, offset: Offset, active: Offset, indexed: u64) -> Option<u64> {
-        let run = self.runs.get(self.runs.partition_point(|run| run.next < offset))?;
+        let run = self.runs.get(self.count_while(|run| run.next < offset))?;
         if run.segment != active || offset < run.first {
             return None;
         }
@@ -303,14 +312,11 @@ impl Tail {
     /// segment at `active`.
     pub fn read(&self, wanted: Wanted, active: Offset, index: &OffsetIndex) -> Option<ReadOut> {
         self.read_until.set(turn_began().after(READ_LASTS));
-        if !self.covers(wanted.from) {
-            return None;
-        }
-        let at = self.runs.partition_point(|run| run.first <= wanted.from) - 1;
+        let at = self.run_with(wanted.from)?;
         let mut out = ReadOut::nothing(wanted.from);
         for run in self.runs.range(at..) {
             let mut batches = run.pages.slice(run.range());
-            if out.bytes == 0 && run.segment == active {
+            if run.first < wanted.from && run.segment == active {
                 let indexed = u64::from(index.floor(wanted.from));
                 if (run.start..run.end).contains(&indexed) {
                     batches = batches.slice((indexed - run.start) as usize..);

@@ -7,6 +7,7 @@
 //! An entry only tells where to start looking: where memory is short, some can go, and every lookup still finds
 //! what it found before.
 
+use crate::point_from_end;
 use alloc::vec::Vec;
 use flowstone_types::{Offset, Timestamp};
 
@@ -95,8 +96,8 @@ impl OffsetIndex {
     /// Where to start looking for `offset`: the position of the last indexed batch that ends at or
     /// before it, or the segment's start.
     pub fn floor(&self, offset: Offset) -> u32 {
-        let after =
-            self.places.partition_point(|p| self.base.0 + i64::from(p.relative) <= offset.0);
+        let is_before = |at: usize| self.base.0 + i64::from(self.places[at].relative) <= offset.0;
+        let after = point_from_end(self.places.len(), is_before);
         after.checked_sub(1).map_or(0, |at| self.places[at].position)
     }
 

@@ -26,6 +26,7 @@ pub mod recovery;
 pub mod routing;
 mod scan;
 pub mod scheduling;
+mod search;
 mod segment;
 mod transactions;
 pub mod windows;
@@ -46,5 +47,6 @@ pub use log::{
 pub use offset_table::OffsetTable;
 pub use producers::*;
 pub use scan::{Cut, CutEnd, End, Scanner, Step, Wanted, cut, cut_first, old_format};
+pub use search::point_from_end;
 pub use segment::{Active, Segment};
 pub use transactions::{AbortedTransaction, CorruptTransactionIndex, TransactionIndex};
