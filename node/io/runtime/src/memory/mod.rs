@@ -20,6 +20,7 @@ mod cache;
 mod chunks;
 mod numa;
 mod pages;
+mod recycling;
 mod region;
 
 use std::cell::RefCell;
@@ -35,6 +36,7 @@ use self::region::{HUGE_BYTES, Region};
 
 pub use self::buffer::Buffer;
 pub(crate) use self::cache::{Lent, Loan};
+pub use self::recycling::Recycling;
 
 /// Alignment and granularity of all buffers: a page, which is also the largest block size that O_DIRECT
 /// requires.
@@ -172,6 +174,7 @@ pub(crate) fn simulate_cache(sizes: Option<(usize, usize)>) {
 /// # Errors
 /// Returns the kernel's error if a limit of the process forbids so much address space.
 pub(crate) fn reserve_for_shard(shard_count: usize) -> io::Result<()> {
+    recycling::begin();
     let share = MEMORY_BYTES_MAX.load(Relaxed) / shard_count;
     let arena = Arena::reserve(share + share / GAPS_PART)?;
     let lends = is_zero_copy() && share >= CACHE_FROM_BYTES && has_huge_pages();
