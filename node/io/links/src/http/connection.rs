@@ -2,11 +2,20 @@
 
 use bytes::Bytes;
 use flowstone_client::http::{Head, HttpError, Parser};
+use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, PAGE_BYTES, deadline, local, now, spawn};
 use flowstone_transport::Stream;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
+
+/// The kernel copies received bytes in the shard's thread. If all responses of a replay came at once, producers would wait for 32 MiB.
+/// So only so many receives are large at a time.
+pub const LARGE_RECEIVES_MAX: usize = 2;
+const LARGE_RECEIVE_BYTES: usize = 256 << 10;
+const SMALL_RECEIVE_BYTES: usize = 16 << 10;
+/// How long a large receive counts.
+const TURN_MAX: Duration = Duration::from_millis(2);
 
 /// A connection. Dropping it ends what still waits on it.
 pub struct Open {
@@ -52,12 +61,35 @@ impl Open {
         parser.feed(&buffer)
     }
 
-    /// Receives until the buffer has `bytes` in all.
-    pub async fn fill(&self, buffer: Buffer, bytes: usize) -> Result<Buffer, HttpError> {
-        let stream = self.stream.clone();
+    /// Receives until the buffer has `bytes` in all. A large receive needs one of the `turns`. It begins only if bytes have arrived,
+    /// and gives its turn up if it has to wait all the same, as for the rest of a TLS record.
+    pub async fn fill(
+        &self,
+        mut buffer: Buffer,
+        bytes: usize,
+        turns: &Semaphore,
+    ) -> Result<Buffer, HttpError> {
+        let (stream, turns) = (self.stream.clone(), turns.clone());
         let receive = async move {
-            let (received, buffer) = stream.recv_exact(buffer, bytes).await;
-            received.map(|()| buffer)
+            while buffer.len() < bytes {
+                let turn = if stream.has_more() { Some(turns.acquire().await) } else { None };
+                let step = if turn.is_some() { LARGE_RECEIVE_BYTES } else { SMALL_RECEIVE_BYTES };
+                let upto = bytes.min(buffer.len() + step);
+                let mut receiving = pin!(stream.recv_upto(buffer, upto));
+                let mut early = None;
+                if let Some(_turn) = turn {
+                    early = deadline(now().after(TURN_MAX), &mut receiving).await;
+                }
+                let received;
+                (received, buffer) = match early {
+                    Some(done) => done,
+                    None => receiving.await,
+                };
+                if received? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            }
+            Ok(buffer)
         };
         self.step(receive).await
     }

@@ -1,11 +1,12 @@
 //! The connections of one shard to one HTTP server, and a call on one of them.
 
-use super::connection::{Open, apart};
+use super::connection::{LARGE_RECEIVES_MAX, Open, apart};
 use super::{Proxy, Url};
 use crate::Address;
 use crate::lookup::Lookup;
 use bytes::Bytes;
 use flowstone_client::http::{Head, HttpError, Parser};
+use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, connect, deadline, now};
 use flowstone_tls::ClientTls;
 use flowstone_transport::{Stream, Turns};
@@ -39,6 +40,7 @@ pub struct Server {
     proxy: Option<Proxy>,
     silence: Duration,
     turns: Rc<Turns>,
+    large_receives: Semaphore,
     lookup: Lookup,
     /// Attempts that have failed. After each, the next address of the host is tried.
     failures: Cell<u64>,
@@ -57,7 +59,8 @@ impl Server {
         idle_max: usize,
     ) -> Self {
         let (turns, lookup, failures, idle) = Default::default();
-        Self { url, tls, proxy, silence, turns, lookup, failures, idle, idle_max }
+        let large_receives = Semaphore::new(LARGE_RECEIVES_MAX);
+        Self { url, tls, proxy, silence, turns, large_receives, lookup, failures, idle, idle_max }
     }
 
     pub(super) fn url(&self) -> &Url {
@@ -257,7 +260,7 @@ impl<'a> Call<'a> {
             } else if self.parser.is_complete() {
                 return Err(HttpError::Lost(format!("the body lacks {missing} bytes")));
             } else if before == 0 && self.parser.bytes_left() >= missing {
-                buffer = self.open.fill(buffer, length).await?;
+                buffer = self.open.fill(buffer, length, &self.server.large_receives).await?;
                 self.parser.pass_over(missing);
             } else {
                 self.open.receive(&mut self.parser, RECEIVE_BYTES).await?;
