@@ -27,8 +27,19 @@ from harness.until import until
 pytestmark = [pytest.mark.timing, pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")]
 
 DELAY, SECONDS = 0.03, 3
-# The topic is twelve times as large as the broker's memory for it.
-SEGMENTS, SEGMENT_MIB, MEMORY = 12, 64, {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2"}
+# The topic lasts for one replay, and is 48 times as large as the broker's memory for it.
+SEGMENTS, SEGMENT_MIB, MEMORY = 48, 64, {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2"}
+
+
+def on_another_host(work):
+    """Runs `work` in a thread that takes a CPU only while the broker and the producer need none. Its threads and processes inherit that."""
+
+    def run():
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+        return work()
+
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(run).result()
 
 
 class DelayRequests(socketserver.BaseRequestHandler):
@@ -62,15 +73,15 @@ class Proxy(socketserver.ThreadingTCPServer):
 def store(request):
     """The port, and a function that lists a directory. The bucket in memory needs little CPU, like a store on other hosts."""
     if request.param == "memory":
-        with RangeStore() as server:
+        with on_another_host(RangeStore) as server:
             server.delay = DELAY
             yield server.port, lambda directory: [key.rsplit("/", 1)[1] for key in list(server.objects) if key.startswith(directory)]
             server.shutdown()
         return
-    seaweed = request.getfixturevalue("seaweed")
+    seaweed = on_another_host(lambda: request.getfixturevalue("seaweed"))
     with Proxy(("127.0.0.1", 0), DelayRequests) as server:
         server.upstream = seaweed.port
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        on_another_host(threading.Thread(target=server.serve_forever, daemon=True).start)
         yield server.server_address[1], seaweed.names
         server.shutdown()
 
@@ -130,7 +141,7 @@ def test_a_replay_is_about_as_fast_as_bare_gets_and_delays_nobody(store, new_bro
 
     def p99_beside(load):
         with ThreadPoolExecutor() as pool:
-            running = pool.submit(load)
+            running = pool.submit(on_another_host, load)
             report = flowstone(f"bench produce -t new --rate 500 -i 64 --batch-bytes 2KiB --warm-up 500ms -s {SECONDS}s")
             running.result()
         assert report["requests"] > 1000
