@@ -46,6 +46,8 @@ pub struct Log {
     ended: VecDeque<markers::Ended>,
     /// Below this offset, `ended` may lack commit markers: they were there when the log was opened.
     unlisted_below: Offset,
+    /// A leader lacked the open transactions whose records are all below this offset.
+    lacked_below: Offset,
     /// Which leader epoch began where.
     pub epochs: Epochs,
     /// What idempotent producers wrote.
@@ -211,6 +213,7 @@ impl Log {
             end,
             ended,
             unlisted_below: end,
+            lacked_below: Offset::ZERO,
             epochs,
             producers,
         }
@@ -378,6 +381,7 @@ impl Log {
     pub fn advance_start(&mut self, to: Offset, durable: Offset) -> Offset {
         self.start = self.start.max(to.min(durable).min(self.end));
         self.epochs.truncate_from_start(self.start);
+        self.forget_lacked();
         self.start
     }
 

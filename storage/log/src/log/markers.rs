@@ -79,8 +79,14 @@ impl Log {
             && stable > start
             && self.end >= high_watermark
         {
-            self.producers.forget_transactions_below(start);
+            self.lacked_below = start;
+            self.forget_lacked();
         }
+    }
+
+    /// Not before this log has deleted their records too. If it led meanwhile, consumers would take them for committed.
+    pub(super) fn forget_lacked(&mut self) {
+        self.producers.forget_transactions_below(self.lacked_below.min(self.start));
     }
 
     /// Each transactional record below this offset is known to have its marker below the high watermark.

@@ -19,6 +19,7 @@ impl Log {
         (self.active, self.end, self.producers) = (active, to, producers);
         (self.start, self.local) = (self.start.min(to), self.local.min(to));
         self.unlisted_below = self.unlisted_below.min(to);
+        self.lacked_below = self.lacked_below.min(to);
         self.ended.retain(|ended| ended.marker < to);
         self.epochs.truncate_from_end(to);
     }
@@ -42,7 +43,7 @@ impl Log {
     pub fn start_at(&mut self, base: Offset, log_start: Offset, now: Timestamp) {
         self.sealed.clear();
         self.ended.clear();
-        self.unlisted_below = Offset::ZERO;
+        (self.unlisted_below, self.lacked_below) = (Offset::ZERO, Offset::ZERO);
         self.active = Active::new(base, now);
         (self.start, self.local, self.end) = (log_start, Offset::ZERO, base);
         (self.epochs, self.producers) = (Epochs::default(), ProducerState::default());

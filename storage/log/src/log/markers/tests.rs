@@ -210,6 +210,8 @@ fn a_follower_forgets_only_a_deleted_transaction_that_its_leader_lacks() {
             write(&mut log, v1(producer, 0, sequence)).unwrap();
         }
         log.follow_stable(Offset(start), Offset(stable), Offset(high_watermark));
+        assert_eq!(log.producers.first_open(), Some(Offset(0)), "its record can still be read");
+        log.advance_start(Offset(start), Offset(3));
         log.producers.first_open().map(|first| first.0)
     };
     assert_eq!(first_open(2, 3, 3), Some(1), "the second one has a record left");
