@@ -22,6 +22,8 @@ const LOOK_PAUSE_MAX: Duration = Duration::from_hours(1);
 #[derive(Default)]
 pub(crate) struct Offload {
     looked: Instant,
+    /// Whether the log start was raised for the end of tiered storage, and may not be on the disk yet.
+    is_start_unstored: bool,
     /// Since when local retention waits for a copy, and what was true then.
     waiting: Option<(Instant, Situation)>,
 }
@@ -43,8 +45,10 @@ impl Offload {
     ) -> Result<Instant, RemoteError> {
         let term = remote.term()?;
         let log = remote.log()?;
-        if term.deletes_all && log.has_remote_part() {
+        if term.deletes_all && (log.has_remote_part() || self.is_start_unstored) {
+            self.is_start_unstored = true;
             log.advance_log_start(log.local_start()).await?;
+            self.is_start_unstored = false;
         } else if term.is_tiered && !log.has_remote_part() && first_base(&log) > log.log_start() {
             // No segment has these offsets, so they would be a hole in the store.
             log.advance_log_start(first_base(&log)).await?;
