@@ -3,6 +3,7 @@
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, local_segments};
 use flowstone_base::remote_counters::RemoteWork;
+use flowstone_runtime::local::Permit;
 use flowstone_runtime::{deadline, guarded_clock, now, sleep, yield_now};
 use flowstone_segments::{Part, SegmentId, StartMarker};
 use flowstone_store::gather;
@@ -64,7 +65,8 @@ impl Expiry {
         if !has_work {
             return Ok(Instant::NEVER);
         }
-        let (leader, _turn) = (Leader { remote, term, epoch }, remote.tier.chores.acquire().await);
+        let leader = Leader { remote, term, epoch };
+        let mut turn = Some(remote.tier.chores.acquire().await);
         if !leader.adopt_marker().await? {
             return Ok(now().after(MARKER_PAUSE));
         }
@@ -73,7 +75,7 @@ impl Expiry {
         let mut has_more = matches!(counted, Ok(false));
         if !term.is_read_only {
             // Records also expire while the store refuses deletions.
-            let deleted = self.delete_obsolete(leader).await;
+            let deleted = self.delete_obsolete(leader, &mut turn).await;
             has_more |= matches!(deleted, Ok(true));
             if self.is_check_due {
                 has_more |= leader.retain().await?;
@@ -86,7 +88,11 @@ impl Expiry {
     }
 
     /// Deletes some segments below the log start. Returns whether there were any.
-    async fn delete_obsolete(&mut self, leader: Leader<'_>) -> Result<bool, RemoteError> {
+    async fn delete_obsolete(
+        &mut self,
+        leader: Leader<'_>,
+        turn: &mut Option<Permit>,
+    ) -> Result<bool, RemoteError> {
         let Leader { remote, term, epoch } = leader;
         let start = remote.log_in(term)?.log_start();
         let deletes_all = leader.may_delete_all();
@@ -116,7 +122,11 @@ impl Expiry {
             leader.mark(marker).await?;
         }
         if are_copies {
-            leader.await_followers_off().await?;
+            // A follower may never answer, and other partitions need the turn.
+            *turn = None;
+            let are_off = leader.await_followers_off().await;
+            *turn = Some(remote.tier.chores.acquire().await);
+            are_off?;
         }
         leader.delete(ids).await?;
         Ok(true)
