@@ -86,11 +86,11 @@ impl Stream {
         self.socket.has_more() || self.tls.as_ref().is_some_and(|tls| tls.has_more())
     }
 
-    /// Whether the next `bytes` have arrived, so that a receive of them does not wait for the peer. With TLS, the answer may
-    /// be yes while a few bytes for each record are still to come. This is a system call.
-    pub fn has_arrived(&self, bytes: usize) -> bool {
+    /// How many bytes have arrived, so that a receive of them does not wait for the peer. With TLS, a few bytes for each record,
+    /// and the rest of the last record, may still be to come. This is a system call.
+    pub fn arrived_bytes(&self) -> usize {
         let unread = self.socket.unread();
-        self.tls.as_ref().map_or(unread, |tls| tls.decrypted_at_most(unread)) >= bytes
+        self.tls.as_ref().map_or(unread, |tls| tls.decrypted_at_most(unread))
     }
 
     /// Asks the kernel to accept `bytes` from the peer before any is taken; see [`Connection::make_room`].

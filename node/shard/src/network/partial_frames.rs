@@ -101,7 +101,7 @@ impl ArrivingMemory {
         let (mut pause, mut asked) = (LOOK_FIRST, Held::none(&self.kernel));
         loop {
             sleep(pause).await;
-            if connection.has_arrived(missing) {
+            if connection.arrived_bytes() >= missing {
                 let mut held = Growing::new(&self.complete);
                 held.grow(Buffer::capacity_for(frame) as u64).await;
                 return held;

@@ -10,11 +10,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 /// The kernel copies received bytes in the shard's thread. If all responses of a replay came at once, producers would wait for 32 MiB.
-/// So only so many receives are large at a time.
+/// So only so many receives from one server are large at a time.
 pub const LARGE_RECEIVES_MAX: usize = 2;
 const LARGE_RECEIVE_BYTES: usize = 256 << 10;
 const SMALL_RECEIVE_BYTES: usize = 16 << 10;
-/// How long a large receive counts.
+/// A large receive counts for at most this long. With very short TLS records, it may have to wait for the server.
 const TURN_MAX: Duration = Duration::from_millis(2);
 
 /// A connection. Dropping it ends what still waits on it.
@@ -61,8 +61,7 @@ impl Open {
         parser.feed(&buffer)
     }
 
-    /// Receives until the buffer has `bytes` in all. A large receive needs one of the `turns`. It begins only if bytes have arrived,
-    /// and gives its turn up if it has to wait all the same, as for the rest of a TLS record.
+    /// Receives until the buffer has `bytes` in all. A large receive needs one of the `turns`, and takes only bytes that have arrived.
     pub async fn fill(
         &self,
         mut buffer: Buffer,
@@ -72,22 +71,21 @@ impl Open {
         let (stream, turns) = (self.stream.clone(), turns.clone());
         let receive = async move {
             while buffer.len() < bytes {
-                let turn = if stream.has_more() { Some(turns.acquire().await) } else { None };
-                let step = if turn.is_some() { LARGE_RECEIVE_BYTES } else { SMALL_RECEIVE_BYTES };
+                // The last TLS record may be incomplete.
+                let arrived = stream.arrived_bytes().saturating_sub(SMALL_RECEIVE_BYTES);
+                let step = arrived.clamp(SMALL_RECEIVE_BYTES, LARGE_RECEIVE_BYTES);
                 let upto = bytes.min(buffer.len() + step);
-                let mut receiving = pin!(stream.recv_upto(buffer, upto));
-                let mut early = None;
-                if let Some(_turn) = turn {
-                    early = deadline(now().after(TURN_MAX), &mut receiving).await;
+                let (mut receiving, mut in_turn) = (pin!(stream.recv_exact(buffer, upto)), None);
+                if step > SMALL_RECEIVE_BYTES {
+                    let _turn = turns.acquire().await;
+                    in_turn = deadline(now().after(TURN_MAX), &mut receiving).await;
                 }
                 let received;
-                (received, buffer) = match early {
+                (received, buffer) = match in_turn {
                     Some(done) => done,
                     None => receiving.await,
                 };
-                if received? == 0 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
+                received?;
             }
             Ok(buffer)
         };
