@@ -10,7 +10,8 @@ PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/testing/clients/pytest.ini
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
-DIST_TIME := with link-time optimisation. The first build takes about 15 minutes on two cores.
+DIST_TIME := with link-time and profile-guided optimisation. That takes about 30 minutes on two cores.
+TRAINING := $(if $(PROFDATA),,jars python profdata)
 
 .PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid test test-all test-status fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
@@ -31,12 +32,12 @@ image: build ## Builds the container image, without a base image or a container 
 	@python3 packaging/build_image.py --binaries $(BUILD)/release --out $(BUILD)/flowstone-image.tar
 
 packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory.
-	@$(SETUP) base packages
+	@$(SETUP) base packages $(TRAINING)
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py
 
 packages-fips: cargo ## The same of flowstone-fips: the FIPS build with the OpenSSL FIPS Provider 3.1.2.
-	@$(SETUP) base packages fips
+	@$(SETUP) base packages fips $(TRAINING)
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py --fips
 
@@ -97,8 +98,12 @@ idle: build ## What the daemon costs when nobody asks anything: time to the firs
 
 dist: cargo
 	@$(SETUP) base
-	@echo "Compiling the load generator and the programs to measure, $(DIST_TIME)"
-	$(VERSIONED) cargo build --profile dist --locked -p flowstone-blast $(if $(FLOWSTONED),,-p flowstone-broker -p flowstone-cli)
+	cargo build --profile dist --locked -p flowstone-blast
+ifndef FLOWSTONED
+	@$(SETUP) base $(TRAINING)
+	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
+	@$(VERSIONED) python3 packaging/profile_guided.py
+endif
 
 bench: dist ## Flowstone beside Apache Kafka: CPU per GB and request, throughput, latency. ROWS=, BROKERS=, ROUNDS=, OMB= choose (benches/README.md).
 	@$(SETUP) base jars python rdkafka-perf charts $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)

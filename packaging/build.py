@@ -2,7 +2,8 @@
 
 With `--fips`, it builds the package flowstone-fips instead: `make packages-fips`.
 
-The same commit and compiler give the same bytes: times come from the commit, and paths of this machine are taken out of the programs.
+The same commit, compiler and profile (profile_guided.py) give the same bytes: times come from the commit, and paths of this machine are
+taken out of the programs.
 """
 
 import argparse
@@ -21,6 +22,7 @@ from pathlib import Path
 
 import build_version
 import notices
+import profile_guided
 
 HERE = Path(__file__).resolve().parent
 REPO = HERE.parent
@@ -94,14 +96,12 @@ def compile_programs(target: Path, is_fips: bool) -> Path:
     flags = [os.environ.get("RUSTFLAGS", ""), *(f"--remap-path-prefix={here}={there}" for here, there in maps.items())]
     c_flags = " ".join(f"-ffile-prefix-map={here}={there}" for here, there in maps.items())
     env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0", "FLOWSTONE_VERSION": version().replace("~", "-")}
-    command = ["cargo", "build", "--profile", "dist", "--locked", "--target-dir", str(target), *notices.selection(is_fips)]
-    if subprocess.run(command, cwd=REPO, env=env, check=False).returncode != 0:
-        sys.exit("build.py: the programs could not be built")
+    folder = profile_guided.Build(target, env, is_fips).programs()
     for name in PROGRAMS:
-        for library, text in set(re.findall(r"\((GLIBC|GCC)_([0-9.]+)\)", output("objdump", "-T", target / "dist" / name))):
+        for library, text in set(re.findall(r"\((GLIBC|GCC)_([0-9.]+)\)", output("objdump", "-T", folder / name))):
             if tuple(map(int, text.split(".")))[:2] > OLDEST[library]:
                 sys.exit(f"build.py: {name} needs {library}_{text}, which RHEL 9 lacks: build on Debian 12, with Rust's own linker")
-    return target / "dist"
+    return folder
 
 
 class Tree:
@@ -382,6 +382,8 @@ def main() -> None:
     env = os.environ | {"SOURCE_DATE_EPOCH": str(commit_time())}
     for package in [*debs(product, out, work, env), *rpms(product, out, work, env)]:
         print(f"{package}  {package.stat().st_size / 1e6:.1f} MB")
+    if not asked.binaries:
+        shutil.copyfile(binaries / profile_guided.PROFILE_NAME, out / f"{product.name}_{version()}.profdata")
     shutil.rmtree(work)
 
 

@@ -6,10 +6,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+FIPS_FEATURES = ["--no-default-features", "--features", "fips"]
+
 
 def selection(is_fips: bool) -> list[str]:
     """Cargo's words for both programs, of one build."""
-    return ["-p", "flowstone-broker", "-p", "flowstone-cli", *(["--no-default-features", "--features", "fips"] if is_fips else [])]
+    return ["-p", "flowstone-broker", "-p", "flowstone-cli", *(FIPS_FEATURES if is_fips else [])]
 
 
 def linked(repo: Path, is_fips: bool) -> list[dict[str, Any]]:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
+#   base kcat kerberos jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -70,6 +70,11 @@ declare_packages() {
         want zlib1g-dev "gzip in librdkafka's test suite" test -e /usr/include/zlib.h
         want rapidjson-dev "librdkafka's tests of its statistics" test -e /usr/include/rapidjson/rapidjson.h ;;
       valgrind) want valgrind "counts instructions, which a loaded machine does not change" valgrind --version ;;
+      profdata)
+        local llvm
+        llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+        [ -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] ||
+          want "llvm-$llvm" "merges the counts for profile-guided optimisation; rustup's component llvm-tools also does" "llvm-profdata-$llvm" --version ;;
       perf) want linux-perf "profiles the broker" perf --version ;;
       xfs) want xfsprogs "makes the XFS whose power is cut" mkfs.xfs -V ;;
       network)
@@ -343,5 +348,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | profdata | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done
