@@ -32,6 +32,9 @@ NAMES = {
     "one-record": "1 record\n16 connections",
     "connections-200": "1 record\n200 connections",
     "connections-2000": "1 record\n2,000 connections",
+    "omb-plain": "no keys\n20,000 records/s",
+    "omb-tls": "keys, TLS\n10,000 records/s",
+    "omb-rf3": "keys, 3 replicas\n3,000 records/s",
 }
 
 
@@ -75,7 +78,7 @@ def bars(axes, run, rows, key, label):
             name = f"{entry['title']}: {entry['durability']}"
             axes.bar(x, middle, width * 0.92, color=COLOURS[side], label=None if name in labelled else name)
             axes.errorbar(x, middle, yerr=[[middle - min(values)], [max(values) - middle]], color="#333333", linewidth=0.8, capsize=2)
-            axes.text(x, max(values), f"{middle:.3g}", ha="center", va="bottom", fontsize=7)
+            axes.text(x, max(values), f"{middle:.3g}" if middle < 999 else f"{middle:,.0f}", ha="center", va="bottom", fontsize=7)
             labelled.add(name)
     axes.set_xticks(range(len(rows)), [NAMES.get(row, row) for row in rows], fontsize=8)
     axes.set_ylabel(label, fontsize=9)
@@ -101,6 +104,16 @@ def cost(run):
         legend(figure, by_gb, by_request)
         figure.tight_layout(rect=(0, 0.03, 1, 0.88))
         run.save(figure, "cost")
+
+
+def openmessaging(run):
+    figure, (by_cpu, by_latency) = plt.subplots(1, 2, figsize=(9, 3.4))
+    rows = [row for row in NAMES if row.startswith("omb-")]
+    if bars(by_cpu, run, rows, "us_per_record", "broker CPU, µs per record"):
+        bars(by_latency, run, rows, "p99_ms", "end-to-end p99, ms")
+        legend(figure, by_cpu)
+        figure.tight_layout(rect=(0, 0.03, 1, 0.92))
+        run.save(figure, "openmessaging")
 
 
 def latency(run):
@@ -147,6 +160,7 @@ def main():
     run = Run(Path(sys.argv[1]))
     plt.rcParams["svg.hashsalt"] = "flowstone"
     cost(run)
+    openmessaging(run)
     latency(run)
     starts(run)
 
