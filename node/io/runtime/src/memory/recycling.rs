@@ -62,7 +62,6 @@ fn small_class(layout: Layout) -> Option<usize> {
 }
 
 /// Where a block on a stack has the address of the next.
-#[expect(clippy::cast_ptr_alignment, reason = "small blocks have the alignment `ALIGN`")]
 const fn link(block: *mut u8) -> *mut *mut u8 {
     block.cast()
 }
