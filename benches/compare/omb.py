@@ -29,6 +29,8 @@ LOG = FOLDER / "omb.log"
 RECORD_BYTES = 1024
 WARM_UP_MINUTES = {"flowstone": 2, "kafka": 3}
 LOOK_SECONDS = 0.1
+# Lines of its log. The warm-up also ends with the second one.
+BEGUN, ENDED = "Starting benchmark traffic", "Aggregated Pub Latency"
 
 
 @dataclass(frozen=True)
@@ -56,11 +58,11 @@ class Workload:
             process = subprocess.Popen(command, cwd=FOLDER, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
             try:
                 bench.progress("warming up")
-                wait_for(process, LOG, "Starting benchmark traffic")
+                wait_for(process, LOG, BEGUN)
                 bench.progress("measuring")
                 ours, compilers = [process.pid, *bench.feeder.pids], Compilers(pids, 1, 0)
                 before = measure.look(pids, ours, DATA)
-                wait_for(process, LOG, "Aggregated Pub Latency")
+                wait_for(process, LOG, ENDED, after=BEGUN)
                 spent = measure.between(before, measure.look(pids, ours, DATA))
                 compilers.look()
                 wait_for(process, result, "\n}")
@@ -125,12 +127,13 @@ def class_path() -> str:
     return f"{classes}:{CHECKOUT}/benchmark-framework/src/main/resources:{libraries}"
 
 
-def wait_for(process: "subprocess.Popen[bytes]", file: Path, text: str) -> None:
-    """Waits until the benchmark has written `text` into `file`."""
+def wait_for(process: "subprocess.Popen[bytes]", file: Path, text: str, after: str = "") -> None:
+    """Waits until the benchmark has written `text` into `file`, behind `after`."""
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
         has_ended = process.poll() is not None or "Failed to run the workload" in LOG.read_text(errors="replace")
-        if file.exists() and text in file.read_text(errors="replace"):
+        written = file.read_text(errors="replace") if file.exists() else ""
+        if after in written and text in written[written.index(after) :]:
             return
         if has_ended or time.monotonic() > until:
             raise ClientFailed(f"the benchmark has not written {text!r} into {file.name}: see {LOG}")

@@ -6,6 +6,7 @@ import types
 import places  # noqa: F401 (makes tools/testing/clients/harness importable)
 import jit
 import measure
+import omb
 import printed
 import pytest
 import report
@@ -164,3 +165,13 @@ def test_a_process_without_compilers_is_never_waited_for():
     compilers = jit.Compilers([os.getpid()], intervals=1, seconds_max=3600)
     compilers.look()
     assert not compilers.are_busy()
+
+
+def test_the_end_of_the_warm_up_does_not_end_the_measured_minute(tmp_path, monkeypatch):
+    log, ended = tmp_path / "omb.log", types.SimpleNamespace(poll=lambda: 0)
+    monkeypatch.setattr(omb, "LOG", log)
+    log.write_text(f"{omb.ENDED}\n{omb.BEGUN}\n")
+    with pytest.raises(ClientFailed):
+        omb.wait_for(ended, log, omb.ENDED, after=omb.BEGUN)
+    log.write_text(f"{omb.ENDED}\n{omb.BEGUN}\n{omb.ENDED}\n")
+    omb.wait_for(ended, log, omb.ENDED, after=omb.BEGUN)
