@@ -36,8 +36,9 @@ def main():
     end_cleanly_on_signals("demo")
     (BUILD / "demo").mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix="run-", dir=BUILD / "demo"))
-    # Two shards, so that each has enough memory for zero-copy fetch, whatever the number of cores.
-    own = {"flowstone.shards": "2", METRICS: f"127.0.0.1:{free_port()}"} if chosen() is Flowstone else {}
+    # Each shard gets enough memory for zero-copy fetch, whatever the number of cores.
+    memory_bytes = max(512, 64 * len(os.sched_getaffinity(0))) << 20
+    own = {"flowstone.memory.bytes": str(memory_bytes), METRICS: f"127.0.0.1:{free_port()}"} if chosen() is Flowstone else {}
     broker = chosen()(folder / "broker", settings={"num.partitions": str(PARTITIONS)} | own)
     began = time.monotonic()
     try:
