@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use flowstone_batch::HEADER_LEN;
 use flowstone_log::{Cut, CutEnd, Wanted, cut, cut_first};
-use flowstone_runtime::{PAGE_BYTES, now};
+use flowstone_runtime::{PAGE_BYTES, give_way, now};
 use flowstone_types::{Instant, Offset};
 
 use crate::log::Inner;
@@ -104,6 +104,7 @@ impl Inner {
                     ahead.serve(found.range.end, &mut out, &mut is_counted);
                     out.next = found.next;
                     out.has_empty_batch |= found.has_empty_batch;
+                    give_way().await; // The checksums of one response may take milliseconds.
                 }
                 CutEnd::Enough => {
                     out.left_out = if is_first { found.left_out } else { 0 };

@@ -65,8 +65,8 @@ pub use memory::{
 pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
 pub use ring::set_disks;
 pub use task::{
-    busy_nanos, deadline, hangups, now, offload, offload_costly, offload_remote, open_files_max,
-    random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until, spawn, termination,
-    turn_began, wall_clock, yield_now,
+    busy_nanos, deadline, give_way, hangups, now, offload, offload_costly, offload_remote,
+    open_files_max, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until, spawn,
+    termination, turn_began, wall_clock, yield_now,
 };
 pub use yielder::Yielder;

@@ -43,6 +43,12 @@ pub async fn yield_now() {
     .await;
 }
 
+/// Work that commits should not wait for calls this after each step. The kernel's threads on this core then run, and so do the
+/// other tasks if this one has run for long.
+pub async fn give_way() {
+    world!(ring::give_way().await, yield_now().await);
+}
+
 /// The monotonic clock. In a simulation, it is virtual time.
 pub fn now() -> Instant {
     world!(ring::now(), crate::sim::now())

@@ -7,6 +7,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::Isolation;
 use flowstone_remote::{RemoteFetch, RemoteLog, RemoteRecords};
+use flowstone_runtime::give_way;
 use flowstone_store::{ReadError, ReadOut};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 use std::ops::Range;
@@ -39,7 +40,7 @@ pub(super) fn is_coming(partition: &Partition, reader: &Reader, offsets: &Range<
     question(partition, reader, offsets, 0).is_some_and(|(remote, fetch)| remote.is_reading(&fetch))
 }
 
-/// Reads from below the local start offset. It waits only for local transaction indexes.
+/// Reads from below the local start offset. It never waits for the store.
 pub(super) async fn read(
     partition: &Partition,
     reader: &Reader,
@@ -50,6 +51,7 @@ pub(super) async fn read(
     let result = remote.fetch(fetch).ok_or(NotRead::Coming)?;
     let RemoteRecords { records, aborts } =
         result.map_err(|error| NotRead::Refused(error.into()))?;
+    give_way().await;
     let mut aborted = aborts.remote;
     if let Some(markers_from) = aborts.local_from {
         aborted.extend(partition.log.aborted(markers_from..records.next).await?);

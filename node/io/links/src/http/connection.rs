@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use flowstone_client::http::{Head, HttpError, Parser};
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{Buffer, PAGE_BYTES, deadline, local, now, spawn};
+use flowstone_runtime::{Buffer, PAGE_BYTES, deadline, give_way, local, now, spawn};
 use flowstone_transport::Stream;
 use std::io;
 use std::pin::pin;
@@ -86,6 +86,7 @@ impl Open {
                     None => receiving.await,
                 };
                 received?;
+                give_way().await;
             }
             Ok(buffer)
         };

@@ -45,6 +45,11 @@ fn address_of(address: rustix::net::SocketAddrAny) -> io::Result<SocketAddr> {
     Ok(SocketAddr::try_from(address)?)
 }
 
+fn is_on_this_host(peer: SocketAddr, local: SocketAddr) -> bool {
+    let peer = peer.ip().to_canonical();
+    peer.is_loopback() || peer == local.ip().to_canonical()
+}
+
 pub(crate) struct Listener {
     fd: Rc<OwnedFd>,
     address: SocketAddr,
@@ -202,6 +207,11 @@ impl Connection {
         // This fails if the peer has already disconnected.
         let peer = getpeername(&fd)?.ok_or(io::ErrorKind::NotConnected)?;
         let (peer, local) = (address_of(peer)?, address_of(getsockname(&fd)?)?);
+        if is_on_this_host(peer, local) {
+            // No link can be congested. BBR would still pace the sends by timers, which takes a third of a fetch's CPU time.
+            // Every kernel has Reno. If it is refused, the host's default stays.
+            let _ = sockopt::set_tcp_congestion(&fd, "reno");
+        }
         Ok(Detached { fd, peer, local, sent: 0 }.attach())
     }
 

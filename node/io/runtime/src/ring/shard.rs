@@ -28,6 +28,9 @@ use crate::memory::reserve_for_shard;
 /// Queued entries are submitted after this time, even if tasks keep the shard busy.
 const SUBMIT_DELAY_MAX: Duration = Duration::from_micros(100);
 
+/// After it has yielded its core, a shard keeps it for this many times as long as the others had it.
+const KEPT_PER_YIELDED: u32 = 8;
+
 /// The longest sleep. It only prevents arithmetic overflow.
 const SLEEP_MAX: Duration = Duration::from_hours(1);
 
@@ -56,6 +59,8 @@ pub(super) struct Shard {
     pub(super) hears_signals: Cell<bool>,
     /// When the loop last read the clock.
     turn_began: Cell<Instant>,
+    /// Until when [`give_way`] does not yield the core.
+    keeps_core_until: Cell<Instant>,
     /// When the last warning about missing kernel workers was logged.
     no_worker_said: Cell<Option<Instant>>,
 }
@@ -105,6 +110,20 @@ pub(crate) fn now() -> Instant {
 
 pub(crate) fn turn_began() -> Instant {
     shard().turn_began.get()
+}
+
+/// Kernel threads complete a flush in several steps. After its first step, such a thread does not preempt a busy shard
+/// until the scheduler's next tick, which takes milliseconds.
+pub(crate) async fn give_way() {
+    let (shard, began) = (shard(), now());
+    if began >= shard.keeps_core_until.get() {
+        std::thread::yield_now();
+        let ended = now();
+        shard.keeps_core_until.set(ended.after(ended.since(began) * KEPT_PER_YIELDED));
+    }
+    if began.since(shard.turn_began.get()) >= SUBMIT_DELAY_MAX {
+        crate::yield_now().await;
+    }
 }
 
 pub(crate) fn wall_clock() -> Timestamp {
@@ -160,6 +179,7 @@ impl Opened {
             terminated: Notify::new(),
             hears_signals: Cell::new(false),
             turn_began: Cell::new(now()),
+            keeps_core_until: Cell::new(now()),
             no_worker_said: Cell::new(None),
         }));
         Ok(Self { shard })

@@ -10,6 +10,8 @@ use flowstone_runtime::{
     Buffer, Connection, Detached, Listener, SocketOptions, connect, deadline, mailbox, now,
     random_u64, sleep, spawn, yield_now,
 };
+use rustix::net::sockopt::tcp_congestion;
+use rustix::net::{getpeername, getsockname};
 
 async fn listener() -> Listener {
     Listener::bind("127.0.0.1:0".parse().unwrap()).await.unwrap()
@@ -404,4 +406,21 @@ fn soak() {
             assert!(answer[8..] == body[..], "seed {seed}");
         }
     }
+}
+
+#[test]
+fn sends_to_a_peer_on_this_host_are_not_paced() {
+    on_one_shard(|| async {
+        let (client, server) = pair().await;
+        let of_pair = |entry: std::io::Result<std::fs::DirEntry>| {
+            let number = entry.ok()?.file_name().to_str()?.parse().ok()?;
+            // SAFETY: the descriptor is only asked for its addresses and an option. That fails if another test has closed it.
+            let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(number) };
+            let ends = [getsockname(fd).ok()?, getpeername(fd).ok()??];
+            let ours = [client.local(), server.local()].map(Into::into);
+            ours.iter().all(|end| ends.contains(end)).then(|| tcp_congestion(fd).unwrap())
+        };
+        let all: Vec<_> = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(of_pair).collect();
+        assert_eq!(all, ["reno"; 2]);
+    });
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::common::{on_one_shard, on_shards, poll_once};
 use flowstone_runtime::{
-    Mailbox, Plan, deadline, fs, launch, mailbox, now, offload, random_bytes, random_u64,
+    Mailbox, Plan, deadline, fs, give_way, launch, mailbox, now, offload, random_bytes, random_u64,
     shard_count, shard_index, sleep, sleep_until, spawn, wall_clock, yield_now,
 };
 use flowstone_types::Instant;
@@ -268,4 +268,18 @@ fn mail_from_many_threads_arrives_whole_and_in_the_order_of_each() {
     for sender in senders {
         sender.join().unwrap();
     }
+}
+
+#[test]
+fn long_work_that_gives_way_lets_other_tasks_run_between_its_steps() {
+    on_one_shard(|| async {
+        let runs = Arc::new(AtomicUsize::new(0));
+        for step in 1..=3 {
+            let of_task = Arc::clone(&runs);
+            spawn(async move { _ = of_task.fetch_add(1, SeqCst) });
+            std::thread::sleep(Duration::from_millis(1));
+            give_way().await;
+            assert_eq!(runs.load(SeqCst), step);
+        }
+    });
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flowstone_types::Instant;
 use tracing::warn;
 
-use super::{Connection, send_zc, splice};
+use super::{Connection, is_on_this_host, send_zc, splice};
 use crate::memory::is_zero_copy;
 use crate::net::Sent;
 use crate::ring::now;
@@ -27,8 +27,7 @@ impl Connection {
     pub(crate) async fn send_records(&self, parts: Vec<Bytes>) -> io::Result<Sent> {
         let bytes = parts.iter().map(Bytes::len).sum();
         if bytes >= STRETCH_BYTES_MIN && is_zero_copy() && !self.0.is_shut.get() {
-            let peer = self.0.peer.ip().to_canonical();
-            if peer.is_loopback() || peer == self.0.local.ip().to_canonical() {
+            if is_on_this_host(self.0.peer, self.0.local) {
                 if let Some(splicing) = splice::Splicing::begin(&self.0, &parts) {
                     return Box::pin(splicing.send(parts)).await;
                 }
