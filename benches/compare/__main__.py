@@ -16,7 +16,7 @@ import places  # First: it makes tools/testing/clients/harness importable.
 import flame
 import omb
 import report
-from brokers import SIDES, running
+from brokers import SIDES, as_packaged, running
 from clients import Feeder
 from harness import aiven
 from machine import described
@@ -89,7 +89,7 @@ def sample_of(bench, row, side):
     """Runs a row on a fresh broker. A row without a load starts its brokers itself."""
     if not row.load:
         return row.run(bench, row, side)
-    with running(row.new(side.kind)) as broker:
+    with running(row.new(as_packaged(side.kind))) as broker:
         return row.run(bench, row, side, broker, row.name)
 
 

@@ -3,8 +3,10 @@
 import contextlib
 import shutil
 import subprocess
-from dataclasses import dataclass, field
+import time
+from dataclasses import dataclass, field, replace
 
+import measure
 from harness import broker as harness
 from harness.places import KAFKA_4_4_LIBS
 from places import BROKER_CPU, CPUS, DATA, on_cpus
@@ -15,6 +17,8 @@ JVM = ["-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeap
 FLUSHED = "acknowledged after the flush to disk"
 CACHED = "acknowledged from the page cache, no flush"
 MEMORY = "acknowledged from memory, no flush"
+
+PRETOUCH = {"flowstone.memory.pretouch": "true"}
 
 
 @dataclass(frozen=True)
@@ -77,6 +81,14 @@ class Flowstone(harness.Flowstone):
     def command(self):
         return on_cpus(*self.kind.cpu_list) + super().command()
 
+    def start(self):
+        """Returns once the broker has touched its memory, if it does that."""
+        started, before = super().start(), 0
+        while PRETOUCH.items() <= self.kind.settings.items() and (resident := measure.resident(self.pids)[0]) > before + (1 << 20):
+            before = resident
+            time.sleep(0.5)
+        return started
+
 
 # The tests shorten these, so that they wait less after a SIGKILL; here they are as Kafka is shipped.
 SHIPPED = {"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000"}
@@ -101,6 +113,11 @@ def memory_share():
     """A quarter of the machine, as flowstoned takes where it is not told."""
     with open("/proc/meminfo") as lines:
         return int(next(lines).split()[1]) * 1024 // 4
+
+
+def as_packaged(kind):
+    """Flowstone takes its cache's memory at the start, as with the file of the packages. Not for rows that measure a start or memory."""
+    return replace(kind, settings=kind.settings | PRETOUCH) if kind.name == "flowstone" else kind
 
 
 def new(kind):

@@ -111,7 +111,7 @@ def cost(bench: Any, side: Side, log: Log) -> dict[str, Any]:  # noqa: ANN401
 
 def beside_producer(bench: object, row: object, side: Side) -> dict[str, Any]:
     """A producer's p99 alone, and while another topic is compacted."""
-    with broker_with(bench, side, USUAL) as broker:
+    with broker_with(bench, replace(side, kind=brokers.as_packaged(side.kind)), USUAL) as broker:
         blast("create", broker, topic="hot", partitions=16)
         blast("touch", broker, topic="hot", connections=4)
         producer = Blast("produce", broker, topic="hot", connections=4, in_flight=250, value_bytes=1024, rate=1000)

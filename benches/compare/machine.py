@@ -41,12 +41,13 @@ def described():
         "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1),
         "kernel": platform.release(),
         "file_system": file_system(str(BENCH)),
+        "congestion_control": first_line(["cat", "/proc/sys/net/ipv4/tcp_congestion_control"]),
         "java": first_line(["java", "-version"]),
         "load": os.getloadavg()[0],
     }
     virtual = ", a virtual machine" if found["is_virtual"] else ""
     found["line"] = (
         f"{found['cpus']} x {found['cpu']}{virtual}, {found['memory_gib']} GiB, Linux {found['kernel']}, {found['file_system']['type']}, "
-        f"commit {found['commit']}, {found['date']}, load average {found['load']:.2f}"
+        f"TCP {found['congestion_control']}, commit {found['commit']}, {found['date']}, load average {found['load']:.2f}"
     )
     return found

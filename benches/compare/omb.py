@@ -78,7 +78,7 @@ class Workload:
             with replicated.started(side) as cluster:
                 yield cluster.pids, cluster.bootstrap
         else:
-            with brokers.running((secured.new if self.has_tls else brokers.new)(side.kind)) as broker:
+            with brokers.running((secured.new if self.has_tls else brokers.new)(brokers.as_packaged(side.kind))) as broker:
                 yield broker.pids, (broker.tls if self.has_tls else broker).bootstrap
 
     def driver(self, bootstrap: str) -> dict[str, object]:

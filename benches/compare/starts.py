@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 import measure
-from brokers import new, remove
+from brokers import as_packaged, new, remove
 from clients import MEGABYTES, Blast, blast, fill
 from harness import wire
 from places import DATA
@@ -159,7 +159,7 @@ def cold_read(bench, row, side):
     """A producer's p99 alone, and while somebody reads what is on disk only."""
     gb = 2 if bench.is_quick else 6
     batch_bytes = 64 << 10
-    broker = new(side.kind)
+    broker = new(as_packaged(side.kind))
     try:
         broker.start()
         blast("create", broker, topic="cold", partitions=16)
