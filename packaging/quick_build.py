@@ -11,6 +11,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent / "target").resolve()
 FOLDER = BUILD / "test-packages"
+# The commit of 0.1.0.
+RELEASED = "743f2ae5"
 
 
 @cache
@@ -23,11 +25,9 @@ def programs() -> Path:
     return folder
 
 
-def build(out: Path, version: str, is_fips: bool = False) -> dict[str, Path]:
+def pack(script: Path, source: list[str], out: Path, version: str) -> dict[str, Path]:
     """All packages of one version, each by its name and kind, such as `flowstone.deb`."""
-    # tools/testing/clients/fips.py makes the programs of the FIPS build.
-    source = [str(BUILD / "fips-programs" / "bin"), "--fips"] if is_fips else [str(programs())]
-    command = [sys.executable, str(HERE / "build.py"), "--binaries", *source, "--out", str(out)]
+    command = [sys.executable, str(script), "--binaries", *source, "--out", str(out)]
     given = {"VERSION": version, "LEVEL": "0", "SOURCE_DATE_EPOCH": "1700000000", "PACKAGER": "Test <test@example.com>"}
     done = subprocess.run(command, env=os.environ | given, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode != 0:
@@ -36,8 +36,25 @@ def build(out: Path, version: str, is_fips: bool = False) -> dict[str, Path]:
     return {name[0] + path.suffix: path for path, name in names.items() if name}
 
 
+def build(out: Path, version: str, is_fips: bool = False) -> dict[str, Path]:
+    """The packages of this source."""
+    # tools/testing/clients/fips.py makes the programs of the FIPS build.
+    source = [str(BUILD / "fips-programs" / "bin"), "--fips"] if is_fips else [str(programs())]
+    return pack(HERE / "build.py", source, out, version)
+
+
 @cache
 def packages(version: str) -> dict[str, Path]:
     """The same, built once for all tests of a run."""
     shutil.rmtree(FOLDER / version, ignore_errors=True)
     return build(FOLDER / version, version)
+
+
+@cache
+def released_packages() -> dict[str, Path]:
+    """The packages of 0.1.0, with that release's programs, scripts and units. `setup.sh released` builds the programs."""
+    folder = FOLDER / RELEASED
+    shutil.rmtree(folder, ignore_errors=True)
+    (source := folder / "source").mkdir(parents=True)
+    subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", RELEASED], cwd=HERE.parent), check=True)
+    return pack(source / "packaging/build.py", [str(BUILD / "released" / RELEASED)], folder / "packages", "0.1.0")

@@ -7,14 +7,16 @@ import subprocess
 import time
 from pathlib import Path
 
+import build_version
 import pytest
-from quick_build import build, packages
+from quick_build import build, packages, released_packages
 from scratch_root import ScratchRoot
 
 HERE = Path(__file__).resolve().parent
 CONFIG = "/etc/flowstone/server.properties"
 FORMAT = "runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c"
 READ = "flowstone consume orders --from beginning --exit"
+RPM = "rpm --force-debian --nodeps"
 # Units that serve, each with the time since when.
 SINCE = "systemctl show --value -p ActiveEnterTimestampMonotonic"
 
@@ -180,13 +182,31 @@ def test_an_rpm_is_installed_upgraded_and_erased(root):
         "rtld",
         "systemd",
     }
-    rpm = "rpm --force-debian --nodeps"
-    root.run(f"{rpm} -i {old}; {rpm} -V flowstone")
+    root.run(f"{RPM} -i {old}; {RPM} -V flowstone")
     check_service(root)
 
     before = time.monotonic()
-    root.run(f"echo '# mine' >>{CONFIG}; {rpm} -U {new}")
+    root.run(f"echo '# mine' >>{CONFIG}; {RPM} -U {new}")
     check_upgrade(root, before)
 
     root.run(f"mkdir /srv/a /srv/b; echo 'log.dirs=/srv/a, /srv/b, /srv/gone' >>{CONFIG}")
-    check_removal(root, root.run(f"{rpm} -e flowstone"))
+    check_removal(root, root.run(f"{RPM} -e flowstone"))
+
+
+@pytest.mark.whole
+@needs_nspawn
+@pytest.mark.parametrize(("package", "install"), [("flowstone.deb", "dpkg -i --force-confold"), ("flowstone.rpm", f"{RPM} -U")], ids=["deb", "rpm"])
+def test_an_installed_release_is_upgraded(root, package, install):
+    def running():
+        return root.run("for pid in $(pidof flowstoned); do /proc/$pid/exe --version; done")
+
+    root.run(f"{install} {root.copy_in(released_packages()[package])}")
+    check_service(root)
+    old, before = running(), time.monotonic()
+
+    root.run(f"echo '# mine' >>{CONFIG}; {install} {root.copy_in(packages(build_version.of_programs())[package])}")
+    check_upgrade(root, before)
+    assert old.count("flowstoned 0.1.0") == 2
+    assert running() == 2 * root.run("flowstoned --version") != old
+    root.run("echo again | flowstone produce orders; systemd-analyze verify flowstone.service flowstone@b.service")
+    assert root.run(READ) == "hello\nagain\n"

@@ -241,7 +241,7 @@ def fips(run: Run) -> None:
 
 def packages(run: Run) -> None:
     packaging = REPO / "packaging"
-    run.step(setup("kcat", "packages", "python", "promtool", *([] if IS_QUICK else ["package-tests", "machine", "fips"])))
+    run.step(setup("kcat", "packages", "python", "promtool", *([] if IS_QUICK else ["package-tests", "machine", "fips", "released"])))
     run.step(PROGRAMS)
     if not IS_QUICK:
         run.step(FIPS_PROGRAMS)
