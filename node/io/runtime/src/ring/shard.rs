@@ -30,6 +30,7 @@ const SUBMIT_DELAY_MAX: Duration = Duration::from_micros(100);
 
 /// After it has yielded its core, a shard keeps it for this many times as long as the others had it.
 const KEPT_PER_YIELDED: u32 = 8;
+const KEPT_MAX: Duration = Duration::from_millis(100);
 
 /// The longest sleep. It only prevents arithmetic overflow.
 const SLEEP_MAX: Duration = Duration::from_hours(1);
@@ -118,10 +119,10 @@ pub(crate) async fn give_way() {
     let (shard, began) = (shard(), now());
     if began >= shard.keeps_core_until.get() {
         std::thread::yield_now();
-        let ended = now();
-        shard.keeps_core_until.set(ended.after(ended.since(began) * KEPT_PER_YIELDED));
+        let kept = now().since(began) * KEPT_PER_YIELDED;
+        shard.keeps_core_until.set(now().after(kept.min(KEPT_MAX)));
     }
-    if began.since(shard.turn_began.get()) >= SUBMIT_DELAY_MAX {
+    if now().since(shard.turn_began.get()) >= SUBMIT_DELAY_MAX {
         crate::yield_now().await;
     }
 }

@@ -409,7 +409,7 @@ fn soak() {
 }
 
 #[test]
-fn sends_to_a_peer_on_this_host_are_not_paced() {
+fn connections_on_this_host_use_reno() {
     on_one_shard(|| async {
         let (client, server) = pair().await;
         let of_pair = |entry: std::io::Result<std::fs::DirEntry>| {
