@@ -155,6 +155,8 @@ def main():
         return
     rows = [row for row in ROWS if row.name in options.rows]
     bench.say(results.machine["line"])
+    if results.machine["congestion_control"].startswith("bbr"):
+        bench.say("Flowstone avoids BBR for local clients and Kafka does not, which favours Flowstone. benches/README.md says how to compare without BBR.")
     try:
         for row in rows:
             for number in range(min(bench.rounds, row.rounds_max)):
