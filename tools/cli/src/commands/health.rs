@@ -49,7 +49,7 @@ pub struct CanStop {
     /// The node ids of brokers or controllers that stop together
     #[arg(required_unless_present_any = ["config", "rack"], conflicts_with = "config")]
     id: Vec<i32>,
-    /// Also all nodes with this broker.rack. A dedicated controller has no rack, so give its id too
+    /// Also all nodes with this broker.rack, and the controllers on their hosts. Give the ids of its other controllers
     #[arg(long, conflicts_with = "config")]
     rack: Option<String>,
     /// The node's server.properties, in place of its id. Without -b, that node is asked
