@@ -24,7 +24,7 @@ cargo:
 
 build: cargo ## Builds flowstoned and flowstone, optimised, into the build directory.
 	@$(SETUP) base
-	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 10 minutes on two cores."
+	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 8 minutes on two cores."
 	$(VERSIONED) cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
 image: build ## Builds the container image, without a base image or a container engine, into the build directory.
