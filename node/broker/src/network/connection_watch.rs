@@ -2,7 +2,7 @@
 //! cache give up memory.
 
 use flowstone_base::life::Stage;
-use flowstone_runtime::{now, sleep};
+use flowstone_runtime::{buffers_grown, deadline, now};
 use flowstone_shard::network::open_connections::Handle;
 use flowstone_shard::shard::Shard;
 use std::rc::Rc;
@@ -21,7 +21,11 @@ pub async fn watch(shard: Rc<Shard>) {
     while shard.life.stage() < Stage::Stopping {
         let is_short = memory.do_requests_wait()
             || memory.response_budgets().iter().any(|it| it.headroom() < 0);
-        sleep(if is_short { LOOK_WHILE_SHORT } else { LOOK }).await;
+        let next = now().after(if is_short { LOOK_WHILE_SHORT } else { LOOK });
+        // A burst of requests for the partitions of other shards causes no commit here, which would evict records.
+        while deadline(next, buffers_grown()).await.is_some() {
+            shrink_cache(&shard);
+        }
         shrink_cache(&shard);
         let now = now();
         let idle_since = u64::try_from(idle).map(|ms| now.before(Duration::from_millis(ms)));

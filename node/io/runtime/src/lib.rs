@@ -59,8 +59,8 @@ pub use launch::{
 };
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{
-    Buffer, Memory, PAGE_BYTES, Recycling, fit_buffers, memory, pinned_bytes, set_memory_limit,
-    set_zero_copy, touch_memory,
+    Buffer, Memory, PAGE_BYTES, Recycling, buffers_grown, fit_buffers, memory, pinned_bytes,
+    set_memory_limit, set_zero_copy, touch_memory,
 };
 pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
 pub use ring::set_disks;

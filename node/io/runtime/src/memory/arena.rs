@@ -81,9 +81,14 @@ impl Arena {
         self.pages.taken() * PAGE_BYTES - self.at_hand_bytes
     }
 
+    /// Bytes that take memory.
+    pub fn resident(&self) -> usize {
+        self.resident_pages * PAGE_BYTES
+    }
+
     /// Resident bytes that are in no buffer.
     pub fn pooled(&self) -> usize {
-        self.resident_pages * PAGE_BYTES - self.used()
+        self.resident() - self.used()
     }
 
     /// Gives up to `bytes` of them back to the kernel, those first that would be reused last. Returns how many are missing.

@@ -26,6 +26,7 @@ mod region;
 use std::cell::RefCell;
 use std::io;
 use std::ptr::NonNull;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -33,6 +34,7 @@ use self::arena::{Arena, class_of};
 use self::cache::Cache;
 use self::chunks::Kind;
 use self::region::{HUGE_BYTES, Region};
+use crate::local::Notify;
 
 pub use self::buffer::Buffer;
 pub(crate) use self::cache::{Lent, Loan};
@@ -46,6 +48,9 @@ pub const PAGE_BYTES: usize = 4096;
 /// touched only if nothing else fits. With buffers from the allocator instead, three times their size stays
 /// resident.
 const GAPS_PART: usize = 2;
+
+/// [`buffers_grown`] returns when buffers have taken one in this many bytes of the shard's share from the kernel.
+const GROWTH_SHARE: usize = 32;
 
 /// The limit for all shards together, if [`set_memory_limit`] was not called.
 const MEMORY_BYTES_DEFAULT: usize = 64 << 20;
@@ -109,8 +114,9 @@ pub fn pinned_bytes() -> usize {
 /// Gives free memory of this shard back to the kernel if more than `resident_max` bytes are resident. Returns the bytes that are
 /// in use: in its buffers, or pinned. That is 0 in a simulation, whose shards have no memory of their own.
 pub fn fit_buffers(resident_max: usize) -> usize {
-    POOL.with_borrow_mut(|Pool { arena, cache, shard_count, shrunk_at, .. }| {
+    POOL.with_borrow_mut(|Pool { arena, cache, shard_count, shrunk_at, grown_bytes, .. }| {
         let Some(arena) = arena else { return 0 };
+        *grown_bytes = 0;
         arena.collect();
         let [used, pooled, pinned] = cache.as_ref().map_or([0; 3], |cache| {
             let it = cache.chunks();
@@ -127,6 +133,12 @@ pub fn fit_buffers(resident_max: usize) -> usize {
         }
         used
     })
+}
+
+/// Returns once this shard's buffers have taken much new memory since the last [`fit_buffers`]. Never returns in a simulation.
+/// Cancel-safe.
+pub async fn buffers_grown() {
+    POOL.with_borrow(|pool| Rc::clone(&pool.has_grown)).notified().await;
 }
 
 /// Has the kernel provide `bytes` of this shard's memory for records, on a thread beside the shard. The first records then
@@ -245,6 +257,9 @@ struct Pool {
     shard_count: usize,
     /// The excess and the free memory at the last look, in huge pages. While both stay, another look would free nothing.
     shrunk_at: [usize; 2],
+    /// New memory outside of the cache since the last look.
+    grown_bytes: usize,
+    has_grown: Rc<Notify>,
     counters: Arc<Counters>,
 }
 
@@ -252,7 +267,8 @@ impl Pool {
     fn new() -> Self {
         let counters = Arc::new(Counters::default());
         lock_all().push(Arc::clone(&counters));
-        Self { arena: None, cache: None, share: 0, shard_count: 1, shrunk_at: [0; 2], counters }
+        let (arena, cache, share, shrunk_at, grown_bytes, has_grown) = Default::default();
+        Self { arena, cache, share, shard_count: 1, shrunk_at, grown_bytes, has_grown, counters }
     }
 
     /// Finds a place for `bytes`, which are whole pages. Returns `None` if the allocator must provide it.
@@ -266,7 +282,13 @@ impl Pool {
             return Some((start, Home::Cache(Arc::clone(cache))));
         }
         let arena = self.arena.as_mut()?;
-        let first = arena.take(len, kind.is_some())?;
+        let before = arena.resident();
+        let first = arena.take(len, kind.is_some());
+        self.grown_bytes += if first.is_some() { arena.resident() - before } else { bytes };
+        if self.grown_bytes > self.share / GROWTH_SHARE {
+            self.has_grown.notify_all();
+        }
+        let first = first?;
         self.counters.pooled.store(arena.pooled() as i64, Relaxed);
         Some((arena.region.address_of(first), Home::Arena(Arc::clone(&arena.region))))
     }

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use crate::common::{on_one_shard, on_shards, poll_once};
 use flowstone_runtime::{
-    Mailbox, Plan, deadline, fs, give_way, launch, mailbox, now, offload, random_bytes, random_u64,
-    shard_count, shard_index, sleep, sleep_until, spawn, wall_clock, yield_now,
+    Buffer, Mailbox, Plan, buffers_grown, deadline, fit_buffers, fs, give_way, launch, mailbox,
+    now, offload, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until, spawn,
+    wall_clock, yield_now,
 };
 use flowstone_types::Instant;
 
@@ -280,6 +281,19 @@ fn long_work_that_gives_way_lets_other_tasks_run_between_its_steps() {
             std::thread::sleep(Duration::from_millis(1));
             give_way().await;
             assert_eq!(runs.load(SeqCst), step);
+        }
+    });
+}
+
+#[test]
+fn a_task_learns_when_buffers_take_new_memory_and_not_when_they_reuse_it() {
+    on_one_shard(|| async {
+        for is_new in [true, false] {
+            fit_buffers(usize::MAX);
+            let mut grown = pin!(buffers_grown());
+            assert!(poll_once(grown.as_mut()).await.is_none());
+            drop(Buffer::with_capacity(16 << 20));
+            assert_eq!(poll_once(grown.as_mut()).await.is_some(), is_new);
         }
     });
 }
