@@ -80,6 +80,15 @@ impl Node {
         set(0.0);
     }
 
+    /// Earlier commits make the journal and open the segment. So the stalled commit only writes to the journal.
+    async fn stall_journaled_commit(&self) {
+        for _ in 0..30 {
+            self.commit().await;
+            sleep(Duration::from_millis(100)).await;
+        }
+        self.stall(Self::commit).await;
+    }
+
     /// The tombstone state is stored before, so the first operation belongs to the pass itself.
     async fn stall_pass(&self) {
         self.store_tombstones().await;
@@ -194,7 +203,7 @@ fn a_flush_waits_for_a_flush() {
 
 #[test]
 fn a_deletion_waits_for_a_commit() {
-    check(async |it| it.stall(Node::commit).await, Node::delete);
+    check(Node::stall_journaled_commit, Node::delete);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::workload::TOPIC;
 
 /// How long a client waits for an answer before it takes another connection.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// How often each broker is asked for its leader epoch, since connections break at random.
 const METADATA_ATTEMPTS: u32 = 3;
 

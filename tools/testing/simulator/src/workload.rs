@@ -26,7 +26,7 @@ use flowstone_wire::{ErrorCode, string, topic_name};
 
 use crate::client::produce_request;
 use crate::consumers::Consumer;
-use crate::link::Link;
+use crate::link::{ANSWER_WITHIN, Link};
 use crate::records::Style;
 use flowstone_history::{Commits, PartitionHistory, RecordId, Retention, Violation};
 
@@ -293,7 +293,18 @@ impl Workload {
         loop {
             attempts += 1;
             self.with(partition, |history| batch.sending(history));
-            if let Some(response) = link.ask(8, &request).await {
+            let (asked, was_served) =
+                (now(), self.served.borrow().contains(&Client::Producer(number)));
+            let response = link.ask(8, &request).await;
+            // Its connection is not dead then.
+            if was_served && self.is_alone() && self.is_well_since(asked) {
+                let is_in_time = now().since(asked) < ANSWER_WITHIN;
+                assert!(
+                    is_in_time,
+                    "not served within {ANSWER_WITHIN:?}: a request of producer {number}"
+                );
+            }
+            if let Some(response) = response {
                 let answer = &response.responses[0].partition_responses[0];
                 match code(answer.error_code) {
                     ErrorCode::None => {

@@ -13,6 +13,7 @@ use flowstone_batch::Codec;
 use flowstone_broker::{Boot, Probe, Served};
 use flowstone_config::{Config, ShardPlacement};
 use flowstone_runtime::sim::{Control, MachineId, World};
+use flowstone_runtime::sleep;
 
 use crate::members::Members;
 use crate::nemesis::{Kinds, Victim};
@@ -30,6 +31,8 @@ const PORT: u16 = 9092;
 const MEMORY_BYTES: u64 = 16 << 20;
 /// Of a record's value: five of them are a batch of almost `max.message.bytes`.
 const LARGE_BYTES: usize = 180_000;
+/// How long the load continues after the faults. Each request must then be answered.
+const HEALTHY_FOR: Duration = Duration::from_millis(300);
 /// How long clients and daemon may take to finish once everything is mended.
 const FINISHES_WITHIN: Duration = Duration::from_mins(10);
 
@@ -92,6 +95,7 @@ pub fn play(world: &World) -> Stats {
         let mut stats = victim.torment(ROUNDS, kinds).await;
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
         workload.all_are_served().await;
+        sleep(HEALTHY_FOR).await;
         workload.stop().await;
         if topics_pass {
             stats.topics = u64::from(passing.stop().await);

@@ -1,9 +1,12 @@
 //! The dead-letter topic of the group.
 
+use std::time::Duration;
+
 use flowstone_batch::Record;
+use flowstone_runtime::sleep;
 use flowstone_wire::messages::UpdateFeaturesRequest;
 use flowstone_wire::messages::update_features_request::FeatureUpdateKey;
-use flowstone_wire::string;
+use flowstone_wire::{ErrorCode, string};
 
 use super::ledger::Place;
 use crate::scenarios::transactions::brokers::Brokers;
@@ -19,7 +22,10 @@ pub async fn prepare(brokers: &mut Brokers) -> [(&'static str, &'static str); 2]
     let level =
         FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
     let request = UpdateFeaturesRequest::default().with_feature_updates(vec![level]);
-    brokers.ask((2, 0), &request, |it| it.error_code).await.expect("all nodes support the level");
+    while let Err(code) = brokers.ask((2, 0), &request, |it| it.error_code).await {
+        assert_eq!(code, ErrorCode::InvalidUpdateVersion, "a controller has not registered yet");
+        sleep(Duration::from_millis(100)).await;
+    }
     [
         ("errors.deadletterqueue.topic.name", TOPIC),
         ("errors.deadletterqueue.copy.record.enable", "true"),

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_runtime::sleep;
+use flowstone_runtime::{deadline, now, sleep};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
@@ -41,6 +41,9 @@ const RETRIED: [ErrorCode; 14] = [
     ErrorCode::KafkaStorageError,
     ErrorCode::UnstableOffsetCommit,
 ];
+
+/// After the faults, each transaction has ended or timed out within this time.
+pub const OPEN_MAX: Duration = Duration::from_mins(2);
 
 /// What a producer knows of a partition.
 #[derive(Clone, Copy, Default)]
@@ -229,6 +232,8 @@ impl Brokers {
             0 => it.topics[0].partitions[0].error_code,
             code => code,
         });
-        response.await.expect("offsets are served").topics[0].partitions[0].committed_offset
+        let response = deadline(now().after(OPEN_MAX), response).await;
+        let response = response.expect("a transaction stays open in the offsets of a group");
+        response.expect("offsets are served").topics[0].partitions[0].committed_offset
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flowstone_batch::{ControlType, Limits, Record, batches, records};
-use flowstone_runtime::sleep;
+use flowstone_runtime::{now, sleep};
 
-use super::brokers::Brokers;
+use super::brokers::{Brokers, OPEN_MAX};
 use crate::client::fetch_request;
 
 /// A few batches, so that responses end inside of transactions.
@@ -43,12 +43,17 @@ impl Consumer {
 
     /// Reads until no transaction is open. A new leader's high watermark may be behind for a moment.
     pub async fn read_to_end(&mut self) {
-        let mut quiet = 0;
+        let (mut quiet, mut moved) = (0, now());
         while quiet < 10 {
             let before = self.offset;
             quiet = if self.fetch(Source::Leader).await == before { quiet + 1 } else { 0 };
             if self.offset == before {
+                let (topic, partition) = (self.topic, self.partition);
+                let is_stuck = now().since(moved) > OPEN_MAX;
+                assert!(!is_stuck, "a transaction stays open at {before} of {topic}-{partition}");
                 sleep(Duration::from_millis(500)).await;
+            } else {
+                moved = now();
             }
         }
     }
