@@ -30,7 +30,8 @@ func report(err error) {
 }
 
 func client(options ...kgo.Opt) *kgo.Client {
-	made, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(os.Args[1], ",")...),
+	// The proxy accepts connections for a killed broker too, and then closes them.
+	made, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(os.Args[1], ",")...), kgo.AlwaysRetryEOF(),
 		kgo.MetadataMaxAge(15*time.Second), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 	report(err)
 	return made
