@@ -278,7 +278,7 @@ def transaction_hangs(scene):
 
 @contextmanager
 def transactional_ids_pile_up(scene):
-    Producer({"bootstrap.servers": scene.node.broker, "transactional.id": "first", "log_level": 0}).init_transactions()
+    Producer({"bootstrap.servers": scene.node.broker, "transactional.id": "first", "transaction.timeout.ms": 30_000, "log_level": 0}).init_transactions()
     limit = until(lambda: scene.prometheus.shown('flowstone_coordinator_memory_limit_bytes{kind="transactions"}'))[0]["value"][1]
     with wire.Connection(int(scene.node.broker.rsplit(":", 1)[1]), 60) as connection:
         for number in range(int(0.7 * float(limit)) // 30_000):
