@@ -1,15 +1,13 @@
 //! The objects in `golden/` were written by Aiven's plugin, commit 8fb15816, with the classes of Kafka 4.4 (`Upload.java`).
 //! The keys there are for tests only.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flowstone_segments::{
     Decoder, Encoder, Encoding, FormatError, Indexes, Keyring, KeyringError, Manifest, Object,
     Part, RsaKeyError, RsaKeyPair, SegmentId, StartMarker, names,
 };
 use flowstone_types::{LeaderEpoch, Offset, PartitionId, Uuid};
-use openssl::pkey::PKey;
-use openssl::rsa::Rsa;
-use openssl::symm::Cipher;
 use std::ops::Range;
 
 const KINDS: [&str; 4] = ["plain", "zstd", "aes", "zstd-aes"];
@@ -145,9 +143,14 @@ fn a_rotation_keeps_old_segments_readable() {
 
 #[test]
 fn key_files_are_read_as_people_save_them() {
-    let key =
-        PKey::private_key_from_pem(PRIVATE.replace("TEST KEY", "PRIVATE KEY").as_bytes()).unwrap();
-    let rsa = key.rsa().unwrap();
+    let pem = |name: &str| -> Vec<u8> {
+        let path = format!("{}/tests/golden/keys/{name}.pem", env!("CARGO_MANIFEST_DIR"));
+        std::fs::read_to_string(path).unwrap().replace("TEST KEY", "PRIVATE KEY").into()
+    };
+    let der = |pem: &[u8]| {
+        let lines = str::from_utf8(pem).unwrap().lines().filter(|line| !line.starts_with('-'));
+        BASE64_STANDARD.decode(lines.collect::<String>()).unwrap()
+    };
     let saved = |text: &str| -> [Vec<u8>; 4] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let wide = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -158,28 +161,22 @@ fn key_files_are_read_as_people_save_them() {
             format!("Key: x\n{PUBLIC}{PRIVATE}").into(),
         ]
     };
-    let privates = [rsa.private_key_to_pem(), rsa.private_key_to_der(), key.private_key_to_pkcs8()];
-    let publics =
-        [rsa.public_key_to_pem_pkcs1(), rsa.public_key_to_der_pkcs1(), rsa.public_key_to_der()];
-    let converted = privates.map(Result::unwrap).into_iter().zip(publics.map(Result::unwrap));
+    let converted = [
+        (pem("pkcs1"), pem("pkcs1-public")),
+        (der(&pem("pkcs1")), der(&pem("pkcs1-public"))),
+        (der(PRIVATE.as_bytes()), der(PUBLIC.as_bytes())),
+    ];
     let error = |private: &[u8], public: &[u8]| RsaKeyPair::parse(private, Some(public)).err();
     for (private, public) in saved(PRIVATE).into_iter().zip(saved(PUBLIC)).chain(converted) {
         assert_eq!(error(&private, &public), None, "{}", String::from_utf8_lossy(&private));
     }
     assert_eq!(error(OTHER.as_bytes(), OTHER.as_bytes()), None, "a certificate");
 
-    let cipher = Cipher::aes_256_cbc();
     for (private, wanted) in [
-        (
-            key.private_key_to_pem_pkcs8_passphrase(cipher, b"secret").unwrap(),
-            RsaKeyError::Encrypted,
-        ),
-        (rsa.private_key_to_pem_passphrase(cipher, b"secret").unwrap(), RsaKeyError::Encrypted),
-        (Rsa::generate(1024).unwrap().private_key_to_pem().unwrap(), RsaKeyError::Unsupported),
-        (
-            PKey::generate_ed25519().unwrap().private_key_to_pkcs8().unwrap(),
-            RsaKeyError::Unsupported,
-        ),
+        (pem("encrypted-pkcs8"), RsaKeyError::Encrypted),
+        (pem("encrypted-pkcs1"), RsaKeyError::Encrypted),
+        (pem("short"), RsaKeyError::Unsupported),
+        (der(&pem("ed25519")), RsaKeyError::Unsupported),
         (OTHER.into(), RsaKeyError::OtherPublicKey),
         (PUBLIC.into(), RsaKeyError::NoPrivateKey),
         (PRIVATE[..900].into(), RsaKeyError::NoPrivateKey),
