@@ -15,6 +15,8 @@ use crate::scenarios::transactions::consumer::Consumer;
 const TOPIC: &str = "dlq.t";
 /// Fewer than the source has, so that two leaders write to one of them.
 const PARTITIONS: i32 = 2;
+/// Ten minutes of simulated time.
+const REGISTRATION_TRIES_MAX: u32 = 6_000;
 
 /// Creates the topic. Returns the configs for the group.
 pub async fn prepare(brokers: &mut Brokers) -> [(&'static str, &'static str); 2] {
@@ -22,8 +24,10 @@ pub async fn prepare(brokers: &mut Brokers) -> [(&'static str, &'static str); 2]
     let level =
         FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
     let request = UpdateFeaturesRequest::default().with_feature_updates(vec![level]);
+    let mut tries = 1..REGISTRATION_TRIES_MAX;
     while let Err(code) = brokers.ask((2, 0), &request, |it| it.error_code).await {
         assert_eq!(code, ErrorCode::InvalidUpdateVersion, "a controller has not registered yet");
+        assert!(tries.next().is_some(), "a controller does not register");
         sleep(Duration::from_millis(100)).await;
     }
     [
