@@ -1,7 +1,5 @@
 """Rows that are measured on one running broker: a load until three windows agree, then a measured window."""
 
-import time
-
 import measure
 from clients import DEFAULT_BATCHES, MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, whole_run
 from jit import Compilers
@@ -11,7 +9,6 @@ WINDOW_SECONDS = 1.5
 TOOL_RUNS_MAX, TOOL_RUNS_AGREE = 5, 0.1
 WARM_UP_BYTES_MAX = 20e9  # So that no disk is filled by a broker that never settles.
 WINDOWS_THAT_AGREE = 3  # Two agree by chance while a JVM still compiles.
-GROWTH_BYTES_MAX = 16 << 20  # Of resident memory in a window. A broker that grows faster still fills its cache for the first time.
 
 
 class Load:
@@ -109,16 +106,14 @@ def run(bench, row, side, broker, topic):
         warm, is_warm, compilers = [], False, Compilers(broker.pids, WINDOWS_THAT_AGREE, bench.compile_seconds_max)
         windows_left = bench.warm_windows_max
         while not is_warm and (windows_left > 0 or compilers.are_awaited()):
-            resident = measure.resident(broker.pids)[0]
             warm.append(window(bench, broker, clients, WINDOW_SECONDS))
-            grows = measure.resident(broker.pids)[0] - resident > GROWTH_BYTES_MAX and time.monotonic() < compilers.until
-            windows_left -= not grows
+            windows_left -= 1
             compilers.look()
             last = [figures(one)[row.cost.key] for one in warm[-WINDOWS_THAT_AGREE:]]
             bench.progress(f"warming up, {last[-1]:.2f} {row.cost.title}")
             if load.writes and sum(one["counts"]["bytes"] for one in warm) > WARM_UP_BYTES_MAX:
                 break
-            is_warm = len(last) == WINDOWS_THAT_AGREE and max(last) <= min(last) * (1 + row.agree) and not compilers.are_busy() and not grows
+            is_warm = len(last) == WINDOWS_THAT_AGREE and max(last) <= min(last) * (1 + row.agree) and not compilers.are_busy()
         bench.progress("measuring")
         seconds = row.seconds or bench.seconds
         spent = window(bench, broker, clients, seconds / 2 if bench.is_quick and row.seconds else seconds)
