@@ -109,7 +109,8 @@ pub(super) async fn remove_all(
     remove(&log.path(), &others).await?;
     remove_last_segment(log, holding).await?;
     remove(&log.path(), &last).await?;
-    log.note_offsets(start.min(anew), anew, anew);
+    // The high watermark does not rise here. It is written first, and a crash may then leave the log at its old start.
+    log.note_offsets(start.min(anew), anew, start.min(anew));
     dir.checkpoint().await?;
     log.shard.forget_log(log.id);
     if let Some((part, producers)) = history {

@@ -225,6 +225,32 @@ fn a_log_begins_anew_anywhere() {
     }
 }
 
+#[test]
+fn a_crash_before_the_new_start_is_stored_commits_no_later_record() {
+    let folder = Folder::new("anew-crash");
+    live(&folder, async |path| {
+        let (_dir, store) = store_in(&path).await;
+        let (log, _ear) = open(&store, LogConfig::default()).await;
+        log.start_at(Offset(1_000), Offset(1_000)).await.unwrap();
+        // The checkpoint of the high watermarks is written before these two.
+        for later in ["log-start-offset-checkpoint", "topic-0/00000000000000001000.log"] {
+            std::fs::remove_file(path.join(later)).unwrap();
+        }
+    });
+    live(&folder, async |path| {
+        let (_dir, store) = store_in(&path).await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
+        log.set_high_watermark(Offset::ZERO);
+        fill(&log, 0..5, 1);
+        ear.until_durable(5).await;
+    });
+    live(&folder, async |path| {
+        let (_dir, store) = store_in(&path).await;
+        let (log, _ear) = open(&store, LogConfig::default()).await;
+        assert_eq!((log.stored_high_watermark(), log.log_end()), (Offset::ZERO, Offset(5)));
+    });
+}
+
 /// The leader's log starts at offset 2, and compaction has removed the records of epoch 2 up to offset 7.
 #[test]
 fn the_first_epoch_begins_at_the_log_start_after_a_crash() {
