@@ -65,7 +65,7 @@ pub struct Plan {
     pub salvaged_records: usize,
     /// The voters.
     pub voters: Vec<NodeId>,
-    /// The nodes that need the snapshot before their start: the voters, and the nodes with a damaged metadata log.
+    /// The nodes that need the snapshot before their start: the voters, and the nodes whose metadata log is damaged or has an unreadable end.
     pub nodes: Vec<NodeId>,
     /// The leader epoch of all partitions.
     pub leader_epoch: LeaderEpoch,
@@ -155,7 +155,9 @@ pub fn plan(
     let mut id = SnapshotId { end: Offset(counters.offset), epoch: counters.quorum_epoch };
     let snapshot = snapshot(&image, id, (kraft_version, &voters), *time)?;
     id.end = id.end.plus((checksum(&snapshot) % CHECKSUM_OFFSETS).into());
-    let targets = nodes.iter().filter(|it| it.metadata.is_damaged || voter_ids.contains(&it.id()));
+    // A node also refuses to start with damage that its last snapshot covers.
+    let is_unreadable = |it: &NodeState| it.metadata.is_damaged || it.metadata.has_unreadable_end;
+    let targets = nodes.iter().filter(|it| is_unreadable(it) || voter_ids.contains(&it.id()));
     Ok(Plan {
         nodes: targets.map(|node| node.id()).collect(),
         latest_node: sources.latest_node,

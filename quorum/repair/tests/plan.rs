@@ -707,3 +707,11 @@ fn kept_logs_do_not_come_back_if_the_last_metadata_batch_is_lost() {
     let image = image_of(&flowstone_repair::plan(None, &nodes, &choices).unwrap());
     assert_eq!((image.topics.len(), image.kept.undeletable(T).is_some()), (0, true));
 }
+
+#[test]
+fn a_broker_whose_snapshot_covers_the_damage_gets_the_repair() {
+    let (mut nodes, whole) = (nodes(), metadata(&cluster(&[4, 5], &[4, 5], 3), 1, 10));
+    nodes[1].metadata = whole.clone();
+    nodes[2].metadata = Metadata { has_unreadable_end: true, ..whole };
+    assert_eq!(plan(None, &nodes, &[]).unwrap().nodes, ids(&[1, 5]));
+}

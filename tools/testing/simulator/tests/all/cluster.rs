@@ -1,7 +1,7 @@
 //! A few seeds of the cluster scenario: several daemons under faults, in `cargo test`.
 
 use flowstone_runtime::sim::World;
-use flowstone_simulator::scenarios::cluster::{play, races, repair};
+use flowstone_simulator::scenarios::cluster::{play, races, repair, repair_changes};
 use flowstone_simulator::scenarios::{groups, loss, share_group, transactions};
 use std::time::Duration;
 
@@ -98,4 +98,9 @@ fn a_leader_accepts_the_batch_that_its_predecessor_finds_out_of_order() {
 #[test]
 fn a_group_at_rest_stays_the_same_through_a_crash() {
     pass_each(groups::play, &[2_974_326_839, 2_974_329_179, 2_974_327_258]);
+}
+
+#[test]
+fn a_repair_reaches_the_brokers_whose_snapshots_cover_their_damage() {
+    pass_each(repair_changes::play, &[57]);
 }
