@@ -2,7 +2,8 @@
 //! A transaction marker among them would let the producer's next marker decide the transaction.
 //!
 //! Compaction keeps both for `delete.retention.ms`. A partition that may be further behind passes missing offsets only
-//! after a comparison of its keys with the source's.
+//! after a comparison of its keys with the source's. The tombstones and markers that the comparison has seen may expire at any
+//! moment, so they must still be there when they are fetched.
 
 use std::rc::Rc;
 
@@ -18,12 +19,15 @@ use flowstone_wire::topic_name;
 use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::keys::View;
 use crate::lane::resume::LATEST;
 use crate::reader::{Reader, end_of, offset_of};
 use crate::state::{Route, Shared};
 
 /// A comparison counts for at least this long, so that a partition with short-lived tombstones makes progress.
 const COMPARED_FOR_MS: i64 = 60_000;
+/// The batches that a comparison remembers: 4 MiB. The offsets after them need another comparison.
+const EXPIRING_BATCHES_MAX: usize = 1 << 18;
 
 /// What is known about the tombstones of one partition. Times are in ms since 1970.
 #[derive(Default)]
@@ -33,11 +37,19 @@ pub struct Tombstones {
     /// Whether the copy is compacted.
     pub is_copy_compacted: bool,
     /// When the copy last had all records of the source, or none.
-    pub complete_ms: Option<i64>,
-    /// The source's end offset at the last comparison, and the time.
-    compared: Option<(i64, i64)>,
+    complete_ms: Option<i64>,
+    compared: Option<Comparison>,
     /// What a comparison has found. The partition stays stopped.
     pub refusal: Option<String>,
+}
+
+/// A comparison that has found no lost key.
+struct Comparison {
+    at_ms: i64,
+    /// It covers the source's offsets below this one.
+    end: i64,
+    /// The end and the record count of each batch there that is not copied yet, and has a tombstone or a marker that can expire.
+    expiring: Vec<(i64, i32)>,
 }
 
 impl Tombstones {
@@ -47,12 +59,24 @@ impl Tombstones {
         if self.complete_ms.is_some_and(|at| now_ms - at < retention_ms) {
             return false;
         }
-        let compared =
-            self.compared.filter(|(_, at)| now_ms - at < retention_ms.max(COMPARED_FOR_MS));
-        let mut next = compared.map_or(from, |(end, _)| end.max(from));
-        batches(fetched)
-            .map_while(Result::ok)
-            .any(|(_, header, _)| lacks_offsets(&header, &mut next))
+        let compared = self
+            .compared
+            .as_ref()
+            .filter(|it| now_ms - it.at_ms < retention_ms.max(COMPARED_FOR_MS));
+        let (mut next, expiring) =
+            compared.map_or((from, &[][..]), |it| (it.end.max(from), &it.expiring));
+        let mut expiring =
+            expiring[expiring.partition_point(|it| it.0 <= from)..].iter().peekable();
+        batches(fetched).map_while(Result::ok).any(|(_, header, _)| {
+            let expected = expiring.next_if(|it| it.0 <= end_of(&header));
+            expected.is_some_and(|it| *it != (end_of(&header), header.count))
+                || lacks_offsets(&header, &mut next)
+        })
+    }
+
+    /// Notes that the copy has all records of the source, or none.
+    pub fn complete_at(&mut self, now_ms: i64) {
+        (self.complete_ms, self.compared) = (Some(now_ms), None);
     }
 }
 
@@ -75,9 +99,7 @@ impl<N: Network + Clone> Flow<N> {
                 let compared = self.compare_at_gap(&shared).await;
                 let partition = &mut *shared.borrow_mut();
                 match compared {
-                    Ok(Ok(end)) => {
-                        partition.tombstones.compared = Some((end, self.host.wall_clock().0));
-                    }
+                    Ok(Ok(compared)) => partition.tombstones.compared = Some(compared),
                     Ok(Err(why)) => partition.tombstones.refusal = Some(why),
                     Err(error) => self.fail(partition, &error),
                 }
@@ -86,11 +108,15 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// The source's offset up to which the partition may pass missing offsets, or why it must stop.
-    async fn compare_at_gap(&self, shared: &Shared) -> Result<Result<i64, String>, Error> {
+    /// Which missing offsets the partition may pass, or why it must stop.
+    async fn compare_at_gap(&self, shared: &Shared) -> Result<Result<Comparison, String>, Error> {
         let (route, index) = (Rc::clone(&shared.borrow().route), shared.borrow().index);
         let (mut source, mut target) = self.clients();
         let end = offset_of(&mut source, &route.source, index, LATEST).await?;
+        let from = shared.borrow().copied.unwrap_or_else(|| shared.borrow().read).offset;
+        // Before the keys are compared: what expires meanwhile is then noticed by the comparison or by a fetch.
+        let (expiring, end) =
+            self.expiring(Reader::new(&mut source, &route.source, index).seek(from), end).await?;
         if self.config.mode == Mode::Exact {
             self.abort_at_gap(&route, index).await?;
         }
@@ -113,7 +139,27 @@ impl<N: Network + Clone> Flow<N> {
                 self.log(format_args!("warning: deleted keys stay in the copy: {why}"));
             }
         }
-        Ok(Ok(end))
+        Ok(Ok(Comparison { at_ms: self.host.wall_clock().0, end, expiring }))
+    }
+
+    /// The batches below `end` for [`Comparison::expiring`], and the offset up to which the list is complete.
+    async fn expiring(
+        &self,
+        source: &mut Reader<'_, N>,
+        end: i64,
+    ) -> Result<(Vec<(i64, i32)>, i64), Error> {
+        let mut all = Vec::new();
+        while let Some(batch) = source.next().await?.filter(|it| it.0.base_offset.0 < end) {
+            // A broker may leave an empty batch out of a response.
+            let mut expires = batch.0.count > 0 && batch.0.attributes.has_delete_horizon();
+            self.each_key(source, &batch, View::Stored, |_, it| expires |= it.value.is_none())
+                .await?;
+            if expires && all.len() == EXPIRING_BATCHES_MAX {
+                return Ok((all, batch.0.base_offset.0));
+            }
+            all.extend(expires.then_some((end_of(&batch.0), batch.0.count)));
+        }
+        Ok((all, end))
     }
 
     /// Aborts the open transactions of a mirror topic whose markers the source may have removed. The abort markers take
@@ -194,4 +240,34 @@ async fn open_transactions(
         open.extend(it.active_producers.into_iter().filter(|it| it.current_txn_start_offset >= 0));
     }
     Ok(open)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_types::Timestamp;
+
+    fn fetched(offsets: &[i64]) -> Vec<u8> {
+        let batch = |offset: &i64| {
+            let mut batch = BatchBuilder::new(Offset(*offset));
+            batch.push(Timestamp(0), Some(b"key"), None, &[]);
+            batch.build()
+        };
+        offsets.iter().flat_map(batch).collect()
+    }
+
+    #[test]
+    fn a_tombstone_that_expires_after_the_comparison_is_noticed() {
+        let may_be_missing = |count, offsets: &[i64], from| {
+            let compared = Some(Comparison { at_ms: 0, end: 10, expiring: vec![(6, count)] });
+            let known = Tombstones { retention_ms: Some(1_000), compared, ..Tombstones::default() };
+            known.may_be_missing(&fetched(offsets), from, 1)
+        };
+        assert!(!may_be_missing(1, &[3, 5, 9], 1), "only values are gone");
+        assert!(may_be_missing(1, &[3, 9], 1), "its batch is gone");
+        assert!(may_be_missing(2, &[3, 5, 9], 1), "its batch has fewer records");
+        assert!(!may_be_missing(1, &[3], 1), "it is not fetched yet");
+        assert!(!may_be_missing(1, &[9], 6), "it is copied");
+        assert!(may_be_missing(1, &[9, 11], 6), "the comparison has not seen offset 10");
+    }
 }

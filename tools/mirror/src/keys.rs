@@ -180,7 +180,7 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// Visits the records with a key in the batch that was read last, with the hash of that key.
-    async fn each_key(
+    pub(crate) async fn each_key(
         &self,
         reader: &Reader<'_, N>,
         batch: &Batch,

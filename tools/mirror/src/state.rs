@@ -268,7 +268,7 @@ impl Partition {
         self.lag.source_end = Some((end, now_ms));
         if self.copied.is_some_and(|copied| copied.offset >= end) {
             self.lag.complete_ms = Some(now_ms);
-            self.tombstones.complete_ms = Some(now_ms);
+            self.tombstones.complete_at(now_ms);
         }
     }
 

@@ -151,7 +151,7 @@ impl<N: Network + Clone> Flow<N> {
             return Err(Error::Invalid(why.clone()));
         }
         if from.offset == 0 {
-            partition.tombstones.complete_ms = Some(now.0);
+            partition.tombstones.complete_at(now.0);
         } else if partition.tombstones.may_be_missing(&records, from.offset, now.0) {
             partition.pause(self.now(), std::time::Duration::ZERO);
             self.change(|state| state.at_gaps.insert(partition.name()));
