@@ -3,7 +3,9 @@
 import json
 import os
 import shutil
+import tempfile
 import time
+from pathlib import Path
 
 import pytest
 from harness import s3, wire
@@ -246,9 +248,16 @@ def test_uploads_begin_at_once_keep_the_quota_and_leave_an_idle_store_alone(new_
     assert 0 < broker.log.read_text().count("listed remote segments") == listings < 50
 
 
+@pytest.fixture
+def large_store(tmp_path):
+    """In memory, if there is room. A file system with `discard` takes ten minutes to delete 300,000 files."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 2048 * MIB else tmp_path) as folder:
+        yield Directory(Path(folder) / "store")
+
+
 @pytest.mark.timing
-def test_a_start_with_100_000_segments_in_one_partition_serves_any_of_them_within_two_seconds(new_broker, store, request):
-    request.addfinalizer(lambda: shutil.rmtree(store.root))
+def test_a_start_with_100_000_segments_in_one_partition_serves_any_of_them_within_two_seconds(large_store, new_broker):
+    store = large_store
     broker, count = new_broker(settings=store.settings).start(), 100_000
     topic, home = Topic(broker, store), broker.data / "t-0"
     topic.write(broker, 2)
