@@ -82,6 +82,8 @@ fn read(frame: Bytes) {
     }
     let written = request.encode().expect("what was read can be written");
     let again = decode(written.clone());
-    assert_eq!(again.as_ref(), Ok(&request), "it was written as {written:?}");
+    // A quota can be NaN, which equals no number.
+    let is_same = |again: &_| *again == request || format!("{again:?}") == format!("{request:?}");
+    assert!(again.as_ref().is_ok_and(is_same), "{request:?} was written as {written:?}: {again:?}");
     assert_eq!(request.encode().as_ref(), Ok(&written));
 }
