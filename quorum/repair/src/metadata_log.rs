@@ -98,7 +98,7 @@ pub fn read(
     let mut has_unreadable_end = false;
     for segment in segments_from(&segments, prefix.id.end) {
         // Damage in a part that the snapshot covers does not matter. Other damage leaves a gap before the next segment.
-        let mut last = prefix.id.end;
+        let mut last = segment.base;
         let end = dir.each_batch(*segment, |header, batch| {
             let id = SnapshotId { end: header.last_offset().plus(1), epoch: header.leader_epoch };
             last = id.end;
@@ -111,7 +111,7 @@ pub fn read(
             }
             Ok::<_, InspectError>(())
         })?;
-        has_unreadable_end = end != End::Clean || last > prefix.id.end;
+        has_unreadable_end = end != End::Clean || last > prefix.id.end || last < flushed;
     }
     let known = ids.last().map_or(flushed, |newest| newest.end.max(flushed));
     let is_damaged = prefix.id.end < known;

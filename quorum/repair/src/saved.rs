@@ -104,7 +104,7 @@ schema! {
         deleted_topics: Vec<Uuid> [tag(1)],
         /// The last registration of each broker that is in the log.
         registrations: Vec<Registration> [tag(2)],
-        /// Whether unreadable bytes follow the last batch. After a crash, they are a torn write or a damaged committed batch.
+        /// Whether unreadable bytes follow the last batch, or flushed batches are missing there. After a crash, they are a torn write or a damaged committed batch.
         has_unreadable_end: bool [tag(3)],
     }
 
