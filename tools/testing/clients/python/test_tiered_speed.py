@@ -27,6 +27,10 @@ from harness.until import until
 pytestmark = [pytest.mark.timing, pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")]
 
 DELAY, SECONDS = 0.03, 3
+# The p99 of one round is its 15 slowest requests, and varies by a factor of two.
+ROUNDS = 5
+# What was read ahead for a consumer that has gone fills the cache for so long. An earlier replay would be slow, and delay nobody.
+AHEAD_KEPT_SECONDS = 10
 # The topic lasts for one replay, and is 48 times as large as the broker's memory for it.
 SEGMENTS, SEGMENT_MIB, MEMORY = 48, 64, {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2"}
 
@@ -156,11 +160,15 @@ def test_a_replay_is_about_as_fast_as_bare_gets_and_delays_nobody(store, new_bro
 
     bare, rate = {connections: bare_rate(port, paths, connections) for connections in (8, 32)}, replay()
     os.sync()
-    idle, with_gets, with_replay = map(p99_beside, [lambda: None, lambda: bare_rate(port, paths, 32, SECONDS + 0.5), replay])
+    rounds = []
+    for _ in range(ROUNDS):
+        time.sleep(AHEAD_KEPT_SECONDS - 2 * SECONDS)
+        rounds.append([p99_beside(load) for load in (lambda: None, lambda: bare_rate(port, paths, 32, SECONDS + 0.5), replay)])
+    idle, with_gets, with_replay = map(statistics.median, zip(*rounds, strict=True))
     waits = [(local_wait({}), local_wait({("old", 0): offset})) for offset in range(0, tiered, 64)]
     alone, together = (statistics.quantiles(it, n=10)[-1] for it in zip(*waits, strict=True))
     print(f"\nMB/s: 8 bare GETs {bare[8]:.0f}, 32 bare GETs {bare[32]:.0f}, one consumer {rate:.0f}")
-    print(f"p99 of a producer in ms: alone {idle:.2f}, beside 32 bare GETs {with_gets:.2f}, beside the replay {with_replay:.2f}")
+    print(f"p99 of a producer in ms: alone {idle:.2f}, beside 32 bare GETs {with_gets:.2f}, beside the replay {with_replay:.2f}; the rounds: {rounds}")
     print(f"p90 of a local fetch in ms: alone {alone:.2f}, with a remote partition {together:.2f}")
     # The store and the clients share this machine, so bare GETs delay the producer too.
     assert (rate >= 0.8 * bare[32], with_replay <= 1.25 * max(idle, with_gets), together < alone + 5) == (True, True, True)
