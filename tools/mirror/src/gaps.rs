@@ -23,6 +23,7 @@ use crate::keys::View;
 use crate::lane::resume::LATEST;
 use crate::reader::{Reader, end_of, offset_of};
 use crate::state::{Route, Shared};
+use crate::unstable::Unstable;
 
 /// A comparison counts for at least this long, so that a partition with short-lived tombstones makes progress.
 const COMPARED_FOR_MS: i64 = 60_000;
@@ -95,7 +96,12 @@ impl<N: Network + Clone> Flow<N> {
             let name = self.state.borrow().at_gaps.first().cloned().expect("there is one");
             let shared = self.state.borrow().partitions.get(&name).cloned();
             if let Some(shared) = shared {
-                self.until(|_| shared.borrow().writes == 0).await;
+                // The comparison sees only the committed records of the copy.
+                let target = shared.borrow().target_name();
+                self.until(|state| {
+                    shared.borrow().writes == 0 && !state.transaction.added.contains(&target)
+                })
+                .await;
                 let compared = self.compare_at_gap(&shared).await;
                 let partition = &mut *shared.borrow_mut();
                 match compared {
@@ -121,10 +127,17 @@ impl<N: Network + Clone> Flow<N> {
             self.abort_at_gap(&route, index).await?;
         }
         if shared.borrow().tombstones.is_copy_compacted {
+            let open = match self.config.mode {
+                Mode::Exact => open_transactions(&mut target, (&route.target, index)).await?,
+                Mode::Copy => Vec::new(),
+            };
             let mut pair = Pair(
                 Reader::new(&mut source, &route.source, index),
                 Reader::new(&mut target, &route.target, index),
             );
+            if let Some(stable) = open.iter().map(|it| it.current_txn_start_offset).min() {
+                pair.1.unstable = Some(Unstable::read(&mut pair, stable).await?);
+            }
             if let Some(offset) = self.deleted_key(&mut pair, (&route, index), None).await? {
                 let why = format!(
                     "the source has deleted the key at offset {offset} of {}-{index}, and delete.retention.ms has removed the tombstone before it was copied",

@@ -93,7 +93,9 @@ impl<N: Network + Clone> Flow<N> {
             let mut offsets: Vec<_> =
                 values.iter().filter(|_| is_exact).map(|(hash, at)| (*at, *hash)).collect();
             offsets.sort_unstable();
-            source.seek(0);
+            // An aborted record does not keep a key, unless the copy takes aborted records for committed ones.
+            source.seek(0).isolation =
+                if is_exact { IsolationLevel::ReadCommitted } else { self.config.isolation };
             while !values.is_empty()
                 && let Some(batch) = source.next().await?
             {
@@ -108,8 +110,10 @@ impl<N: Network + Clone> Flow<N> {
                     .await?;
                 }
             }
-            let start = source.start().await?;
-            if let Some(offset) = values.into_values().filter(|offset| *offset >= start).min() {
+            source.isolation = IsolationLevel::ReadUncommitted;
+            // The source removes nothing from its last stable offset on.
+            let removable = source.start().await?..if is_exact { source.end() } else { i64::MAX };
+            if let Some(offset) = values.into_values().filter(|it| removable.contains(it)).min() {
                 return Ok(Some(offset));
             }
         }

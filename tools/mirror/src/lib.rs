@@ -12,7 +12,7 @@
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
 //! | `groups/`, `acls.rs`, `heartbeats.rs` | group offsets, checkpoints, ACLs and heartbeats |
-//! | `gaps.rs`, `keys.rs` | look for lost tombstones and markers where the source has removed offsets |
+//! | `gaps.rs`, `keys.rs`, `unstable.rs` | look for lost tombstones and markers where the source has removed offsets |
 //! | `lag.rs` | measures the lag, also while the target cannot be reached |
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
@@ -51,6 +51,7 @@ mod topic_configs;
 mod topics;
 mod transaction;
 mod translation;
+mod unstable;
 pub mod verify;
 
 pub use config::{ClusterConfig, Config, FlowConfig, Mode};

@@ -8,6 +8,7 @@ use flowstone_client::{AbortedTransactions, Cluster, Error, IsolationLevel, Netw
 use flowstone_wire::ErrorCode;
 
 use crate::lane::resume::{EARLIEST, fetch_of};
+use crate::unstable::Unstable;
 
 /// The first fetch at an offset gets one batch. Further fetches grow between these sizes.
 const FETCH_BYTES_MIN: i32 = 64 << 10;
@@ -21,6 +22,8 @@ pub struct Reader<'a, N: Network> {
     index: i32,
     /// With `read_committed`, aborted batches and control batches are left out.
     pub isolation: IsolationLevel,
+    /// With it, `read_committed` continues after the last stable offset.
+    pub unstable: Option<Unstable>,
     offset: i64,
     /// The end offset in the last response.
     end: i64,
@@ -37,6 +40,7 @@ impl<'a, N: Network> Reader<'a, N> {
             topic,
             index,
             isolation: IsolationLevel::ReadUncommitted,
+            unstable: None,
             offset: 0,
             end: i64::MAX,
             fetch_bytes: 1,
@@ -55,6 +59,11 @@ impl<'a, N: Network> Reader<'a, N> {
         offset_of(self.cluster, self.topic, self.index, EARLIEST).await
     }
 
+    /// Where the reading ends, according to the last response.
+    pub const fn end(&self) -> i64 {
+        self.end
+    }
+
     pub async fn next(&mut self) -> Result<Option<Batch>, Error> {
         loop {
             let first = batches(&self.fetched).next().and_then(Result::ok);
@@ -68,9 +77,12 @@ impl<'a, N: Network> Reader<'a, N> {
             };
             let batch = self.fetched.split_to(length);
             self.offset = self.offset.max(end_of(&header));
-            if self.isolation == IsolationLevel::ReadUncommitted
-                || self.aborted.is_visible(&header, &batch).map_err(|it| self.damaged(&it))?
-            {
+            let is_visible = match self.unstable_at(header.base_offset.0) {
+                _ if self.isolation == IsolationLevel::ReadUncommitted => true,
+                Some(unstable) => unstable.is_visible(&header),
+                None => self.aborted.is_visible(&header, &batch).map_err(|it| self.damaged(&it))?,
+            };
+            if is_visible {
                 return Ok(Some((header, batch)));
             }
         }
@@ -96,8 +108,15 @@ impl<'a, N: Network> Reader<'a, N> {
         Error::Damaged { topic, partition: self.index, offset: self.offset - 1, cause }
     }
 
+    fn unstable_at(&self, offset: i64) -> Option<&Unstable> {
+        self.unstable.as_ref().filter(|it| it.from <= offset)
+    }
+
     async fn fetch(&mut self) -> Result<(), Error> {
         let Self { topic, index, isolation, offset, fetch_bytes, .. } = *self;
+        let isolation =
+            self.unstable_at(offset).map_or(isolation, |_| IsolationLevel::ReadUncommitted);
+        let ends_at_stable = isolation == IsolationLevel::ReadCommitted && self.unstable.is_none();
         let what = || format!("fetch of {topic}-{index} at offset {offset}");
         let attempt = async |cluster: &mut Cluster<N>| {
             let layout = cluster.topic(topic).await?;
@@ -113,10 +132,7 @@ impl<'a, N: Network> Reader<'a, N> {
                 return Ok(None);
             }
             check(what, data.error_code, None)?;
-            let end = match isolation {
-                IsolationLevel::ReadCommitted => data.last_stable_offset,
-                IsolationLevel::ReadUncommitted => data.high_watermark,
-            };
+            let end = if ends_at_stable { data.last_stable_offset } else { data.high_watermark };
             let records = data.records.unwrap_or_default();
             if offset < end
                 && !batches(&records).map_while(Result::ok).any(|it| end_of(&it.1) > offset)

@@ -270,6 +270,43 @@ def test_only_an_expired_tombstone_stops_a_compacted_partition(sites: Sites, new
     catch_up(mirror, "--accept-gap")
 
 
+def test_the_keys_after_an_open_transaction_of_the_copy_are_compared_too(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), copied = sites, f"{name}-copied"
+    for topic in (name, copied):
+        a.cli(f"topics create {topic} {COMPACTED}")
+    a.write(copied, "key=1")
+    producer = transactions.begin(a.bootstrap, name)
+    for topic in (name, copied):
+        producer.produce(topic, "1", "first", partition=0)
+    assert producer.flush(HANG_SECONDS) == 0
+    a.write(name, "key=1")
+    a.write(copied, "key=")
+    mirror = catch_up(new_mirror(IDENTITY))
+    producer.commit_transaction()
+    a.write(name, "key=", "last=1")
+    a.write(copied, "last=0", "last=1")
+    until(lambda: a.table(name) == a.table(copied) == ["first=1", "last=1"], pause=0.3)
+    mirror.start()
+    until(lambda: "last=1" in b.table(copied))
+    until(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 1"))
+
+
+def test_an_aborted_record_does_not_hide_a_deleted_key(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name} {COMPACTED}")
+    a.write(name, "key=1")
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.write(name, "key=", "last=1")
+    until(lambda: a.table(name) == ["last=1"], pause=0.3)
+    a.cli(f"configs set --topic {name} max.compaction.lag.ms=7200000 min.compaction.lag.ms=3600000")
+    producer = transactions.begin(a.bootstrap, name)
+    producer.produce(name, "aborted", "key", partition=0)
+    assert producer.flush(HANG_SECONDS) == 0
+    producer.abort_transaction()
+    mirror.start()
+    until(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 0"))
+
+
 def test_an_accepted_gap_aborts_open_transactions(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, b = sites
     a.cli(f"topics create {name}")
