@@ -41,7 +41,7 @@ packages-fips: cargo ## The same of flowstone-fips: the FIPS build with the Open
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py --fips
 
-packages-test: cargo ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 15 minutes.
+packages-test: cargo ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 30 minutes.
 	@$(SETUP) base
 	@$(TESTS) packages
 

@@ -314,7 +314,7 @@ class Part:
 
 # The parts of `make test-all`, in their order.
 ALL = {
-    "gate": Part(gate, 20),
+    "gate": Part(gate, 17),
     "audit": Part(audit, 1),
     "docs": Part(docs, 6),
     "demo": Part(release_demo, 11),
@@ -327,9 +327,9 @@ ALL = {
     "applications": Part(applications, 7),
     "librdkafka": Part(librdkafka, 20),
     "fips": Part(fips, 15),
-    "packages": Part(packages, 15),
+    "packages": Part(packages, 30),
     "containers": Part(containers, 5),
-    "faults": Part(faults, 40),
-    "epoll": Part(epoll, 8),
-    "timing": Part(timing, 40),
+    "faults": Part(faults, 50),
+    "epoll": Part(epoll, 15),
+    "timing": Part(timing, 45),
 }

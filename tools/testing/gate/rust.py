@@ -15,7 +15,7 @@ BINARIES = BUILD / "test-binaries.json"
 
 # clippy-driver is rustc with Clippy's lints. A separate `cargo clippy` would check every crate and every dependency a second time.
 WITH_LINTS = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver"}
-BUILD_JOB = Job("Compile and lint (10 minutes the first time on two cores)", [sys.executable, __file__], env=WITH_LINTS, prepares=True)
+BUILD_JOB = Job("Compile and lint (8 minutes the first time on two cores)", [sys.executable, __file__], env=WITH_LINTS, prepares=True)
 
 
 @dataclass(frozen=True)
