@@ -32,7 +32,9 @@ ROUNDS = 5
 # What was read ahead for a consumer that has gone fills the cache for so long. An earlier replay would be slow, and delay nobody.
 AHEAD_KEPT_SECONDS = 10
 # The topic lasts for one replay, and is 48 times as large as the broker's memory for it.
-SEGMENTS, SEGMENT_MIB, MEMORY = 48, 64, {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2"}
+SEGMENTS, SEGMENT_MIB = 48, 64
+# With `pretouch`, as in the packages. On a virtual machine, the first touch of a huge page stops the producer's shard for 5 ms.
+MEMORY = {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2", "flowstone.memory.pretouch": "true"}
 
 
 def on_another_host(work):

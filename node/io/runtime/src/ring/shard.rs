@@ -31,6 +31,8 @@ const SUBMIT_DELAY_MAX: Duration = Duration::from_micros(100);
 /// After it has yielded its core, a shard keeps it for this many times as long as the others had it.
 const KEPT_PER_YIELDED: u32 = 8;
 const KEPT_MAX: Duration = Duration::from_millis(100);
+/// So much of a yield does not count. The steps of a flush take less, and its next step must not wait.
+const YIELDED_FREE: Duration = Duration::from_micros(500);
 
 /// The longest sleep. It only prevents arithmetic overflow.
 const SLEEP_MAX: Duration = Duration::from_hours(1);
@@ -119,7 +121,7 @@ pub(crate) async fn give_way() {
     let (shard, began) = (shard(), now());
     if began >= shard.keeps_core_until.get() {
         std::thread::yield_now();
-        let kept = now().since(began) * KEPT_PER_YIELDED;
+        let kept = now().since(began).saturating_sub(YIELDED_FREE) * KEPT_PER_YIELDED;
         shard.keeps_core_until.set(now().after(kept.min(KEPT_MAX)));
     }
     if now().since(shard.turn_began.get()) >= SUBMIT_DELAY_MAX {
