@@ -1,7 +1,10 @@
 //! Control records: what a log writes to itself (KIP-98 transaction markers, KIP-595 Raft's).
 
+use bytes::Bytes;
+
+use crate::compress::Limits;
 use crate::error::{BatchError, Malformed};
-use crate::record::Record;
+use crate::record::{Record, records};
 
 /// What a control record says; its number stands in the record's key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -50,6 +53,11 @@ impl ControlType {
         }
         let number = i16::from_be_bytes([t0, t1]);
         Ok(Self::ALL.into_iter().find(|known| *known as i16 == number))
+    }
+
+    /// The type of a control batch's first record. `None` also if compaction has removed the record.
+    pub fn of_batch(batch: &Bytes) -> Result<Option<Self>, BatchError> {
+        records(batch, &Limits::default())?.next().map_or(Ok(None), |record| Self::of(&record?))
     }
 
     /// A control record's key.

@@ -123,20 +123,17 @@ impl<N: Network + Clone> Flow<N> {
         // Before the keys are compared: what expires meanwhile is then noticed by the comparison or by a fetch.
         let (expiring, end) =
             self.expiring(Reader::new(&mut source, &route.source, index).seek(from), end).await?;
-        if self.config.mode == Mode::Exact {
-            self.abort_at_gap(&route, index).await?;
-        }
+        let open = match self.config.mode {
+            Mode::Exact => self.abort_at_gap(&route, index).await?,
+            Mode::Copy => Vec::new(),
+        };
         if shared.borrow().tombstones.is_copy_compacted {
-            let open = match self.config.mode {
-                Mode::Exact => open_transactions(&mut target, (&route.target, index)).await?,
-                Mode::Copy => Vec::new(),
-            };
             let mut pair = Pair(
                 Reader::new(&mut source, &route.source, index),
                 Reader::new(&mut target, &route.target, index),
             );
             if let Some(stable) = open.iter().map(|it| it.current_txn_start_offset).min() {
-                pair.1.unstable = Some(Unstable::read(&mut pair, stable).await?);
+                pair.1.unstable = Some(Unstable::read(&mut pair, &route, stable).await?);
             }
             if let Some(offset) = self.deleted_key(&mut pair, (&route, index), None).await? {
                 let why = format!(
@@ -176,16 +173,21 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// Aborts the open transactions of a mirror topic whose markers the source may have removed. The abort markers take
-    /// offsets that the source no longer has.
-    pub(crate) async fn abort_at_gap(&self, route: &Route, index: i32) -> Result<(), Error> {
+    /// offsets that the source no longer has. Returns the transactions that stay open.
+    pub(crate) async fn abort_at_gap(
+        &self,
+        route: &Route,
+        index: i32,
+    ) -> Result<Vec<ProducerState>, Error> {
         let (mut source, mut target) = self.clients();
         let to = (&*route.target, index);
         let end = target.write_mirrored(to, &route.mark, 0, &Bytes::new()).await?;
-        let (mut source, mut markers) =
-            (Reader::new(&mut source, &route.source, index), Vec::new());
+        let mut source = Reader::new(&mut source, &route.source, index);
         let start = source.start().await?;
-        for open in open_transactions(&mut target, to).await? {
-            if start > end || may_lack_marker(&mut source, &open, end).await? {
+        let all = open_transactions(&mut target, to).await?;
+        let (mut markers, mut kept) = (Vec::new(), Vec::new());
+        for open in &all {
+            if start > end || may_lack_marker(&mut source, open, end).await? {
                 let mut marker = BatchBuilder::new(Offset(end + markers.len() as i64))
                     .producer(
                         ProducerId(open.producer_id.0),
@@ -197,12 +199,14 @@ impl<N: Network + Clone> Flow<N> {
                     EndTxnMarker { coordinator_epoch: open.coordinator_epoch.max(0) }.value();
                 marker.push_control(self.host.wall_clock(), ControlType::Abort, &value);
                 markers.push(marker.build());
+            } else {
+                kept.push(open.clone());
             }
         }
         let next = source.seek(end).next().await?.map_or(start, |it| it.0.base_offset.0);
         // A start within the next batch has removed no marker.
         if markers.is_empty() || (start > end && next <= end) {
-            return Ok(());
+            return Ok(all);
         }
         let what = format!("{} open transactions of {}-{index}", markers.len(), route.target);
         if next - end < markers.len() as i64 {
@@ -215,7 +219,8 @@ impl<N: Network + Clone> Flow<N> {
             "warning: aborting {what}: the source has removed the offsets after {}",
             end - 1
         ));
-        target.write_mirrored(to, &route.mark, end, &markers.concat().into()).await.map(drop)
+        target.write_mirrored(to, &route.mark, end, &markers.concat().into()).await?;
+        Ok(kept)
     }
 }
 

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchError, BatchHeader, ControlType, Limits, records};
+use flowstone_batch::{BatchError, BatchHeader, ControlType};
 use flowstone_wire::messages::fetch_response::AbortedTransaction;
 
 /// Kafka's `isolation.level`, with its number on the wire.
@@ -48,10 +48,7 @@ impl AbortedTransactions {
         match (header.attributes.is_control(), is_aborted) {
             (false, false) => return Ok(true),
             (true, true) => {
-                // Compaction may leave a marker's batch without its record.
-                if let Some(marker) = records(batch, &Limits::default())?.next()
-                    && ControlType::of(&marker?)? == Some(ControlType::Abort)
-                {
+                if ControlType::of_batch(batch)? == Some(ControlType::Abort) {
                     self.producers.remove(&producer);
                 }
             }

@@ -133,6 +133,7 @@ fn the_other_kinds_are_read() {
     let batch = Bytes::from_static(COMMIT);
     let record = records(&batch, &Limits::default()).unwrap().next().unwrap().unwrap();
     assert_eq!(ControlType::of(&record), Ok(Some(ControlType::Commit)));
+    assert_eq!(ControlType::of_batch(&batch), Ok(Some(ControlType::Commit)));
     let marker = EndTxnMarker::parse(&record.value.unwrap());
     assert_eq!(marker, Ok(EndTxnMarker { coordinator_epoch: 9 }));
 }
