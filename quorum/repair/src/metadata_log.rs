@@ -120,3 +120,48 @@ pub fn read(
     salvage::collect(dir, epoch_max, &mut metadata)?;
     Ok(metadata)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, DiskError, Entry};
+    use alloc::{collections::BTreeMap, format, string::String};
+    use flowstone_batch::BatchBuilder;
+    use flowstone_log::{FileKind, names::segment_file};
+
+    /// The files of one directory.
+    struct Files(BTreeMap<String, Bytes>);
+
+    impl Disk for Files {
+        fn list(&self, _: &str) -> Result<Vec<Entry>, DiskError> {
+            let entry = |(name, file): (&String, &Bytes)| Entry {
+                name: name.clone(),
+                is_dir: false,
+                bytes: file.len() as u64,
+            };
+            Ok(self.0.iter().map(entry).collect())
+        }
+
+        fn read(&self, path: &str, at: u64, len: usize) -> Result<Bytes, DiskError> {
+            let rest = self.0[path.trim_start_matches('/')].slice(at as usize..);
+            Ok(rest.slice(..len.min(rest.len())))
+        }
+    }
+
+    #[test]
+    fn a_log_that_ends_below_its_recovery_point_is_noticed_behind_a_snapshot() {
+        let id = SnapshotId { end: Offset(10), epoch: LeaderEpoch(1) };
+        let quorum = (0, &KraftVoters::default());
+        let mut batch = BatchBuilder::new(Offset(0));
+        batch.push(Timestamp(0), None, Some(b"record"), &[]);
+        let files = Files(BTreeMap::from([
+            (format!("{id}"), snapshot(&Image::default(), id, quorum, Timestamp(0)).unwrap()),
+            (segment_file(Offset(0), FileKind::Log), batch.build()),
+        ]));
+        let dir = Directory::open(&files, "").unwrap();
+        for (flushed, has_unreadable_end) in [(1, false), (10, true)] {
+            let found = read(&dir, Offset(flushed), id.epoch).unwrap();
+            assert_eq!((found.is_damaged, found.has_unreadable_end), (false, has_unreadable_end));
+        }
+    }
+}
