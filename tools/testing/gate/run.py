@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
@@ -92,8 +92,8 @@ class Run:
         self.stopping.clear()
         with ThreadPoolExecutor(at_once) as pool, ThreadPoolExecutor(CPUS) as second:
             try:
-                for result in chain(pool.map(perform, jobs), second.map(perform, beside)):
-                    totals.add(result)
+                for future in [pool.submit(perform, job) for job in jobs] + [second.submit(perform, job) for job in beside]:
+                    totals.add(result_of(future))
             except KeyboardInterrupt:
                 self.is_interrupted = True
                 self.stopping.set()
@@ -165,6 +165,13 @@ class Run:
             totals.failed, totals.skipped = totals.failed + len(totals.skipped), []
         print(totals, flush=True)
         sys.exit(1 if totals.failed else 0)
+
+
+def result_of(future: Future[Totals]) -> Totals:
+    """Python handles a signal only while the main thread runs. A wait without a timeout misses a signal that reaches another thread."""
+    while not future.done():
+        time.sleep(0.02)
+    return future.result()
 
 
 def signal_group(group: int, number: signal.Signals) -> None:

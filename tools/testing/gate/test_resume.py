@@ -76,6 +76,17 @@ def test_an_interrupted_job_has_not_passed_even_with_status_0(suite):
     assert suite("one") == ["build", "b", "c", "power"]
 
 
+def test_an_interruption_that_reaches_another_thread_ends_the_jobs():
+    def interrupt(_):
+        signal.raise_signal(signal.SIGINT)
+        return Totals()
+
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with pytest.raises(KeyboardInterrupt):
+        Run(keep_going=True).steps("jobs", [Job("resume waits", ["sleep", "infinity"]), Job("resume interrupts", ["true"], interrupt)], at_once=2)
+    signal.signal(signal.SIGINT, before)
+
+
 def test_a_torn_line_loses_only_itself(suite):
     suite("one", b="false")
     suite.file.write_bytes(suite.file.read_bytes() + b'\n{"part": "cli\0\xff')
