@@ -34,10 +34,10 @@ pub struct Hardware {
 }
 
 /// CPU seconds for a GB that is appended, beside those of its batches.
-const APPEND_SECONDS: f64 = 0.88;
+const APPEND_SECONDS: f64 = 0.7;
 /// CPU seconds for each batch that is appended.
 const BATCH_SECONDS: f64 = 11e-6;
-/// CPU seconds for a GB that is read by consumers that keep up.
+/// CPU seconds for a GB that is read, mostly from disk. A read from memory costs less.
 const READ_SECONDS: f64 = 0.22;
 /// Share of the cores that is used at the given rate. The rest is for peaks, and for the load of a node that is away.
 const CORES_USED: f64 = 0.5;
@@ -166,11 +166,11 @@ mod tests {
         for (row, assumed) in [
             ("| produce, 16 KiB", append(16_384.0)),
             ("| produce, 64 KiB", append(65_536.0)),
-            ("| fetch from memory", READ_SECONDS),
+            ("| fetch from disk", READ_SECONDS),
         ] {
             let line = page.lines().find(|line| line.starts_with(row)).expect(row);
-            let (_, figures) = line.split_once("CPU-s/GB | ").expect(row);
-            let measured: f64 = figures.split(' ').next().unwrap().parse().unwrap();
+            let (_, figures) = line.split_once("` | ").expect(row);
+            let measured: f64 = figures.split(';').next().unwrap().parse().unwrap();
             assert!((assumed / measured - 1.0).abs() < 0.2, "{assumed} is assumed for {line}");
         }
     }
