@@ -633,14 +633,14 @@ fn the_plan_counts_the_records_that_expire_or_are_truncated() {
 }
 
 /// Files by their paths.
-struct Files(BTreeMap<String, String>);
+struct Files(BTreeMap<String, Vec<u8>>);
 
 impl Disk for Files {
     fn list(&self, dir: &str) -> Result<Vec<Entry>, DiskError> {
-        let entry = |(path, text): (&String, &String)| {
+        let entry = |(path, file): (&String, &Vec<u8>)| {
             let rest = path.strip_prefix(dir)?.strip_prefix('/')?;
             let name = rest.split('/').next()?.to_owned();
-            Some(Entry { is_dir: name != rest, name, bytes: text.len() as u64 })
+            Some(Entry { is_dir: name != rest, name, bytes: file.len() as u64 })
         };
         let mut entries: Vec<Entry> = self.0.iter().filter_map(entry).collect();
         entries.dedup_by(|a, b| a.name == b.name);
@@ -648,7 +648,7 @@ impl Disk for Files {
     }
 
     fn read(&self, path: &str, at: u64, len: usize) -> Result<Bytes, DiskError> {
-        Ok(self.0[path].bytes().skip(at as usize).take(len).collect())
+        Ok(self.0[path].iter().copied().skip(at as usize).take(len).collect())
     }
 }
 
@@ -662,8 +662,8 @@ fn inspected(has_store: bool, files: &[(&str, &str)]) -> Replica {
     ];
     let segments = [40, 50].map(|base| names::segment_file(Offset(base), FileKind::Log));
     let of_log = segments.iter().map(|name| (&**name, "0123456789")).chain(files.iter().copied());
-    let of_log = of_log.map(|(name, text)| (format!("/d/t-0/{name}"), text.to_owned()));
-    let of_dir = of_dir.map(|(name, text)| (format!("/d/{name}"), text.to_owned()));
+    let of_log = of_log.map(|(name, text)| (format!("/d/t-0/{name}"), text.into()));
+    let of_dir = of_dir.map(|(name, text)| (format!("/d/{name}"), text.into()));
     let mut config = Config::dev("/d", 9092, &[]).unwrap().config;
     (config.settings.node_id, config.settings.remote_storage_enable) = (4, has_store);
     let disk = Files(of_log.chain(of_dir).collect());
@@ -706,6 +706,30 @@ fn kept_logs_do_not_come_back_if_the_last_metadata_batch_is_lost() {
     let choices = Choices { topics: [("t".into(), None)].into(), ..Choices::default() };
     let image = image_of(&flowstone_repair::plan(None, &nodes, &choices).unwrap());
     assert_eq!((image.topics.len(), image.kept.undeletable(T).is_some()), (0, true));
+}
+
+#[test]
+fn a_log_that_ends_below_its_recovery_point_is_noticed_behind_a_snapshot() {
+    let (id, time) = (SnapshotId { end: Offset(10), epoch: LeaderEpoch(1) }, Timestamp(0));
+    let (mut snapshot, quorum) = (Vec::new(), (0, &KraftVoters::default()));
+    let append = |part: Bytes| snapshot.extend_from_slice(&part);
+    snapshot_file::write(&Image::default(), id, time, quorum, time, append).unwrap();
+    let mut batch = flowstone_batch::BatchBuilder::new(Offset(0));
+    batch.push(time, None, Some(b"record"), &[]);
+    let (batch, segment) = (batch.build(), names::segment_file(Offset(0), FileKind::Log));
+    let config = Config::dev("/d", 9092, &[]).unwrap().config;
+    let owner = format!("version=1\nnode.id={}\ncluster.id=c\n", config.settings.node_id);
+    for (flushed, has_unreadable_end) in [(1, false), (10, true)] {
+        let points = format!("0\n1\n__cluster_metadata 0 {flushed}\n");
+        let disk = Files(BTreeMap::from([
+            (format!("/d/{}", names::META_PROPERTIES), owner.clone().into()),
+            (format!("/d/{}", names::RECOVERY_POINTS), points.into()),
+            (format!("/d/__cluster_metadata-0/{id}"), snapshot.clone()),
+            (format!("/d/__cluster_metadata-0/{segment}"), batch.to_vec()),
+        ]));
+        let found = flowstone_repair::inspect(&disk, &config, "host", time).unwrap().metadata;
+        assert_eq!((found.is_damaged, found.has_unreadable_end), (false, has_unreadable_end));
+    }
 }
 
 #[test]
