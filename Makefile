@@ -13,7 +13,7 @@ VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time and profile-guided optimisation. That takes about 30 minutes on two cores.
 TRAINING := $(if $(PROFDATA),,jars python profdata)
 
-.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid test test-all test-status fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
+.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid check test test-all test-status fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -56,6 +56,9 @@ cluster: build ## 3 controllers and 3 brokers lose one node after the other unde
 hybrid: build ## Two secured clusters in network namespaces, and a mirror with field rules: a cut link, a failover and a return. Half a minute.
 	@$(SETUP) python
 	@$(BUILD)/clients/venv/bin/python tools/testing/demos/hybrid.py
+
+check: cargo ## Format, lints, and the Rust tests of the crates that differ from main (BASE= names another commit). Installs nothing.
+	@python3 tools/testing/gate/check.py $(addprefix --base=,$(BASE))
 
 test: cargo ## What every change must pass: format, lints, Rust tests, simulators, real clients without a JVM. Stops at the first failure.
 	@$(SETUP) base

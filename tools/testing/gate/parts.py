@@ -130,13 +130,23 @@ def runtime_on_epoll(tests: list[rust.Test]) -> list[Job]:
     return [without_io_uring(test.job(FIXED_INPUTS)) for test in of_runtime if not test.name.rpartition("::")[2].startswith("uring_")]
 
 
+FORMAT = Job("Format", ["cargo", "fmt", "--all", "--check"])
+TIME_LIMITS = Job("No upper limits on real time", [sys.executable, Path(__file__).with_name("time_limits.py")])
+
+
+def compile_and_lint(run: Run) -> None:
+    run.step(rust.BUILD_JOB)
+    if not rust.lints_fail():
+        run.skip("Lints", f"they fail only with Rust {rust.declared_version()}. The warnings of this newer compiler are in {rust.BUILD_JOB.log}")
+
+
 def gate(run: Run) -> None:
     """One unoptimised build, fixed inputs, no JVM, and no upper limit on real time."""
-    run.step(Job("Format", ["cargo", "fmt", "--all", "--check"]))
-    run.step(Job("No upper limits on real time", [sys.executable, Path(__file__).with_name("time_limits.py")]))
+    run.step(FORMAT)
+    run.step(TIME_LIMITS)
     run.step(setup("kcat", "lint", "python"))
     run.step(Job("Python's format, lints and types", [BUILD / "clients" / "lint" / "bin" / "python", CLIENTS / "lint.py"]))
-    run.step(rust.BUILD_JOB)
+    compile_and_lint(run)
     remove_test_data()
     tests = [test for test in rust.tests() if not test.is_timing]
     rust_tests = [test.job(FIXED_INPUTS) for test in tests if test.crate != SIMULATOR] + runtime_on_epoll(tests)
@@ -150,8 +160,8 @@ def gate(run: Run) -> None:
 
 
 def docs(run: Run) -> None:
-    run.step(Job("Rust documentation", ["cargo", "doc", "--workspace", "--no-deps", "--locked"], env={"RUSTDOCFLAGS": "-D warnings"}))
-    run.step(Job("Examples in the Rust documentation", ["cargo", "test", "--workspace", "--doc", "--locked"], of_rust, rust.WITH_LINTS))
+    run.step(Job("Rust documentation", ["cargo", "doc", "--workspace", "--no-deps", "--locked"], env={"RUSTDOCFLAGS": " ".join(rust.lint_flags())}))
+    run.step(Job("Examples in the Rust documentation", ["cargo", "test", "--workspace", "--doc", "--locked"], of_rust, rust.with_lints()))
 
 
 def release_demo(run: Run) -> None:
@@ -232,7 +242,7 @@ def fips(run: Run) -> None:
     crates = ["-p", "flowstone-tls", "-p", "flowstone-broker", "-p", "flowstone-cli"]
     module = {"OPENSSL_CONF": str(BUILD / "tools" / "fips" / "openssl.cnf")}
     run.step(setup("kcat", "kerberos", "jars", "python", "fips"))
-    run.step(Job("FIPS: lints", ["cargo", "clippy", *crates, *features, "--all-targets", "--", "-D", "warnings"]))
+    run.step(Job("FIPS: lints", ["cargo", "clippy", *crates, *features, "--all-targets", "--", *rust.lint_flags()]))
     run.step(Job("FIPS: tests of tls", ["cargo", "test", "-p", "flowstone-tls", *features, "--no-fail-fast"], of_rust, module))
     run.step(FIPS_PROGRAMS)
     daemon = str(BUILD / "fips-programs" / "flowstoned")

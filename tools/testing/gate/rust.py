@@ -1,8 +1,11 @@
 """Compiles and lints the workspace in one pass, and lists its tests. Each test runs in a process of its own."""
 
 import json
+import os
+import re
 import subprocess
 import sys
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,9 +16,32 @@ TEST_SECONDS_MAX = 600
 # The test binaries of the last build, each with its crate's directory.
 BINARIES = BUILD / "test-binaries.json"
 
-# clippy-driver is rustc with Clippy's lints. A separate `cargo clippy` would check every crate and every dependency a second time.
-WITH_LINTS = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver"}
-BUILD_JOB = Job("Compile and lint (8 minutes the first time on two cores)", [sys.executable, __file__], env=WITH_LINTS, prepares=True)
+BUILD_JOB = Job("Compile and lint (8 minutes the first time on two cores)", [sys.executable, __file__], prepares=True)
+
+
+def declared_version() -> str:
+    """The oldest Rust that builds the workspace."""
+    return str(tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]["package"]["rust-version"])
+
+
+def is_newer(compiler: str, declared: str) -> bool:
+    """Compares the first two numbers of each text. A patch release adds no lint."""
+    return list(map(int, re.findall(r"\d+", compiler)[:2])) > list(map(int, re.findall(r"\d+", declared)[:2]))
+
+
+def lints_fail() -> bool:
+    """Each Rust release adds lints, which an untouched clone cannot satisfy. So lints fail only with the declared version."""
+    return not is_newer(subprocess.check_output(["rustc", "--version"], cwd=REPO, text=True), declared_version())
+
+
+def lint_flags() -> list[str]:
+    """For `cargo clippy` and rustdoc."""
+    return ["-D", "warnings"] if lints_fail() else ["--cap-lints=warn"]
+
+
+def with_lints() -> dict[str, str]:
+    """clippy-driver is rustc with Clippy's lints. A separate `cargo clippy` would check every crate and every dependency a second time."""
+    return {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver"} | ({} if lints_fail() else {"CLIPPY_ARGS": "--cap-lints=warn"})
 
 
 @dataclass(frozen=True)
@@ -47,10 +73,10 @@ def tests() -> list[Test]:
 
 
 def build() -> None:
-    """Builds all targets. A warning fails the build, also one that cargo repeats for a crate that has not changed."""
+    """Builds all targets. If lints fail, a warning fails the build, also one that cargo repeats for a crate that has not changed."""
     command = ["cargo", "build", "--workspace", "--all-targets", "--locked", "--keep-going", "--message-format", "json"]
     binaries, warnings = {}, set()
-    with subprocess.Popen(command, cwd=REPO, stdout=subprocess.PIPE, text=True) as cargo:
+    with subprocess.Popen(command, cwd=REPO, env=os.environ | with_lints(), stdout=subprocess.PIPE, text=True) as cargo:
         for message in map(json.loads, cargo.stdout or []):
             if message["reason"] == "compiler-message":
                 warnings.add(message["message"]["rendered"])
@@ -58,7 +84,7 @@ def build() -> None:
                 binaries[message["executable"]] = str(Path(message["manifest_path"]).parent)
     print(*sorted(warnings), sep="\n")
     BINARIES.write_text(json.dumps(binaries))
-    sys.exit(1 if warnings else cargo.returncode)
+    sys.exit(1 if warnings and lints_fail() else cargo.returncode)
 
 
 if __name__ == "__main__":
