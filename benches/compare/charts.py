@@ -1,6 +1,6 @@
 """Charts of one run, as SVG and PNG: `charts.py results.json`. Reads only that file, so old runs can be drawn again.
 
-Bars are medians, whiskers the range of the rounds. Runs with the virtual environment that setup.sh makes for it (matplotlib).
+Bars are medians, whiskers the range of several rounds. Runs with the virtual environment that setup.sh makes for it (matplotlib).
 """
 
 import json
@@ -55,7 +55,8 @@ class Run:
         return [sample[key] for sample in samples if sample["is_kept"] and sample.get(key) is not None]
 
     def save(self, figure, name):
-        under = f"{self.machine['line']}. Median and range of rounds."
+        rounds = max(sum(sample["is_kept"] for sample in entry["samples"]) for sides in self.rows.values() for entry in sides.values())
+        under = f"{self.machine['line']}. " + ("One round." if rounds == 1 else f"Median and range of up to {rounds} rounds.")
         figure.text(0.01, 0.01, under, fontsize=6, color="#666666")
         for kind in ("svg", "png"):
             figure.savefig(self.folder / f"{name}.{kind}", dpi=160)
@@ -77,7 +78,8 @@ def bars(axes, run, rows, key, label):
             entry = run.rows[row][side]
             name = f"{entry['title']}: {entry['durability']}"
             axes.bar(x, middle, width * 0.92, color=COLOURS[side], label=None if name in labelled else name)
-            axes.errorbar(x, middle, yerr=[[middle - min(values)], [max(values) - middle]], color="#333333", linewidth=0.8, capsize=2)
+            if len(values) > 1:
+                axes.errorbar(x, middle, yerr=[[middle - min(values)], [max(values) - middle]], color="#333333", linewidth=0.8, capsize=2)
             axes.text(x, max(values), f"{middle:.3g}" if middle < 999 else f"{middle:,.0f}", ha="center", va="bottom", fontsize=7)
             labelled.add(name)
     axes.set_xticks(range(len(rows)), [NAMES.get(row, row) for row in rows], fontsize=8)
