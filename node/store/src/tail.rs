@@ -3,6 +3,9 @@
 //! A run holds the whole batches of one write, in whole pages. The first page repeats the end of the run before it,
 //! because a write begins within a page. A run that lies within one page is replaced by the next, which repeats all of
 //! it. Runs are immutable: the disk may be reading their pages.
+//!
+//! A batch is copied into its run, and not received there. The copy leaves it in the processor's cache. Without the copy, the
+//! checksum would read it from memory, which costs as much.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
