@@ -6,6 +6,7 @@
 //! Begin reading at `network/connection.rs`. ARCHITECTURE.md describes the folders and the way of a request.
 
 mod api;
+mod broker;
 mod cluster;
 mod coordinator;
 mod daemon;
@@ -13,8 +14,10 @@ mod disk_encryption;
 mod metrics;
 mod network;
 mod placement;
+mod services;
 mod share;
 mod tiered_status;
+mod transactions;
 
 pub use daemon::log_filter;
 pub use daemon::probe::{Probe, ProbedController, ProbedReplica, ReplicaState, ShardWork};

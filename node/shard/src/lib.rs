@@ -1,16 +1,17 @@
-//! A shard with its parts, and the handlers of Produce and Fetch.
+//! The data path of one core: connections, Produce and Fetch.
 //!
-//! `make build` optimises this crate fully. Code that runs seldom belongs in node/broker.
+//! This crate knows no controller and no coordinator. node/broker holds a [`shard::Shard`], and adds them.
 
 pub mod api;
-pub mod cluster;
-pub mod coordinator;
+pub mod brokers;
 pub mod fetch;
+pub mod leader_hints;
 pub mod metrics;
 pub mod network;
+pub mod new_logs;
 pub mod quotas;
+pub mod services;
 pub mod shard;
 pub mod shard_calls;
 pub mod shard_mail;
-pub mod share;
-pub mod transactions;
+pub mod verification;

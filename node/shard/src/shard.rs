@@ -1,19 +1,18 @@
 //! A shard: the part of the node that runs on one core.
 //!
-//! A partition belongs to one shard, with its log, its waiting requests and, for an internal topic, its
-//! coordinator. Nothing is locked: a shard has one thread, and no borrow outlives the call that made it.
+//! A partition belongs to one shard, with its log and its waiting requests. Nothing is locked: a shard has one thread, and no
+//! borrow outlives the call that made it.
 //!
 //! Each part is a type of its own that does not know the shard. The state of a feature goes into the part that
 //! it belongs to. A function that needs several parts takes them as arguments.
 
-use crate::cluster::state::Cluster;
-use crate::coordinator::all::AllCoordinators;
-use crate::coordinator::memory::CoordinatorMemory;
 use crate::metrics::counts::ShardMetrics;
+use crate::network::lost_coordinators::LostCoordinators;
 use crate::network::open_connections::Connections;
+use crate::new_logs::NewLogs;
 use crate::quotas::limits::Quotas;
+use crate::services::Services;
 use crate::shard_mail::ShardMail;
-use crate::share::partitions::Shares;
 use flowstone_base::Base;
 use flowstone_base::node::Node;
 use flowstone_replicas::replicas::Replicas;
@@ -21,8 +20,9 @@ use flowstone_replicas::store_room::StoreRoom;
 use flowstone_security::Security;
 use flowstone_security::audit::Audit;
 use flowstone_store::Store;
+use std::cell::OnceCell;
 use std::ops::Deref;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 /// One shard of this node. The fields of its [`Base`] read as its own: `shard.node`, `shard.view`.
@@ -39,16 +39,16 @@ pub struct Shard {
     pub security: Security,
     /// The connections that live here.
     pub connections: Connections,
-    /// The groups, transactional ids and share group states whose partition belongs to this shard.
-    pub coordinators: AllCoordinators,
-    /// The share partitions of the partitions that it leads.
-    pub shares: Shares,
-    /// Its work with the controller and with other brokers.
-    pub cluster: Cluster,
+    /// Fenced brokers that producers may still take for group coordinators.
+    pub lost_coordinators: LostCoordinators,
+    /// New partitions whose logs requests wait for.
+    pub new_logs: NewLogs,
     /// The quotas of clients.
     pub quotas: Quotas,
     /// Its metrics.
     pub metrics: ShardMetrics,
+    /// The broker that holds this shard.
+    services: OnceCell<Weak<dyn Services>>,
 }
 
 impl Shard {
@@ -60,7 +60,6 @@ impl Shard {
         room: StoreRoom,
         store: Store,
         audit: Audit,
-        coordinator_memory: CoordinatorMemory,
     ) -> Rc<Self> {
         let mut security = Security::new(&node.config);
         security.audit = audit;
@@ -70,12 +69,12 @@ impl Shard {
             store,
             replicas: Rc::new(Replicas::new(&base, room)),
             connections: Connections::new(node),
-            coordinators: AllCoordinators::new(&base, coordinator_memory),
-            shares: Shares::default(),
-            cluster: Cluster::new(node, &security.tls),
+            lost_coordinators: LostCoordinators::default(),
+            new_logs: NewLogs::default(),
             security,
             quotas: Quotas::new(&node.config.settings),
             metrics: ShardMetrics::default(),
+            services: OnceCell::new(),
             base,
         });
         let this = Rc::downgrade(&shard);
@@ -87,11 +86,16 @@ impl Shard {
         });
         shard
     }
-}
 
-impl AsRef<ShardMail<Self>> for Shard {
-    fn as_ref(&self) -> &ShardMail<Self> {
-        &self.mail
+    /// Introduces the broker that holds this shard, before the shard gets any work.
+    pub fn set_services(&self, services: &Rc<impl Services>) {
+        let services = Rc::downgrade(services);
+        assert!(self.services.set(services).is_ok(), "a shard has one broker");
+    }
+
+    /// The broker that holds this shard.
+    pub fn services(&self) -> Rc<dyn Services> {
+        self.services.get().and_then(Weak::upgrade).expect("a broker outlives its shard's work")
     }
 }
 

@@ -223,7 +223,7 @@ impl Shard {
         ids: impl Iterator<Item = PartitionId>,
         is_write: bool,
     ) {
-        let new = self.cluster.new_logs.among(&self.view.image(), self.node.id, ids);
+        let new = self.new_logs.among(&self.view.image(), self.node.id, ids);
         let wait = move |owner: &Rc<Self>, id, until| {
             if is_write {
                 owner.replicas.hurry(id);
@@ -231,7 +231,7 @@ impl Shard {
             let owner = Rc::clone(owner);
             async move {
                 while owner.replicas.find(id).is_none() && !owner.replicas.is_offline(id) {
-                    if deadline(until, owner.cluster.new_logs.opened.notified()).await.is_none() {
+                    if deadline(until, owner.new_logs.opened.notified()).await.is_none() {
                         return;
                     }
                 }

@@ -114,11 +114,11 @@ impl<T: 'static> Answer<T> {
     }
 }
 
-/// Runs the jobs of a shard's mailbox forever.
-pub async fn serve<S: AsRef<ShardMail<S>> + 'static>(shard: Rc<S>, mut mailbox: Mailbox<Job<S>>) {
+/// Runs the jobs of a shard's mailbox forever. `mail` is the shard's own.
+pub async fn serve<S: 'static>(shard: &Rc<S>, mail: &ShardMail<S>, mut mailbox: Mailbox<Job<S>>) {
     loop {
         let job = mailbox.recv().await;
-        S::as_ref(&shard).count_message();
-        job(&shard);
+        mail.count_message();
+        job(shard);
     }
 }

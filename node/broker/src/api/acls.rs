@@ -88,15 +88,15 @@ fn describe_refused(_: &DescribeAclsRequest, _: i16, refusal: &Refusal) -> Descr
 
 impl Respond for CreateAclsRequest {
     /// Adds ACLs. Answers for each, once they are enforced on this node.
-    async fn respond(request: Self, Call { shard, .. }: Call<'_>) -> CreateAclsResponse {
+    async fn respond(request: Self, Call { broker, .. }: Call<'_>) -> CreateAclsResponse {
         let count = request.creations.len();
         let acls: Vec<_> = request.creations.iter().map(record).collect();
         let create = move |image: &_, _| {
             let mut draw = random_u64;
             create_acls(image, &acls, &mut Random(&mut draw))
         };
-        let created = match has_authorizer(shard) {
-            Ok(()) => decide(shard, create).await,
+        let created = match has_authorizer(broker) {
+            Ok(()) => decide(broker, create).await,
             Err(refusal) => Err(refusal),
         };
         let results: Vec<Result<(), Refusal>> = match created {
@@ -145,11 +145,11 @@ fn create_changes(request: &CreateAclsRequest, response: &CreateAclsResponse) ->
 
 impl Respond for DeleteAclsRequest {
     /// Removes ACLs. Answers for each filter with what it has removed, once that is enforced on this node.
-    async fn respond(request: Self, Call { shard, .. }: Call<'_>) -> DeleteAclsResponse {
+    async fn respond(request: Self, Call { broker, .. }: Call<'_>) -> DeleteAclsResponse {
         let count = request.filters.len();
         let filters: Vec<_> = request.filters.iter().map(filter).collect();
-        let deleted = match has_authorizer(shard) {
-            Ok(()) => decide(shard, move |image, _| delete_acls(image, &filters)).await,
+        let deleted = match has_authorizer(broker) {
+            Ok(()) => decide(broker, move |image, _| delete_acls(image, &filters)).await,
             Err(refusal) => Err(refusal),
         };
         let results: Vec<Result<Vec<AccessControlEntryRecord>, Refusal>> = match deleted {

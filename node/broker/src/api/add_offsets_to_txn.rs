@@ -3,8 +3,8 @@
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::auto_create;
 use crate::coordinator::group_calls::partition_of;
+use crate::transactions::calls::{self, for_client};
 use flowstone_base::refusal::Refusal;
-use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Partitions, Version};
 use flowstone_types::{AclOperation, AclResource, CONSUMER_OFFSETS};
 use flowstone_wire::ErrorCode;
@@ -39,20 +39,20 @@ impl Handler for AddOffsetsToTxnRequest {
 
 async fn add(
     request: &AddOffsetsToTxnRequest,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { broker, permissions, .. }: Call<'_>,
 ) -> Result<(), Refusal> {
     let (id, group) = (&request.transactional_id, &request.group_id);
     permissions.check(AclOperation::Write, AclResource::TransactionalId, id)?;
     permissions.check(AclOperation::Read, AclResource::Group, group)?;
     // A producer sends this request before it looks for the group's coordinator.
-    auto_create::ensure_internal(shard, CONSUMER_OFFSETS).await?;
-    let partition = partition_of(&shard.view.image(), group);
+    auto_create::ensure_internal(broker, CONSUMER_OFFSETS).await?;
+    let partition = partition_of(&broker.view.image(), group);
     let index = partition.ok_or(ErrorCode::CoordinatorLoadInProgress)?.index;
     let operation = Operation::Add {
         producer: calls::producer(request.producer_id, request.producer_epoch),
         partitions: Partitions::from([(CONSUMER_OFFSETS.into(), [index].into())]),
         version: Version::V1,
     };
-    calls::ask(shard, id, operation).await?;
+    calls::ask(broker, id, operation).await?;
     Ok(())
 }

@@ -3,9 +3,9 @@
 //! Producers send versions 0 to 3. Partition leaders send the later ones, with several transactions in a request.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
+use crate::transactions::calls::{self, for_client};
 use flowstone_runtime::{local, spawn};
-use flowstone_shard::shard::Shard;
-use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Partitions, Text, Version};
 use flowstone_types::{AclOperation, AclResource, Uuid, is_internal_topic};
 use flowstone_wire::ErrorCode;
@@ -26,7 +26,7 @@ const BROKERS_SINCE: i16 = 4;
 
 impl Respond for AddPartitionsToTxnRequest {
     async fn respond(request: Self, call: Call<'_>) -> AddPartitionsToTxnResponse {
-        let Call { shard, client, permissions, .. } = call;
+        let Call { broker, client, permissions, .. } = call;
         let response = AddPartitionsToTxnResponse::default();
         if client.version < BROKERS_SINCE {
             return response.with_results_by_topic_v3_and_below(of_producer(request, call).await);
@@ -35,11 +35,11 @@ impl Respond for AddPartitionsToTxnRequest {
             return response.with_error_code(refusal.code as i16);
         }
         let start = |transaction: AddPartitionsToTxnTransaction| {
-            let (shard, version) = (Rc::clone(shard), client.version);
+            let (broker, version) = (Rc::clone(broker), client.version);
             let (sender, result) = local::oneshot();
             spawn(async move {
                 let denied = vec![false; transaction.topics.len()];
-                let topics = add(&shard, &transaction, &denied, version).await;
+                let topics = add(&broker, &transaction, &denied, version).await;
                 let result = AddPartitionsToTxnResult::default().with_topic_results(topics);
                 drop(sender.send(result.with_transactional_id(transaction.transactional_id)));
             });
@@ -78,7 +78,7 @@ impl Handler for AddPartitionsToTxnRequest {
 
 async fn of_producer(
     request: AddPartitionsToTxnRequest,
-    Call { shard, client, permissions, .. }: Call<'_>,
+    Call { broker, client, permissions, .. }: Call<'_>,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let transaction = AddPartitionsToTxnTransaction::default()
         .with_transactional_id(request.v3_and_below_transactional_id)
@@ -94,12 +94,12 @@ async fn of_producer(
             || !permissions.may(AclOperation::Write, AclResource::Topic, &topic.name)
     };
     let denied: Vec<bool> = transaction.topics.iter().map(is_denied).collect();
-    add(shard, &transaction, &denied, client.version).await
+    add(broker, &transaction, &denied, client.version).await
 }
 
 /// Adds or verifies all partitions, or none. `denied` tells for each topic whether the client may not write to it.
 async fn add(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     transaction: &AddPartitionsToTxnTransaction,
     denied: &[bool],
     version: i16,
@@ -107,7 +107,7 @@ async fn add(
     let topics = &transaction.topics;
     let mut can_add = true;
     let refused = results(topics, |at, index| {
-        let code = match shard.view.resolve(&topics[at].name, Uuid::ZERO, index) {
+        let code = match broker.view.resolve(&topics[at].name, Uuid::ZERO, index) {
             _ if denied[at] => ErrorCode::TopicAuthorizationFailed,
             Err(refusal) => refusal.code,
             Ok(_) => return ErrorCode::OperationNotAttempted as i16,
@@ -129,7 +129,7 @@ async fn add(
         let version = if version >= BROKERS_SINCE { Version::V2 } else { Version::V1 };
         Operation::Add { producer, partitions, version }
     };
-    let answer = calls::ask(shard, &transaction.transactional_id, operation).await;
+    let answer = calls::ask(broker, &transaction.transactional_id, operation).await;
     results(topics, |at, index| {
         let error = calls::result_of(&answer, &topics[at].name, index).err();
         error.map_or(0, |code| for_client(code, version >= FENCED_SINCE))

@@ -16,12 +16,12 @@ impl Respond for AlterClientQuotasRequest {
     /// Answers for each entity.
     async fn respond(
         request: Self,
-        Call { shard, client, .. }: Call<'_>,
+        Call { broker, client, .. }: Call<'_>,
     ) -> AlterClientQuotasResponse {
         let alterations: Vec<_> = request.entries.iter().map(alteration).collect();
         let validate_only = request.validate_only;
         let alter = move |image: &_, _| alter_client_quotas(image, &alterations, validate_only);
-        let answers = match decide(shard, alter).await {
+        let answers = match decide(broker, alter).await {
             Ok(answers) => answers,
             Err(refusal) => return refused(&request, client.version, &refusal),
         };

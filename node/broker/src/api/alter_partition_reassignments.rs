@@ -21,7 +21,7 @@ impl Respond for AlterPartitionReassignmentsRequest {
     /// Begins, changes or cancels reassignments. They go on after the answer.
     async fn respond(
         request: Self,
-        Call { shard, .. }: Call<'_>,
+        Call { broker, .. }: Call<'_>,
     ) -> AlterPartitionReassignmentsResponse {
         // Version 0 has no such field: it is true then.
         let may_change_factor = request.allow_replication_factor_change;
@@ -35,7 +35,7 @@ impl Respond for AlterPartitionReassignmentsRequest {
         let alter = move |active: &mut Active| {
             Decision::of(active.alter_reassignments(&topics, may_change_factor))
         };
-        let altered = match decide_as(shard, alter).await {
+        let altered = match decide_as(broker, alter).await {
             Ok(altered) => altered.map_err(Refusal::from),
             Err(refusal) => Err(refusal),
         };

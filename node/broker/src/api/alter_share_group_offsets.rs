@@ -2,12 +2,12 @@
 
 use super::group_words::text;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::share::state_messages::error_of;
 use crate::share::{groups, state_calls};
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{ShareAnswer, ShareOperation};
 use flowstone_security::audit::changes::change;
-use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::NO_OFFSET;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::alter_share_group_offsets_response::{
@@ -51,11 +51,11 @@ impl Handler for AlterShareGroupOffsetsRequest {
 
 async fn alter(
     request: &AlterShareGroupOffsetsRequest,
-    Call { shard, client, permissions, .. }: Call<'_>,
+    Call { broker, client, permissions, .. }: Call<'_>,
 ) -> Result<Vec<TopicResult>, Refusal> {
-    groups::check_enabled(&shard.view)?;
+    groups::check_enabled(&broker.view)?;
     permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
-    state_calls::prepare(shard).await?;
+    state_calls::prepare(broker).await?;
     let (mut offsets, mut found) = (BTreeMap::new(), Vec::new());
     for topic in &request.topics {
         let allowed = permissions.check(AclOperation::Read, AclResource::Topic, &topic.topic_name);
@@ -67,7 +67,7 @@ async fn alter(
                         "The start offset is negative.",
                     ));
                 }
-                shard.view.resolve(&topic.topic_name, Uuid::ZERO, partition.partition_index)
+                broker.view.resolve(&topic.topic_name, Uuid::ZERO, partition.partition_index)
             });
             offsets.extend(id.iter().map(|id| (*id, partition.start_offset)));
             found.push(id);
@@ -76,11 +76,11 @@ async fn alter(
     let (group, reset) =
         (text(&request.group_id), ShareOperation::BeginReset(offsets.into_iter().collect()));
     let ShareAnswer::Initialize(initialize) =
-        groups::ask_as(shard, client.as_owner(), &group, reset).await?
+        groups::ask_as(broker, client.as_owner(), &group, reset).await?
     else {
         unreachable!("a reset's answer")
     };
-    let outcomes = groups::initialize(shard, &group, initialize).await?;
+    let outcomes = groups::initialize(broker, &group, initialize).await?;
 
     let (mut found, mut topics) = (found.into_iter(), Vec::new());
     for topic in &request.topics {

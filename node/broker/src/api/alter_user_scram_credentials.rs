@@ -22,7 +22,7 @@ impl Respond for AlterUserScramCredentialsRequest {
     /// Answers for each user.
     async fn respond(
         request: Self,
-        Call { shard, .. }: Call<'_>,
+        Call { broker, .. }: Call<'_>,
     ) -> AlterUserScramCredentialsResponse {
         let deletions = request.deletions.iter().map(|asked| ScramDeletion {
             user: asked.name.to_string(),
@@ -33,7 +33,7 @@ impl Respond for AlterUserScramCredentialsRequest {
         let users = deletions.iter().map(|asked| &asked.user);
         let users: BTreeSet<String> =
             users.chain(upsertions.iter().map(|asked| &asked.user)).cloned().collect();
-        let decided = decide(shard, move |image, _| {
+        let decided = decide(broker, move |image, _| {
             alter_user_scram_credentials(image, &deletions, &upsertions)
         });
         let results = match decided.await {

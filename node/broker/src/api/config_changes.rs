@@ -57,12 +57,12 @@ pub async fn alter<R: Resource>(
     validate_only: bool,
     call: Call<'_>,
 ) -> Vec<Outcome> {
-    let (shard, sender) = (call.shard, call.client.sender());
+    let (broker, sender) = (call.broker, call.client.sender());
     let asked = read(resources.iter(), call).await;
     let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-    let config = config_for::<R>(shard, &valid).await;
+    let config = config_for::<R>(broker, &valid).await;
     let alter = move |image: &_, _| R::RULE(image, &valid, validate_only, &config, sender);
-    outcomes::<R>(asked, decide(shard, alter).await)
+    outcomes::<R>(asked, decide(broker, alter).await)
 }
 
 /// Checks a request before it is forwarded to the controller, which does not judge the configs of brokers. In a quorum of several

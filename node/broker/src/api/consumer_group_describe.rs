@@ -2,6 +2,7 @@
 
 use super::group_words::{by_partition, check_protocol, group_id, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::coordinator::group_calls::ask_partitions;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
@@ -11,7 +12,6 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::GROUP_VERSION;
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,
@@ -30,9 +30,9 @@ impl Respond for ConsumerGroupDescribeRequest {
     /// Answers for every group. A group that is named twice gets one answer.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> ConsumerGroupDescribeResponse {
-        let enabled = check_protocol(&shard.view, "consumer", GROUP_VERSION);
+        let enabled = check_protocol(&broker.view, "consumer", GROUP_VERSION);
         let (mut allowed, mut groups) = (Vec::new(), Vec::new());
         for id in request.group_ids {
             let may = || permissions.check(AclOperation::Describe, AclResource::Group, &id);
@@ -43,7 +43,7 @@ impl Respond for ConsumerGroupDescribeRequest {
                 }
             }
         }
-        for (id, result) in describe(shard, &allowed).await {
+        for (id, result) in describe(broker, &allowed).await {
             let mut group = match result {
                 Ok(group) => respond(client.version, permissions, group).await,
                 Err(Failure { error, message }) => failed(wire_code(error), message),
@@ -72,10 +72,10 @@ impl Handler for ConsumerGroupDescribeRequest {
 }
 
 async fn describe(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     groups: &[GroupId],
 ) -> Vec<(Text, Result<DescribedConsumerGroup, Failure>)> {
-    let groups = match by_partition(&shard.view.image(), groups) {
+    let groups = match by_partition(&broker.view.image(), groups) {
         Ok(groups) => groups,
         Err(ids) => {
             return ids.into_iter().map(|id| (id, Err(Error::NotCoordinator.into()))).collect();
@@ -83,7 +83,7 @@ async fn describe(
     };
     let questions =
         groups.iter().map(|(partition, ids)| (*partition, Request::DescribeConsumers(ids.clone())));
-    let results = ask_partitions(shard, questions).await.into_iter().flat_map(|answer| {
+    let results = ask_partitions(broker, questions).await.into_iter().flat_map(|answer| {
         let Answer::DescribeConsumers(results) = answer else {
             unreachable!("a description's answer")
         };

@@ -3,6 +3,7 @@
 use super::group_words::{check_protocol, host, optional, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::name_matching::matching;
+use crate::broker::Broker;
 use crate::coordinator::group_calls::{ask_group, ask_group_as};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
@@ -31,21 +32,21 @@ impl Respond for ConsumerGroupHeartbeatRequest {
     /// Answers once the log has the state of the group.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> ConsumerGroupHeartbeatResponse {
         let response = ConsumerGroupHeartbeatResponse::default();
-        if let Err(refusal) = check(shard, permissions, &request) {
+        if let Err(refusal) = check(broker, permissions, &request) {
             let message = refusal.message.map(string);
             return response.with_error_code(refusal.code as i16).with_error_message(message);
         }
         let heartbeat = heartbeat(client, request);
         let group = Text::clone(&heartbeat.group);
-        match beat(shard, client, permissions, heartbeat).await {
+        match beat(broker, client, permissions, heartbeat).await {
             Ok(beat) => respond(beat),
             Err(Failure { error, message }) => {
                 // Java clients replace the message of this error by their own.
                 if let (Error::UnsupportedVersion, Some(message)) = (error, &message) {
-                    shard.peer_log.line(|left_out| {
+                    broker.peer_log.line(|left_out| {
                         warn!(group = &*group, left_out, "refused a consumer group: {message}");
                     });
                 }
@@ -106,7 +107,7 @@ fn heartbeat(client: &Client, request: ConsumerGroupHeartbeatRequest) -> Consume
 }
 
 async fn beat(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: &Client,
     permissions: &Permissions<'_>,
     heartbeat: ConsumerHeartbeat,
@@ -119,11 +120,11 @@ async fn beat(
         compile(regex).await?;
     }
     let request = Request::ConsumerHeartbeat(Box::new(heartbeat));
-    let answer = ask_group_as(shard, client.as_owner(), &group, request).await;
+    let answer = ask_group_as(broker, client.as_owner(), &group, request).await;
     let Answer::ConsumerHeartbeat(result) = answer else { unreachable!("a heartbeat's answer") };
     let mut beat = result?;
     if let Some(regex) = beat.resolve.take() {
-        Box::pin(resolve(shard, permissions, group, regex)).await?;
+        Box::pin(resolve(broker, permissions, group, regex)).await?;
     }
     Ok(beat)
 }
@@ -134,12 +135,12 @@ async fn compile(regex: Text) -> Result<Pattern, Failure> {
 
 /// Tells the coordinator which topics match `regex`, of those that this client may describe.
 async fn resolve(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     permissions: &Permissions<'_>,
     group: Text,
     regex: Text,
 ) -> Result<(), Failure> {
-    let (image, offset) = shard.view.image_at();
+    let (image, offset) = broker.view.image_at();
     let mut topics = BTreeSet::new();
     let names = match compile(Text::clone(&regex)).await {
         Ok(pattern) => {
@@ -149,7 +150,7 @@ async fn resolve(
         }
         // Only Apache Kafka has accepted the expression.
         Err(Failure { message, .. }) => {
-            shard.peer_log.line(|left_out| {
+            broker.peer_log.line(|left_out| {
                 warn!(group = &*group, left_out, reason = ?message, "a stored regular expression matches no topic. Change the subscription");
             });
             Vec::new()
@@ -162,7 +163,7 @@ async fn resolve(
         yield_now().await;
     }
     let resolved = ResolvedRegex { group: Text::clone(&group), regex, topics, version: offset.0 };
-    let answer = ask_group(shard, &group, Request::ResolveRegex(resolved)).await;
+    let answer = ask_group(broker, &group, Request::ResolveRegex(resolved)).await;
     let Answer::ResolveRegex(result) = answer else { unreachable!("an expression's answer") };
     result
 }

@@ -21,7 +21,7 @@ impl Respond for CreatePartitionsRequest {
     /// Answers once the new partitions can be written to.
     async fn respond(
         mut request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> CreatePartitionsResponse {
         let mut refused = Vec::new();
         // Who asks does not matter for a name that is given twice: no such topic is changed.
@@ -41,7 +41,7 @@ impl Respond for CreatePartitionsRequest {
         let topics: Vec<NewPartitions> = request.topics.iter().map(wanted).collect();
         let validate_only = request.validate_only;
         let decided =
-            decide_within(shard, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+            decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
                 let mut draw = random_u64;
                 let random = &mut Random(&mut draw);
                 create_partitions_within(image, &topics, validate_only, random, allowance)

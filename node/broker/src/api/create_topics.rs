@@ -30,7 +30,7 @@ impl Respond for CreateTopicsRequest {
     /// Answers once the topics can be written to.
     async fn respond(
         mut request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> CreateTopicsResponse {
         let mut refused = Vec::new();
         if !permissions.allows_cluster(AclOperation::Create) {
@@ -52,18 +52,18 @@ impl Respond for CreateTopicsRequest {
         if let Some((name, field)) = undelete_topic::asked(&request) {
             let asked = (name, field);
             let (who, validate_only) = ((client, permissions), request.validate_only);
-            refused.push(match undelete_topic::undelete(shard, who, asked, validate_only).await {
+            refused.push(match undelete_topic::undelete(broker, who, asked, validate_only).await {
                 Ok(created) => succeeded(name, &created),
                 Err(refusal) => failed(name, &refusal),
             });
             return CreateTopicsResponse::default().with_topics(refused);
         }
         let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
-        let config = shard.view.config();
-        let (defaults, validate_only) = (topic_defaults(&shard.node), request.validate_only);
+        let config = broker.view.config();
+        let (defaults, validate_only) = (topic_defaults(&broker.node), request.validate_only);
         let rules = (*config).clone();
         let decided =
-            decide_within(shard, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+            decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
                 let mut draw = random_u64;
                 let random = &mut Random(&mut draw);
                 create_topics_within(

@@ -2,6 +2,7 @@
 //! KIP-373).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::cluster::controller_calls::decide;
 use bytes::Bytes;
 use flowstone_access::Question;
@@ -104,7 +105,7 @@ impl Respond for CreateDelegationTokenRequest {
     /// Creates a token.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> CreateDelegationTokenResponse {
         let requester = client.principal.to_string();
         let owner = owner_of(&request, client);
@@ -121,10 +122,10 @@ impl Respond for CreateDelegationTokenRequest {
         };
         let details = format!("owner {owner:?}, renewers {:?}", token.renewers);
         let created = async {
-            check_client(&shard.node.config, client, permissions)?;
+            check_client(&broker.node.config, client, permissions)?;
             check_owner(client, permissions, &request).await?;
-            let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
-            let made = decide(shard, move |image, _| {
+            let Delegation { key, lifetimes, .. } = enabled(&broker.node.config)?;
+            let made = decide(broker, move |image, _| {
                 Decision::of(create_delegation_token(image, token, Some(lifetimes), wall_clock()))
             });
             Ok::<_, Refusal>((key, made.await??))
@@ -139,7 +140,7 @@ impl Respond for CreateDelegationTokenRequest {
             Err(refusal) => not_created(&refusal),
         };
         let api = Api::CreateDelegationToken;
-        shard.security.audit.token_changed(
+        broker.security.audit.token_changed(
             client,
             api,
             &response.token_id,
@@ -204,10 +205,11 @@ impl Respond for RenewDelegationTokenRequest {
     /// Extends the life of a token.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> RenewDelegationTokenResponse {
         let asked = (Api::RenewDelegationToken, request.hmac, request.renew_period_ms);
-        let (code, ends) = set_end(shard, client, permissions, asked, renew_delegation_token).await;
+        let (code, ends) =
+            set_end(broker, client, permissions, asked, renew_delegation_token).await;
         RenewDelegationTokenResponse::default().with_error_code(code).with_expiry_timestamp_ms(ends)
     }
 }
@@ -246,11 +248,11 @@ impl Respond for ExpireDelegationTokenRequest {
     /// Ends a token, now or later.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> ExpireDelegationTokenResponse {
         let asked = (Api::ExpireDelegationToken, request.hmac, request.expiry_time_period_ms);
         let (code, ends) =
-            set_end(shard, client, permissions, asked, expire_delegation_token).await;
+            set_end(broker, client, permissions, asked, expire_delegation_token).await;
         ExpireDelegationTokenResponse::default()
             .with_error_code(code)
             .with_expiry_timestamp_ms(ends)
@@ -305,7 +307,7 @@ async fn token_with(shard: Rc<Shard>, key: SecretKey, hmac: Bytes) -> Option<Str
 
 /// Lets `rule` decide about the token with this HMAC. Returns the error code, and the token's end.
 async fn set_end(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: &Client,
     permissions: &Permissions<'_>,
     (api, hmac, period_ms): (Api, Bytes, i64),
@@ -313,11 +315,11 @@ async fn set_end(
 ) -> (i16, i64) {
     let mut id = None;
     let ends = async {
-        check_client(&shard.node.config, client, permissions)?;
-        let Delegation { key, lifetimes, .. } = enabled(&shard.node.config)?;
-        id = shard.call(CONTROLLER_SHARD, |shard| token_with(Rc::clone(shard), key, hmac)).await;
+        check_client(&broker.node.config, client, permissions)?;
+        let Delegation { key, lifetimes, .. } = enabled(&broker.node.config)?;
+        id = broker.call(CONTROLLER_SHARD, |broker| token_with(Rc::clone(broker), key, hmac)).await;
         let (id, principal) = (id.clone(), client.principal.clone());
-        let ends = decide(shard, move |image, _| {
+        let ends = decide(broker, move |image, _| {
             Decision::of(rule(
                 image,
                 id.as_deref(),
@@ -333,7 +335,7 @@ async fn set_end(
         Ok(Timestamp(ends)) => (0, ends, format!("expiry timestamp {ends}")),
         Err(refusal) => (refusal.code as i16, -1, String::new()),
     };
-    shard.security.audit.token_changed(client, api, &id.unwrap_or_default(), &details, code);
+    broker.security.audit.token_changed(client, api, &id.unwrap_or_default(), &details, code);
     (code, ends)
 }
 

@@ -2,12 +2,12 @@
 
 use super::group_words::{by_partition, code, group_id};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::coordinator::group_calls::{ask_group, ask_partitions};
 use crate::share::groups;
 use flowstone_audit::Change;
 use flowstone_coordinators::{Answer, DeleteGroups, Error, Request, Text};
 use flowstone_security::audit::changes::change;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_groups_response::DeletableGroupResult;
@@ -19,7 +19,7 @@ impl Respond for DeleteGroupsRequest {
     /// Answers for every group. A group that is named twice gets one answer.
     async fn respond(
         request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
+        Call { broker, permissions, .. }: Call<'_>,
     ) -> DeleteGroupsResponse {
         let mut names = request.groups_names;
         let mut seen = BTreeSet::new();
@@ -28,9 +28,9 @@ impl Respond for DeleteGroupsRequest {
             |group: &mut GroupId| permissions.may(AclOperation::Delete, AclResource::Group, group);
         let refused: Vec<GroupId> = names.extract_if(.., |group| !may(group)).collect();
         let ask = |groups| Request::DeleteGroups(DeleteGroups { groups });
-        let answers = match by_partition(&shard.view.image(), &names) {
+        let answers = match by_partition(&broker.view.image(), &names) {
             Ok(groups) => {
-                ask_partitions(shard, groups.into_iter().map(|(id, groups)| (id, ask(groups))))
+                ask_partitions(broker, groups.into_iter().map(|(id, groups)| (id, ask(groups))))
                     .await
             }
             Err(groups) => vec![ask(groups).refused(Error::NotCoordinator)],
@@ -42,7 +42,7 @@ impl Respond for DeleteGroupsRequest {
         let mut results: Vec<_> = results.collect();
         for (group, error) in &mut results {
             if *error == Some(Error::HasShareState) {
-                *error = Box::pin(delete_share_group(shard, group)).await;
+                *error = Box::pin(delete_share_group(broker, group)).await;
             }
         }
         let results = results.into_iter().map(|(group, error)| {
@@ -75,11 +75,11 @@ impl Handler for DeleteGroupsRequest {
 }
 
 /// Deletes the state of a share group's partitions, and then the group.
-async fn delete_share_group(shard: &Rc<Shard>, group: &Text) -> Option<Error> {
+async fn delete_share_group(broker: &Rc<Broker>, group: &Text) -> Option<Error> {
     // If that fails, the group still has state or has got a member, and the second request tells which.
-    drop(groups::delete(shard, group, None).await);
+    drop(groups::delete(broker, group, None).await);
     let request = Request::DeleteGroups(DeleteGroups { groups: vec![Text::clone(group)] });
-    let Answer::DeleteGroups(results) = ask_group(shard, group, request).await else {
+    let Answer::DeleteGroups(results) = ask_group(broker, group, request).await else {
         unreachable!("a deletion's answer")
     };
     results[0].1

@@ -3,10 +3,10 @@
 use super::group_words::text;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::share::groups;
+use crate::share::state_messages::error_of;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_security::audit::changes::change;
-use flowstone_shard::share::state_messages::error_of;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult;
 use flowstone_wire::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
@@ -44,18 +44,18 @@ impl Handler for DeleteShareGroupOffsetsRequest {
 
 async fn delete(
     request: &DeleteShareGroupOffsetsRequest,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { broker, permissions, .. }: Call<'_>,
 ) -> Result<Vec<TopicResult>, Refusal> {
-    groups::check_enabled(&shard.view)?;
+    groups::check_enabled(&broker.view)?;
     permissions.check(AclOperation::Delete, AclResource::Group, &request.group_id)?;
     let find = |name: &str| {
         permissions.check(AclOperation::Read, AclResource::Topic, name)?;
-        Ok(shard.view.resolve(name, Uuid::ZERO, 0)?.topic)
+        Ok(broker.view.resolve(name, Uuid::ZERO, 0)?.topic)
     };
     let ids: Vec<Result<Uuid, Refusal>> =
         request.topics.iter().map(|it| find(&it.topic_name)).collect();
     let only = ids.iter().flatten().copied().collect();
-    let results = groups::delete(shard, &text(&request.group_id), Some(only)).await?;
+    let results = groups::delete(broker, &text(&request.group_id), Some(only)).await?;
     let no_state = || {
         Err(Refusal::new(
             ErrorCode::UnknownTopicOrPartition,

@@ -1,6 +1,7 @@
 //! DeleteTopics (key 20): by name, or by id since version 6.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
@@ -10,7 +11,6 @@ use flowstone_runtime::wall_clock;
 use flowstone_security::audit::changes::change;
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::network::client::Client;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_topics_response::DeletableTopicResult;
 use flowstone_wire::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
@@ -30,9 +30,9 @@ impl Respond for DeleteTopicsRequest {
     /// Answers once no shard has the topics any more. Their files are deleted a little later, or kept for `flowstone.undelete.ms`.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> DeleteTopicsResponse {
-        if !shard.node.config.settings.delete_topics {
+        if !broker.node.config.settings.delete_topics {
             let code = match client.version {
                 ..DISABLED_SINCE => ErrorCode::InvalidRequest,
                 _ => ErrorCode::TopicDeletionDisabled,
@@ -42,7 +42,7 @@ impl Respond for DeleteTopicsRequest {
         let mut choices = choices(client.version, &request);
         let mut refusals = Vec::new();
         if !permissions.allows_cluster(AclOperation::Delete) {
-            let image = shard.view.image();
+            let image = broker.view.image();
             choices.retain(|choice| match check(&image, permissions, choice) {
                 Ok(()) => true,
                 Err((told, refusal)) => {
@@ -51,7 +51,7 @@ impl Respond for DeleteTopicsRequest {
                 }
             });
         }
-        let mut results: Vec<DeletableTopicResult> = match delete(shard, client, &choices).await {
+        let mut results: Vec<DeletableTopicResult> = match delete(broker, client, &choices).await {
             Ok(deleted) => deleted.into_iter().map(|one| result(client.version, one)).collect(),
             Err(refusal) => {
                 choices.iter().map(|choice| refused(client.version, choice, &refusal)).collect()
@@ -145,13 +145,13 @@ fn choices(version: i16, request: &DeleteTopicsRequest) -> Vec<TopicChoice> {
 }
 
 async fn delete(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: &Client,
     choices: &[TopicChoice],
 ) -> Result<Vec<DeletedTopic>, Refusal> {
     let choices = choices.to_vec();
-    let keep_ms = shard.view.config().settings.undelete_ms;
-    decide_within(shard, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+    let keep_ms = broker.view.config().settings.undelete_ms;
+    decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
         keep_deleted(image, delete_topics_within(image, &choices, allowance), wall_clock(), keep_ms)
     })
     .await

@@ -2,11 +2,11 @@
 
 use super::group_words::{by_partition, code, group_id, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::coordinator::group_calls::ask_partitions;
 use flowstone_coordinators::{
     Answer, DescribeGroups, DescribedGroup as Group, DescribedMember, Error, Request,
 };
-use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use flowstone_wire::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
@@ -20,14 +20,14 @@ impl Respond for DescribeGroupsRequest {
     /// Answers for every group. A group that is named twice gets one answer.
     async fn respond(
         mut request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> DescribeGroupsResponse {
         let version = client.version;
         let may = |group: &mut GroupId| {
             permissions.may(AclOperation::Describe, AclResource::Group, group)
         };
         let refused: Vec<GroupId> = request.groups.extract_if(.., |group| !may(group)).collect();
-        let described = describe(shard, version, &request).await;
+        let described = describe(broker, version, &request).await;
         // Versions before 3 do not have this field; it is then false.
         let asks_for_operations = request.include_authorized_operations;
         let groups = described.into_iter().map(|group| {
@@ -58,11 +58,15 @@ impl Handler for DescribeGroupsRequest {
     }
 }
 
-async fn describe(shard: &Rc<Shard>, version: i16, request: &DescribeGroupsRequest) -> Vec<Group> {
+async fn describe(
+    broker: &Rc<Broker>,
+    version: i16,
+    request: &DescribeGroupsRequest,
+) -> Vec<Group> {
     let ask = |groups| Request::Describe(DescribeGroups { version, groups });
-    let answers = match by_partition(&shard.view.image(), &request.groups) {
+    let answers = match by_partition(&broker.view.image(), &request.groups) {
         Ok(groups) => {
-            ask_partitions(shard, groups.into_iter().map(|(id, groups)| (id, ask(groups)))).await
+            ask_partitions(broker, groups.into_iter().map(|(id, groups)| (id, ask(groups)))).await
         }
         Err(groups) => vec![ask(groups).refused(Error::NotCoordinator)],
     };

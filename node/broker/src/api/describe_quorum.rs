@@ -1,11 +1,11 @@
 //! DescribeQuorum (key 55): the leader, voters and observers of the metadata quorum.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::{QuorumDescription, ReplicaState as Replica};
-use flowstone_shard::shard::Shard;
 use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
@@ -24,13 +24,13 @@ impl Respond for DescribeQuorumRequest {
     /// Answers for `__cluster_metadata-0`, the only partition with a Raft quorum.
     async fn respond(
         request: Self,
-        Call { shard, client, .. }: Call<'_>,
+        Call { broker, client, .. }: Call<'_>,
     ) -> DescribeQuorumResponse {
-        let ask = |shard: &Rc<Shard>| {
-            let described = shard.cluster.quorum.replica().and_then(MetadataQuorum::describe);
+        let ask = |broker: &Rc<Broker>| {
+            let described = broker.quorum().replica().and_then(MetadataQuorum::describe);
             std::future::ready(described)
         };
-        let described = shard.call(CONTROLLER_SHARD, ask).await;
+        let described = broker.call(CONTROLLER_SHARD, ask).await;
         let mut response = DescribeQuorumResponse::default();
         let topics = request.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {

@@ -1,14 +1,14 @@
 //! DescribeShareGroupOffsets (key 90): the start offsets of share groups, and their lag (KIP-932, KIP-1226).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::metrics::ends;
+use crate::share::state_messages::error_of;
 use crate::share::{groups, state_calls};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{ShareOperation, Text};
 use flowstone_partition::Isolation;
-use flowstone_shard::shard::Shard;
-use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::{NO_OFFSET, Operation, Stored};
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::share::{
@@ -70,14 +70,14 @@ async fn describe(
     topics: Option<Vec<AskedTopic>>,
     call: Call<'_>,
 ) -> Result<Vec<TopicOffsets>, Refusal> {
-    let Call { shard, permissions, .. } = call;
-    groups::check_enabled(&shard.view)?;
+    let Call { broker, permissions, .. } = call;
+    groups::check_enabled(&broker.view)?;
     permissions.check(AclOperation::Describe, AclResource::Group, group)?;
     let topics = match topics {
         Some(topics) => topics,
         None => visible_topics(group, call).await?,
     };
-    let image = shard.view.image();
+    let image = broker.view.image();
     let find = |topic: &AskedTopic| {
         permissions.check(AclOperation::Describe, AclResource::Topic, &topic.name)?;
         Ok(image.topics.named(&topic.name).map_or(Uuid::ZERO, |topic| topic.id))
@@ -94,9 +94,9 @@ async fn describe(
     wanted.retain(|_| state_calls::partition_of(&image, "").is_some());
     let operations = wanted.into_iter().map(|id| (id, Operation::Summary));
     let states: BTreeMap<_, _> =
-        state_calls::ask_all(shard, group, operations).await.into_iter().collect();
+        state_calls::ask_all(broker, group, operations).await.into_iter().collect();
     let begun = states.iter().filter(|(_, state)| state.as_ref().is_ok_and(has_lag));
-    let ends = high_watermarks(shard, begun.map(|(id, _)| *id)).await;
+    let ends = high_watermarks(broker, begun.map(|(id, _)| *id)).await;
 
     let topic = |(AskedTopic { name, partitions, .. }, id): (AskedTopic, Result<Uuid, Refusal>)| {
         let partition = |index| {
@@ -129,13 +129,13 @@ fn has_lag(state: &Stored) -> bool {
 /// The partitions for which the group has state, of the topics that the client may describe.
 async fn visible_topics(
     group: &Text,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { broker, permissions, .. }: Call<'_>,
 ) -> Result<Vec<AskedTopic>, Refusal> {
     let partitions =
-        groups::ask_for_partitions(shard, group, ShareOperation::ListPartitions).await?;
+        groups::ask_for_partitions(broker, group, ShareOperation::ListPartitions).await?;
     let named = |id, partitions| {
         Some(AskedTopic {
-            name: shard.view.topic_name(id)?.to_string(),
+            name: broker.view.topic_name(id)?.to_string(),
             partitions,
             ..Default::default()
         })
@@ -153,23 +153,23 @@ async fn visible_topics(
 
 /// Asks the leaders of partitions where they end. A partition whose leader does not answer is left out.
 async fn high_watermarks(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     partitions: impl Iterator<Item = PartitionId>,
 ) -> BTreeMap<PartitionId, i64> {
-    let (image, mut here, mut elsewhere) = (shard.view.image(), Vec::new(), ends::Wanted::new());
+    let (image, mut here, mut elsewhere) = (broker.view.image(), Vec::new(), ends::Wanted::new());
     for id in partitions {
         let Some((topic, told)) = image.topics.with_id(id.topic).zip(image.topics.partition(id))
         else {
             continue;
         };
-        if told.leader == shard.node.id {
+        if told.leader == broker.node.id {
             here.push((id, ()));
         } else {
             let of_leader = elsewhere.entry(told.leader).or_default();
             of_leader.entry(Text::clone(&topic.name)).or_default().insert(id.index);
         }
     }
-    let look = |owner: &Rc<Shard>, id, ()| {
+    let look = |owner: &Rc<Broker>, id, ()| {
         let end = owner
             .replicas
             .get(id)
@@ -177,8 +177,8 @@ async fn high_watermarks(
         ready(end.ok().map(|end| (id, end.0)))
     };
     let mut found: BTreeMap<_, _> =
-        shard.on_owners(here, look).await.into_iter().flatten().collect();
-    for (name, ends) in ends::ask(shard, elsewhere).await {
+        broker.on_owners(here, look).await.into_iter().flatten().collect();
+    for (name, ends) in ends::ask(broker, elsewhere).await {
         let Some(topic) = image.topics.named(&name).map(|topic| topic.id) else { continue };
         found.extend(ends.into_iter().map(|(index, end)| (PartitionId { topic, index }, end)));
     }

@@ -5,7 +5,7 @@ use super::metadata::{broker_id, why_unknown};
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Partition, Topic};
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::cluster::brokers::Replicas;
+use flowstone_shard::brokers::Replicas;
 use flowstone_types::{AclOperation, AclResource, NodeId, is_internal_topic};
 use flowstone_wire::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,

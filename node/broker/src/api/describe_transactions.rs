@@ -1,9 +1,9 @@
 //! DescribeTransactions (key 65): the producer, state and partitions of transactional ids.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::transactions::calls;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
-use flowstone_shard::transactions::calls;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::describe_transactions_response::{TopicData, TransactionState};
 use flowstone_wire::messages::{
@@ -43,13 +43,13 @@ impl Handler for DescribeTransactionsRequest {
 
 async fn describe(
     id: &str,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { broker, permissions, .. }: Call<'_>,
 ) -> Result<TransactionState, Refusal> {
     permissions.check(AclOperation::Describe, AclResource::TransactionalId, id)?;
     if id.is_empty() {
         return Err(ErrorCode::InvalidRequest.into());
     }
-    let found = calls::describe(shard, id).await?;
+    let found = calls::describe(broker, id).await?;
     let names = found.partitions.keys();
     let questions =
         names.map(|name| Question::new(AclOperation::Describe, AclResource::Topic, name));

@@ -16,7 +16,7 @@ const ERROR_SINCE: i16 = 1;
 
 impl Respond for ElectLeadersRequest {
     /// Elects the leaders, and answers for each partition.
-    async fn respond(request: Self, Call { shard, client, .. }: Call<'_>) -> ElectLeadersResponse {
+    async fn respond(request: Self, Call { broker, client, .. }: Call<'_>) -> ElectLeadersResponse {
         let version = client.version;
         // Version 0 has no type: it is 0 then.
         let election = match request.election_type {
@@ -34,7 +34,7 @@ impl Respond for ElectLeadersRequest {
         let elect = move |active: &mut flowstone_controller::Active| {
             active.elect_leaders(election, partitions.as_deref())
         };
-        let elected = match decide_as(shard, elect).await {
+        let elected = match decide_as(broker, elect).await {
             Ok(elected) => elected,
             Err(refusal) => return refused(&request, version, &refusal),
         };

@@ -1,7 +1,7 @@
 //! EndTxn (key 26): commits or aborts a transaction. The answer comes once the decision is committed; the markers follow.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use flowstone_shard::transactions::calls::{self, for_client};
+use crate::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Version};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::{EndTxnRequest, EndTxnResponse, ProducerId};
@@ -15,7 +15,7 @@ const VERSION_2_SINCE: i16 = 5;
 impl Respond for EndTxnRequest {
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> EndTxnResponse {
         let id = &request.transactional_id;
         let version = if client.version >= VERSION_2_SINCE { Version::V2 } else { Version::V1 };
@@ -23,7 +23,7 @@ impl Respond for EndTxnRequest {
         let operation = Operation::End { producer, is_commit: request.committed, version };
         let answer = match permissions.check(AclOperation::Write, AclResource::TransactionalId, id)
         {
-            Ok(()) => calls::ask(shard, id, operation).await,
+            Ok(()) => calls::ask(broker, id, operation).await,
             Err(refusal) => Err(refusal.code),
         };
         let response = EndTxnResponse::default();

@@ -7,7 +7,7 @@ use flowstone_wire::messages::{FetchRequest, FetchResponse};
 
 impl Serve for FetchRequest {
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
-        fetch::serve(request, call, fetching).await
+        fetch::serve(request, call.on_shard(), fetching).await
     }
 }
 

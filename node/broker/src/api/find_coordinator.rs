@@ -2,14 +2,14 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
+use crate::broker::Broker;
 use crate::cluster::auto_create;
 use crate::coordinator::group_calls::partition_of;
 use crate::share::state_calls;
+use crate::transactions::calls;
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
-use flowstone_shard::cluster::brokers;
-use flowstone_shard::shard::Shard;
-use flowstone_shard::transactions::calls;
+use flowstone_shard::brokers;
 use flowstone_types::{
     AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, TRANSACTION_STATE, Uuid,
 };
@@ -37,18 +37,18 @@ impl Respond for FindCoordinatorRequest {
     /// Answers for every key: the broker that leads its partition of the internal topic.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> FindCoordinatorResponse {
         let is_single = client.version < BATCHES_SINCE;
         let keys = if is_single { vec![request.key] } else { request.coordinator_keys };
         let allowed = keys.iter().map(|key| permissions.require(question(request.key_type, key)));
         let allowed: Vec<Result<(), Refusal>> = allowed.collect();
         let ready = if allowed.iter().any(Result::is_ok) {
-            prepare(shard, request.key_type).await
+            prepare(broker, request.key_type).await
         } else {
             Ok(()) // Who may not ask creates no topic either.
         };
-        let image = shard.view.image();
+        let image = broker.view.image();
         let find = |key: &str, allowed: Result<(), Refusal>| {
             allowed?;
             ready.clone()?;
@@ -59,18 +59,18 @@ impl Respond for FindCoordinatorRequest {
             };
             let leader = id.and_then(|id| image.topics.partition(id));
             let leader = leader.map_or(NodeId::NONE, |partition| partition.leader);
-            let broker = brokers::alive(&shard.node, &image, client.listener, leader);
-            broker.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
+            let alive = brokers::alive(&broker.node, &image, client.listener, leader);
+            alive.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
         };
         let mut keys = keys.into_iter().zip(allowed);
         if is_single {
             let (key, allowed) = keys.next().expect("there is one key");
             return match find(&key, allowed) {
-                Ok(broker) => {
+                Ok(found) => {
                     let mut response = FindCoordinatorResponse::default()
-                        .with_node_id(broker_id(broker.id))
-                        .with_host(string(broker.endpoint.host))
-                        .with_port(i32::from(broker.endpoint.port));
+                        .with_node_id(broker_id(found.id))
+                        .with_host(string(found.endpoint.host))
+                        .with_port(i32::from(found.endpoint.port));
                     if client.version >= MESSAGES_SINCE {
                         // Kafka returns this text for success. The test suite of kafkajs accepts only this or null.
                         response.error_message = Some(StrBytes::from_static_str("NONE"));
@@ -85,11 +85,11 @@ impl Respond for FindCoordinatorRequest {
             };
         }
         let one = |(key, allowed): (StrBytes, _)| match find(&key, allowed) {
-            Ok(broker) => Coordinator::default()
+            Ok(found) => Coordinator::default()
                 .with_key(key)
-                .with_node_id(broker_id(broker.id))
-                .with_host(string(broker.endpoint.host))
-                .with_port(i32::from(broker.endpoint.port)),
+                .with_node_id(broker_id(found.id))
+                .with_host(string(found.endpoint.host))
+                .with_port(i32::from(found.endpoint.port)),
             Err(refusal) => Coordinator::default()
                 .with_key(key)
                 .with_error_code(refusal.code as i16)
@@ -138,25 +138,25 @@ fn check_share_key(version: i16, key: &str) -> Result<&str, Refusal> {
 }
 
 /// Creates the topic that the coordinators need, if it does not exist.
-async fn prepare(shard: &Rc<Shard>, key_type: i8) -> Result<(), Refusal> {
+async fn prepare(broker: &Rc<Broker>, key_type: i8) -> Result<(), Refusal> {
     match key_type {
-        GROUP => auto_create::ensure_internal(shard, CONSUMER_OFFSETS).await,
-        TRANSACTION if shard.view.image().topics.named(TRANSACTION_STATE).is_some() => Ok(()),
+        GROUP => auto_create::ensure_internal(broker, CONSUMER_OFFSETS).await,
+        TRANSACTION if broker.view.image().topics.named(TRANSACTION_STATE).is_some() => Ok(()),
         // Clients retry without showing the error.
-        TRANSACTION => create_transaction_state(shard).await.inspect_err(|why| {
-            shard.peer_log.line(|left_out| {
+        TRANSACTION => create_transaction_state(broker).await.inspect_err(|why| {
+            broker.peer_log.line(|left_out| {
                 warn!(left_out, "transactional producers wait: {}", why.text());
             });
         }),
-        SHARE => state_calls::prepare(shard).await,
+        SHARE => state_calls::prepare(broker).await,
         _ => Err(ErrorCode::InvalidRequest.into()),
     }
 }
 
-async fn create_transaction_state(shard: &Rc<Shard>) -> Result<(), Refusal> {
+async fn create_transaction_state(broker: &Rc<Broker>) -> Result<(), Refusal> {
     const HINT: &str =
         "transaction.state.log.replication.factor must not be above the number of brokers";
-    calls::check_enabled(&shard.view.image())?;
-    let created = auto_create::ensure_internal(shard, TRANSACTION_STATE).await;
+    calls::check_enabled(&broker.view.image())?;
+    let created = auto_create::ensure_internal(broker, TRANSACTION_STATE).await;
     created.map_err(|why| Refusal::new(why.code, format!("{} ({HINT})", why.text())))
 }

@@ -1,16 +1,50 @@
 //! What the file of each API implements for its request: [`Handler`] and [`Respond`].
 
+use crate::broker::Broker;
 use flowstone_access::Question;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::Image;
-pub use flowstone_shard::api::call::{Call, Fetching};
-use flowstone_shard::api::call::{Response, without_successes};
+use flowstone_security::permissions::Permissions;
+pub use flowstone_shard::api::call::Fetching;
+use flowstone_shard::api::call::{self, Response, without_successes};
 use flowstone_shard::network::client::Client;
 use flowstone_shard::network::replies::Pending;
-use flowstone_types::{AclOperation, AclResource};
-use flowstone_wire::ApiRequest;
+use flowstone_shard::shard::Shard;
+use flowstone_types::{AclOperation, AclResource, Instant};
+use flowstone_wire::{ApiRequest, ReplyTo};
 use std::future::ready;
+use std::rc::Rc;
+
+/// A request's context. A handler takes `broker` only if `shard` is not enough.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// The broker on the core that has received the request.
+    pub broker: &'a Rc<Broker>,
+    /// That broker's shard.
+    pub shard: &'a Rc<Shard>,
+    /// The sender, with the version of the request.
+    pub client: &'a Client,
+    /// What the client may do.
+    pub permissions: &'a Permissions<'a>,
+    /// What the response's header needs.
+    pub reply_to: ReplyTo,
+    /// The beginning of the loop iteration in which the request was decoded.
+    pub began: Instant,
+}
+
+impl<'a> Call<'a> {
+    /// The context without the broker.
+    pub const fn on_shard(self) -> call::Call<'a> {
+        let Self { shard, client, permissions, reply_to, began, .. } = self;
+        call::Call { shard, client, permissions, reply_to, began }
+    }
+
+    /// Throttles the client if the request has taken too much time, and encodes the response.
+    pub fn reply(self, response: Response) -> Pending {
+        self.on_shard().reply(response)
+    }
+}
 
 /// Makes the response to a request of this version that is refused as a whole. Like Kafka's, it has the error wherever there is
 /// room.

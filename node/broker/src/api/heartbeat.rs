@@ -12,7 +12,7 @@ impl Respond for HeartbeatRequest {
     /// Answers at once.
     async fn respond(
         request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
+        Call { broker, permissions, .. }: Call<'_>,
     ) -> HeartbeatResponse {
         let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
         if let Err(refusal) = allowed {
@@ -24,7 +24,7 @@ impl Respond for HeartbeatRequest {
             member: text(&request.member_id),
             instance: optional(request.group_instance_id.as_ref()),
         };
-        let answer = ask_group(shard, &request.group_id, Request::Heartbeat(heartbeat)).await;
+        let answer = ask_group(broker, &request.group_id, Request::Heartbeat(heartbeat)).await;
         let Answer::Heartbeat(result) = answer else { unreachable!("a heartbeat's answer") };
         HeartbeatResponse::default().with_error_code(code(result.err()))
     }

@@ -4,9 +4,9 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::controller_calls::new_producer_id;
+use crate::transactions::calls::{self, for_client};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
-use flowstone_shard::transactions::calls::{self, for_client};
 use flowstone_transactions::{Operation, Producer};
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
@@ -33,7 +33,7 @@ impl Respond for InitProducerIdRequest {
 
 async fn init(
     request: InitProducerIdRequest,
-    Call { shard, client, permissions, .. }: Call<'_>,
+    Call { broker, client, permissions, .. }: Call<'_>,
 ) -> Result<Producer, Refusal> {
     match &request.transactional_id {
         Some(id) => permissions.check(AclOperation::Write, AclResource::TransactionalId, id)?,
@@ -47,7 +47,7 @@ async fn init(
         return Err(ErrorCode::InvalidRequest.into());
     }
     let Some(id) = &request.transactional_id else {
-        return Ok(Producer { id: new_producer_id(shard).await?, epoch: 0 });
+        return Ok(Producer { id: new_producer_id(broker).await?, epoch: 0 });
     };
     if id.is_empty() {
         return Err(ErrorCode::InvalidRequest.into());
@@ -55,10 +55,10 @@ async fn init(
     let operation = Operation::Init {
         timeout_ms: request.transaction_timeout_ms,
         current: has_id.then(|| calls::producer(request.producer_id, request.producer_epoch)),
-        may_create: calls::check_enabled(&shard.view.image()).is_ok(),
+        may_create: calls::check_enabled(&broker.view.image()).is_ok(),
         sender: client.as_owner(),
     };
-    Ok(calls::ask(shard, id, operation).await?.producer)
+    Ok(calls::ask(broker, id, operation).await?.producer)
 }
 
 impl Handler for InitProducerIdRequest {

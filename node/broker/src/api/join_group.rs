@@ -20,7 +20,7 @@ impl Respond for JoinGroupRequest {
     /// Answers when the group's next generation begins, or at once if the member cannot join.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> JoinGroupResponse {
         client.has_joined_group.set(true);
         let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
@@ -31,7 +31,7 @@ impl Respond for JoinGroupRequest {
         // The request would keep its frame in memory until all members have joined.
         drop(request);
         let group = Text::clone(&join.group);
-        let answer = ask_group_as(shard, client.as_owner(), &group, Request::Join(join)).await;
+        let answer = ask_group_as(broker, client.as_owner(), &group, Request::Join(join)).await;
         let Answer::Join(result) = answer else { unreachable!("a join's answer") };
         respond(client.version, result)
     }

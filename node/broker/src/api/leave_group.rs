@@ -17,7 +17,7 @@ impl Respond for LeaveGroupRequest {
     /// Answers once they have left.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> LeaveGroupResponse {
         let allowed = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
         if let Err(refusal) = allowed {
@@ -27,7 +27,7 @@ impl Respond for LeaveGroupRequest {
             group: text(&request.group_id),
             members: leaving(client.version, &request),
         };
-        let answer = ask_group(shard, &request.group_id, Request::Leave(leave)).await;
+        let answer = ask_group(broker, &request.group_id, Request::Leave(leave)).await;
         let Answer::Leave(result) = answer else { unreachable!("a leave's answer") };
         respond(client.version, result)
     }

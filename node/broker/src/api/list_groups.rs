@@ -20,16 +20,16 @@ impl Respond for ListGroupsRequest {
     /// Answers with the groups of all partitions, or with an error while one of them is still loading.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> ListGroupsResponse {
         let list = ListGroups {
             states: request.states_filter.iter().map(text).collect(),
             types: request.types_filter.iter().map(text).collect(),
         };
-        let questions = partitions(&shard.view.image()).into_iter();
+        let questions = partitions(&broker.view.image()).into_iter();
         let questions = questions.map(|id| (id, Request::List(list.clone())));
         let mut listed = Vec::new();
-        for answer in ask_partitions(shard, questions).await {
+        for answer in ask_partitions(broker, questions).await {
             let Answer::List(result) = answer else { unreachable!("a list's answer") };
             match result {
                 Ok(groups) => listed.extend(groups),

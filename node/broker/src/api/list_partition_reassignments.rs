@@ -18,7 +18,7 @@ impl Respond for ListPartitionReassignmentsRequest {
     /// Lists the reassignments of some partitions, or of all.
     async fn respond(
         request: Self,
-        Call { shard, .. }: Call<'_>,
+        Call { broker, .. }: Call<'_>,
     ) -> ListPartitionReassignmentsResponse {
         let told: Option<Vec<(String, Vec<i32>)>> = request.topics.map(|topics| {
             topics
@@ -28,7 +28,7 @@ impl Respond for ListPartitionReassignmentsRequest {
         });
         let list = move |active: &mut Active| Decision::read(active.reassignments(told.as_deref()));
         let response = ListPartitionReassignmentsResponse::default().with_error_message(None);
-        match decide_as(shard, list).await {
+        match decide_as(broker, list).await {
             Ok(topics) => {
                 let topics = topics.into_iter().map(|(name, partitions)| {
                     OngoingTopicReassignment::default()

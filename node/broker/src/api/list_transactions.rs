@@ -2,10 +2,10 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::name_matching::matching;
+use crate::broker::Broker;
 use flowstone_access::Question;
 use flowstone_re2::{Alphabet, translate};
 use flowstone_runtime::{offload_costly, wall_clock};
-use flowstone_shard::shard::Shard;
 use flowstone_transactions::{State, Text, Transaction};
 use flowstone_types::{AclOperation, AclResource, Timestamp};
 use flowstone_wire::messages::list_transactions_response::TransactionState;
@@ -44,7 +44,7 @@ impl Respond for ListTransactionsRequest {
     /// Answers with the ids of all partitions, or with an error while one of them is still loading.
     async fn respond(
         request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
+        Call { broker, permissions, .. }: Call<'_>,
     ) -> ListTransactionsResponse {
         let failed =
             |code: ErrorCode| ListTransactionsResponse::default().with_error_code(code as i16);
@@ -63,7 +63,7 @@ impl Respond for ListTransactionsRequest {
             started_before: (request.duration_filter >= 0)
                 .then(|| Timestamp(wall_clock().0.saturating_sub(request.duration_filter))),
         });
-        let of_shards = shard.on_all(move |shard| list(shard, Arc::clone(&filter))).await;
+        let of_shards = broker.on_all(move |broker| list(broker, Arc::clone(&filter))).await;
         let Some(listed) = of_shards.into_iter().collect::<Option<Vec<_>>>() else {
             return failed(ErrorCode::CoordinatorLoadInProgress);
         };
@@ -106,14 +106,14 @@ fn describe(id: &str) -> Question<'_> {
 }
 
 /// `None` while a partition is loading.
-async fn list(shard: Rc<Shard>, filter: Arc<Filter>) -> Option<Vec<(Text, i64, State)>> {
+async fn list(broker: Rc<Broker>, filter: Arc<Filter>) -> Option<Vec<(Text, i64, State)>> {
     let mut listed = Vec::new();
     let look = |id: &Text, found: &Transaction| {
         if filter.matches(found) {
             listed.push((id.clone(), found.producer.id.0, found.state));
         }
     };
-    let is_complete = shard.coordinators.transactions.visit(look).await;
+    let is_complete = broker.coordinators().transactions.visit(look).await;
     is_complete.then_some(listed)
 }
 

@@ -8,7 +8,7 @@ use crate::cluster::stalls::cut_off;
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::cluster::brokers::{self, Reachable, Replicas};
+use flowstone_shard::brokers::{self, Reachable, Replicas};
 use flowstone_shard::network::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{
@@ -55,7 +55,7 @@ impl Respond for MetadataRequest {
     /// misses a topic that appears right after it.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> MetadataResponse {
         let named: Option<Vec<Named>> = request.topics.map(|topics| {
             let named = topics.into_iter().map(|topic| match (topic.name, topic.topic_id) {
@@ -69,8 +69,8 @@ impl Respond for MetadataRequest {
             named.filter(|named| !named.is_empty() || client.version >= EMPTY_MEANS_NONE_SINCE);
         let creates = (client.version < AUTO_CREATE_FLAG_SINCE
             || request.allow_auto_topic_creation)
-            && shard.node.config.settings.auto_create_topics;
-        let image = shard.view.image();
+            && broker.node.config.settings.auto_create_topics;
+        let image = broker.view.image();
         let mut topics: Vec<MetadataResponseTopic> = if let Some(named) = &named {
             let missing = |named: &Named| is_missing(&image, named);
             let may = |named: &Named| {
@@ -82,13 +82,13 @@ impl Respond for MetadataRequest {
                 let missing = allowed.iter().filter(|named| missing(named));
                 let names = missing.filter_map(|named| named.name().map(str::to_owned));
                 let names = names.filter(|name| !kept_logs::reserves(&image, name));
-                auto_create::begin(shard, Requester::client(client), names.clone());
+                auto_create::begin(broker, Requester::client(client), names.clone());
                 if client.has_joined_group.get() {
-                    auto_create::wait_for(shard, names).await;
+                    auto_create::wait_for(broker, names).await;
                 }
             }
             // A topic that was asked for by id may have appeared meanwhile, and its permissions were not checked.
-            let newer = shard.view.image();
+            let newer = broker.view.image();
             let image_for = |named: &Named| if named.name().is_some() { &newer } else { &image };
             let replicas = Replicas::new(&newer, client.listener);
             let allowed = allowed
@@ -113,11 +113,11 @@ impl Respond for MetadataRequest {
             }
         }
         let mut response = MetadataResponse::default()
-            .with_brokers(brokers(shard, client))
-            .with_cluster_id(Some(string(shard.node.cluster_id.clone())))
-            .with_controller_id(broker_id(shard.node.id))
+            .with_brokers(brokers(broker, client))
+            .with_cluster_id(Some(string(broker.node.cluster_id.clone())))
+            .with_controller_id(broker_id(broker.node.id))
             .with_topics(topics);
-        cut_off::redirect(shard, client, &mut response.topics).await;
+        cut_off::redirect(broker, client, &mut response.topics).await;
         if request.include_cluster_authorized_operations {
             response.cluster_authorized_operations = permissions.cluster_operations();
         }

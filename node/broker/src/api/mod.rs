@@ -3,17 +3,17 @@
 //! The dispatch comes from the API table in node/protocol/wire. So an advertised API does not compile until its request implements the
 //! traits of `handler.rs`.
 
+use crate::broker::Broker;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, turn_began};
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::api::call::{Answering, Call, Fetching, Response};
+use flowstone_shard::api::call::{Answering, Fetching, Response};
 use flowstone_shard::network::client::{Client, ConnectionState};
 use flowstone_shard::network::replies::Reply;
-use flowstone_shard::shard::Shard;
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
-use handler::{Asks, Handler, Serve, foresee, response_to};
+use handler::{Asks, Call, Handler, Serve, foresee, response_to};
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -97,7 +97,7 @@ mod update_features;
 ///
 /// It is boxed, so that an idle connection does not hold its memory, and so that each API's future has only its own size.
 pub fn answer<'a>(
-    shard: &'a Rc<Shard>,
+    broker: &'a Rc<Broker>,
     connection: &'a mut ConnectionState,
     waiting: &'a Rc<FetchWait>,
     request: Request,
@@ -106,14 +106,14 @@ pub fn answer<'a>(
     let reply_to = request.header.reply_to();
     let (client, sessions) = (&connection.client, &mut connection.sessions);
     let fetching = Fetching { sessions, share_sessions: &mut connection.share_sessions, waiting };
-    with_request!(request.body, body => answer_as(shard, client, fetching, reply_to, body))
+    with_request!(request.body, body => answer_as(broker, client, fetching, reply_to, body))
 }
 
 /// Not inlined, so that a request makes no room on the stack for the futures of other APIs.
 #[inline(never)]
 #[allow(clippy::async_yields_async, reason = "the queue of replies awaits the second future")]
 fn answer_as<'a, R: Serve + 'a>(
-    shard: &'a Rc<Shard>,
+    broker: &'a Rc<Broker>,
     client: &'a Client,
     fetching: Fetching<'a>,
     reply_to: ReplyTo,
@@ -127,8 +127,8 @@ fn answer_as<'a, R: Serve + 'a>(
     Box::pin(async move {
         let began = turn_began();
         let permissions =
-            &Permissions::new(&shard.view, client, R::API.row().name, &shard.security);
-        let call = Call { shard, client, permissions, reply_to, began };
+            &Permissions::new(&broker.view, client, R::API.row().name, &broker.security);
+        let call = Call { broker, shard: broker, client, permissions, reply_to, began };
         if permissions.needs_foresight() {
             Box::pin(foresee(call, &request)).await;
         }
@@ -143,13 +143,13 @@ fn answer_as<'a, R: Serve + 'a>(
 
 /// Checks a request before it is forwarded to the controller, as far as only this broker can. Returns the reply if the request
 /// is refused.
-pub async fn refuse(shard: &Rc<Shard>, client: &Client, request: &Request) -> Option<Reply> {
+pub async fn refuse(broker: &Rc<Broker>, client: &Client, request: &Request) -> Option<Reply> {
     let (began, reply_to) = (now(), request.header.reply_to());
     let permissions =
-        &Permissions::new(&shard.view, client, reply_to.api.row().name, &shard.security);
-    let call = Call { shard, client, permissions, reply_to, began };
+        &Permissions::new(&broker.view, client, reply_to.api.row().name, &broker.security);
+    let call = Call { broker, shard: broker, client, permissions, reply_to, began };
     let response = with_request!(&request.body, body => refuse_as(body, call)).await?;
-    Some(response.encode(shard, reply_to, began))
+    Some(response.encode(broker, reply_to, began))
 }
 
 fn refuse_as<'a, R: Handler>(

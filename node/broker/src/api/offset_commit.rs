@@ -18,9 +18,9 @@ impl Respond for OffsetCommitRequest {
     /// Answers for every partition, once the offsets are stored. Partitions that do not exist get an error.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> OffsetCommitResponse {
-        let image = shard.view.image();
+        let image = broker.view.image();
         let of_group = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
         let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
         let meant: Vec<Result<&Topic, ErrorCode>> = match of_group {
@@ -47,7 +47,7 @@ impl Respond for OffsetCommitRequest {
                 topics,
             };
             let answer =
-                ask_group_as(shard, client.as_owner(), &request.group_id, Request::Commit(commit))
+                ask_group_as(broker, client.as_owner(), &request.group_id, Request::Commit(commit))
                     .await;
             let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
             results = committed;

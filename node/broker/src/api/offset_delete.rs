@@ -24,14 +24,14 @@ impl Respond for OffsetDeleteRequest {
     /// Answers for every partition, once the offsets are deleted. Partitions that do not exist get an error.
     async fn respond(
         request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
+        Call { broker, permissions, .. }: Call<'_>,
     ) -> OffsetDeleteResponse {
         let of_group =
             permissions.check(AclOperation::Delete, AclResource::Group, &request.group_id);
         if let Err(refusal) = of_group {
             return OffsetDeleteResponse::default().with_error_code(refusal.code as i16);
         }
-        let image = shard.view.image();
+        let image = broker.view.image();
         let meant: Vec<Result<&Topic, ErrorCode>> =
             request.topics.iter().map(|topic| meant(&image, permissions, &topic.name)).collect();
         let topics = meant.iter().zip(&request.topics);
@@ -39,7 +39,7 @@ impl Respond for OffsetDeleteRequest {
         let delete = OffsetDelete { group: text(&request.group_id), topics };
         // The coordinator is asked even if there is nothing to delete: an error of the group takes precedence over
         // all others.
-        let answer = ask_group(shard, &request.group_id, Request::DeleteOffsets(delete)).await;
+        let answer = ask_group(broker, &request.group_id, Request::DeleteOffsets(delete)).await;
         let Answer::DeleteOffsets(result) = answer else {
             unreachable!("an offset deletion's answer")
         };

@@ -5,6 +5,7 @@
 
 use super::group_words::{code, text, wire};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::cluster::kept_logs;
 use crate::coordinator::group_calls::{fetch_offsets, partition_of};
 use flowstone_access::Question;
@@ -14,7 +15,6 @@ use flowstone_coordinators::{
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
 use flowstone_security::software::Software;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,
@@ -41,9 +41,9 @@ impl Respond for OffsetFetchRequest {
     /// Answers for every group.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> OffsetFetchResponse {
-        let (image, version) = (shard.view.image(), client.version);
+        let (image, version) = (broker.view.image(), client.version);
         let require_stable = request.require_stable;
         let mut groups = groups_of(version, request);
         let may_group =
@@ -56,7 +56,7 @@ impl Respond for OffsetFetchRequest {
         let left_out: Vec<_> =
             groups.iter_mut().map(|group| take_out(&image, version, &may, group)).collect();
         let fetches = groups.iter().map(|group| fetch(&image, group, require_stable)).collect();
-        let results = fetch_all(shard, fetches).await;
+        let results = fetch_all(broker, fetches).await;
         let found_topics = results.iter().flatten().flatten();
         permissions
             .foresee(found_topics.map(|topic| {
@@ -214,22 +214,22 @@ fn fetch(image: &Image, group: &OffsetFetchRequestGroup, require_stable: bool) -
 /// Fetches the offsets of all groups. Groups of one partition are asked for one after the other, the partitions
 /// in parallel. So a long list of groups does not need as many tasks.
 async fn fetch_all(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     fetches: Vec<OffsetFetch>,
 ) -> Vec<Result<Vec<FetchedTopic>, Error>> {
     let mut results: Vec<_> = fetches.iter().map(|_| Err(Error::NotCoordinator)).collect();
     let mut by_partition: BTreeMap<PartitionId, Vec<(usize, OffsetFetch)>> = BTreeMap::new();
     for (place, fetch) in fetches.into_iter().enumerate() {
-        if let Some(id) = partition_of(&shard.view.image(), &fetch.group) {
+        if let Some(id) = partition_of(&broker.view.image(), &fetch.group) {
             by_partition.entry(id).or_default().push((place, fetch));
         }
     }
     let ask = |(id, fetches): (PartitionId, Vec<(usize, OffsetFetch)>)| {
-        let (shard, (sender, coming)) = (Rc::clone(shard), local::oneshot());
+        let (broker, (sender, coming)) = (Rc::clone(broker), local::oneshot());
         spawn(async move {
             let (places, fetches): (Vec<_>, Vec<_>) = fetches.into_iter().unzip();
-            let fetch = move |shard: &Rc<Shard>| fetch_offsets(Rc::clone(shard), id, fetches);
-            let answers = shard.call(shard.owners.of(id), fetch).await;
+            let fetch = move |broker: &Rc<Broker>| fetch_offsets(Rc::clone(broker), id, fetches);
+            let answers = broker.call(broker.owners.of(id), fetch).await;
             drop(sender.send(places.into_iter().zip(answers)));
         });
         coming

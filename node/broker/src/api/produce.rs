@@ -8,7 +8,7 @@ use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 
 impl Serve for ProduceRequest {
     async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
-        produce::serve(request, call).await
+        produce::serve(request, call.on_shard()).await
     }
 }
 

@@ -3,6 +3,7 @@
 //! On controller listeners, the quorum itself answers them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use flowstone_audit::Change;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
@@ -10,7 +11,6 @@ use flowstone_raft::control::VoterEndpoint;
 use flowstone_raft::{Request, Response, messages};
 use flowstone_security::audit::changes::change;
 use flowstone_shard::network::client::Client;
-use flowstone_shard::shard::Shard;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };
@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 impl Respond for AddRaftVoterRequest {
     /// Makes an observer a voter.
-    async fn respond(request: Self, Call { shard, client, .. }: Call<'_>) -> AddRaftVoterResponse {
+    async fn respond(request: Self, Call { broker, client, .. }: Call<'_>) -> AddRaftVoterResponse {
         let listeners = request.listeners.iter().map(|listener| VoterEndpoint {
             name: listener.name.to_string(),
             host: listener.host.to_string(),
@@ -36,7 +36,7 @@ impl Respond for AddRaftVoterRequest {
             ack_when_committed: request.ack_when_committed,
             ..messages::AddRaftVoterRequest::default()
         });
-        let (code, message) = match ask(shard, client, request).await {
+        let (code, message) = match ask(broker, client, request).await {
             Some(Response::AddRaftVoter(response)) => (response.error_code, response.error_message),
             _ => stopping(),
         };
@@ -71,7 +71,7 @@ impl Respond for RemoveRaftVoterRequest {
     /// Makes a voter an observer.
     async fn respond(
         request: Self,
-        Call { shard, client, .. }: Call<'_>,
+        Call { broker, client, .. }: Call<'_>,
     ) -> RemoveRaftVoterResponse {
         let request = Request::RemoveRaftVoter(messages::RemoveRaftVoterRequest {
             cluster_id: request.cluster_id.map(|id| id.to_string()),
@@ -79,7 +79,7 @@ impl Respond for RemoveRaftVoterRequest {
             voter_directory_id: request.voter_directory_id,
             ..messages::RemoveRaftVoterRequest::default()
         });
-        let (code, message) = match ask(shard, client, request).await {
+        let (code, message) = match ask(broker, client, request).await {
             Some(Response::RemoveRaftVoter(response)) => {
                 (response.error_code, response.error_message)
             }
@@ -120,13 +120,13 @@ fn remove_changes(
 }
 
 /// Asks this node's replica of the metadata log. `None` if it stops.
-async fn ask(shard: &Rc<Shard>, client: &Client, request: Request) -> Option<Response> {
+async fn ask(broker: &Rc<Broker>, client: &Client, request: Request) -> Option<Response> {
     let listener = client.listener;
-    let ask = move |shard: &Rc<Shard>| {
-        let shard = Rc::clone(shard);
-        async move { shard.cluster.quorum.replica()?.request(listener, request).await }
+    let ask = move |broker: &Rc<Broker>| {
+        let broker = Rc::clone(broker);
+        async move { broker.quorum().replica()?.request(listener, request).await }
     };
-    shard.call(CONTROLLER_SHARD, ask).await
+    broker.call(CONTROLLER_SHARD, ask).await
 }
 
 fn stopping() -> (i16, Option<String>) {

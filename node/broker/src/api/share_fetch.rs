@@ -5,6 +5,7 @@ use super::share_words::{Consumer, Leaders, ask_for, refusal_of};
 use crate::share::fetch::{self, Fetch};
 use crate::share::read::{Budget, Records};
 use crate::share::sessions;
+use crate::share::state_messages::error_of;
 use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
@@ -13,7 +14,6 @@ use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_shard::network::replies::{Pending, Reply};
 use flowstone_shard::quotas::enforce;
-use flowstone_shard::share::state_messages::error_of;
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::share::{
@@ -34,7 +34,7 @@ type Fetched = (ShareFetchResponse, Vec<Vec<Bytes>>, Option<Held>);
 
 impl Serve for ShareFetchRequest {
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
-        let Call { shard, client, reply_to, began, .. } = call;
+        let Call { broker, client, reply_to, began, .. } = call;
         let fetched = handle(request, call, fetching.share_sessions, fetching.waiting).await;
         let (mut response, records, memory) = fetched.unwrap_or_else(|why| {
             let (error_code, error_message) = (why.code as i16, Some(why.text()));
@@ -47,9 +47,9 @@ impl Serve for ShareFetchRequest {
         // Acquired records are always sent: each would lose a delivery. The client is throttled afterwards.
         let bytes = || records.iter().flatten().map(Bytes::len).sum();
         response.throttle_time_ms =
-            enforce::charge(shard, client, &[Kind::Request, Kind::Fetch], bytes);
+            enforce::charge(broker, client, &[Kind::Request, Kind::Fetch], bytes);
         let reply =
-            response_to::<Self>(response).encode_fetch(shard, reply_to, false, records, began);
+            response_to::<Self>(response).encode_fetch(broker, reply_to, false, records, began);
         Box::pin(ready(match (reply, memory) {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,
@@ -78,14 +78,14 @@ async fn handle(
     all_sessions: &mut Sessions,
     connection: &FetchWait,
 ) -> Result<Fetched, Refusal> {
-    let Call { shard, client, .. } = call;
+    let Call { broker, client, .. } = call;
     let consumer =
         Consumer::identify(call, request.group_id.as_deref(), request.member_id.as_deref())?;
     let (group, epoch) = (&consumer.key.group, request.session_epoch);
     check(&request)?;
     let until = now().after(Duration::from_millis(request.max_wait_ms.max(0) as u64));
     if epoch == OPEN_EPOCH
-        && let Err(why) = sessions::open(shard, all_sessions, &consumer.key).await
+        && let Err(why) = sessions::open(broker, all_sessions, &consumer.key).await
     {
         // As in Kafka, the client is kept from asking again at once.
         deadline(until, connection.over()).await;
@@ -107,7 +107,7 @@ async fn handle(
         });
         let left =
             session.update(epoch, &named, &forgotten.collect::<Vec<_>>()).map_err(refusal_of)?;
-        sessions::leave(shard, group, holder, left, false).await;
+        sessions::leave(broker, group, holder, left, false).await;
         if !request.is_renew_ack {
             wanted = session.rotated();
         }
@@ -133,7 +133,7 @@ async fn handle(
     }
     let is_awaited = epoch != CLOSE_EPOCH && !request.is_renew_ack && !is_over_quota;
     let bytes = (request.max_bytes.max(0) as usize)
-        .min(shard.node.config.settings.fetch_bytes_max as usize)
+        .min(broker.node.config.settings.fetch_bytes_max as usize)
         .min(client.limits.fetch_bytes_max());
     let is_strict = request.acquire_mode == RECORD_LIMIT;
     // As in Kafka, a request for no bytes does not even get a first batch.
@@ -155,7 +155,7 @@ async fn handle(
     // The request may be large, and the fetch may wait long.
     drop(request);
     let (acknowledged, (found, memory)) =
-        zip(acknowledging, fetch::acquire(shard, &fetch, &wanted, connection)).await;
+        zip(acknowledging, fetch::acquire(broker, &fetch, &wanted, connection)).await;
     if epoch == CLOSE_EPOCH {
         consumer.close(call, all_sessions).await;
     }
@@ -163,10 +163,10 @@ async fn handle(
         results.entry(id).or_default().acknowledged = result;
     }
     for (id, result) in found {
-        client.touches(shard.owners.of(id));
+        client.touches(broker.owners.of(id));
         if let Ok(records) = &result {
             let bytes = records.parts.iter().map(Bytes::len).sum();
-            client.count_use(&shard.node.status.users, id.topic, false, bytes, wall_clock());
+            client.count_use(&broker.node.status.users, id.topic, false, bytes, wall_clock());
         }
         results.entry(id).or_default().fetched = result;
     }

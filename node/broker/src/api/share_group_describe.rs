@@ -51,12 +51,12 @@ impl Handler for ShareGroupDescribeRequest {
 
 async fn describe(
     id: &GroupId,
-    Call { shard, permissions, .. }: Call<'_>,
+    Call { broker, permissions, .. }: Call<'_>,
 ) -> Result<DescribedGroup, Refusal> {
-    groups::check_enabled(&shard.view)?;
+    groups::check_enabled(&broker.view)?;
     permissions.check(AclOperation::Describe, AclResource::Group, id)?;
     let ShareAnswer::Described(mut group) =
-        groups::ask(shard, &text(id), ShareOperation::Describe).await?
+        groups::ask(broker, &text(id), ShareOperation::Describe).await?
     else {
         unreachable!("a description's answer")
     };

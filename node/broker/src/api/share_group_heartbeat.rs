@@ -59,9 +59,9 @@ impl Handler for ShareGroupHeartbeatRequest {
 
 async fn heartbeat(
     request: &ShareGroupHeartbeatRequest,
-    Call { shard, client, permissions, .. }: Call<'_>,
+    Call { broker, client, permissions, .. }: Call<'_>,
 ) -> Result<Beat, Refusal> {
-    groups::check_enabled(&shard.view)?;
+    groups::check_enabled(&broker.view)?;
     permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
     check_member(Some(&request.member_id))?;
     let topics = request.subscribed_topic_names.as_ref();
@@ -71,8 +71,8 @@ async fn heartbeat(
     let group = text(&request.group_id);
     if request.member_epoch == JOIN_EPOCH {
         // Java clients retry without showing the message, or replace it by their own.
-        Box::pin(state_calls::prepare(shard)).await.inspect_err(|why| {
-            shard.peer_log.line(|left_out| {
+        Box::pin(state_calls::prepare(broker)).await.inspect_err(|why| {
+            broker.peer_log.line(|left_out| {
                 warn!(group = ?flowstone_audit::kept(&group), left_out, "refused a share consumer: {}", why.text());
             });
         })?;
@@ -86,13 +86,13 @@ async fn heartbeat(
         client_host: host(client.address.ip()),
     };
     let answer =
-        groups::ask_as(shard, client.as_owner(), &group, ShareOperation::Heartbeat(heartbeat))
+        groups::ask_as(broker, client.as_owner(), &group, ShareOperation::Heartbeat(heartbeat))
             .await?;
     let ShareAnswer::Beat(beat, initialize) = answer else { unreachable!("a heartbeat's answer") };
     if let Some(initialize) = initialize {
         // After a failure, a later heartbeat begins again.
-        let shard = Rc::clone(shard);
-        spawn(async move { drop(groups::initialize(&shard, &group, initialize).await) });
+        let broker = Rc::clone(broker);
+        spawn(async move { drop(groups::initialize(&broker, &group, initialize).await) });
     }
     Ok(beat)
 }

@@ -3,8 +3,8 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::share::state_calls::ask_here;
+use crate::share::state_messages::{Outcome, StateRequest};
 use flowstone_base::refusal::Refusal;
-use flowstone_shard::share::state_messages::{Outcome, StateRequest};
 use flowstone_share::{Key, Text};
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::{
@@ -49,7 +49,7 @@ async fn perform(request: impl StateRequest, call: Call<'_>) -> Vec<(PartitionId
         (group.into(), operations.iter().map(|(id, _)| *id).collect());
     let keyed =
         operations.into_iter().map(|(partition, it)| (Key { group: group.clone(), partition }, it));
-    ids.into_iter().zip(ask_here(call.shard, keyed.collect()).await).collect()
+    ids.into_iter().zip(ask_here(call.broker, keyed.collect()).await).collect()
 }
 
 fn refuse(request: &(impl StateRequest + Clone), refusal: &Refusal) -> Vec<(PartitionId, Outcome)> {

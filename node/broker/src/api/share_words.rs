@@ -3,11 +3,11 @@
 use super::handler::{Call, Questions};
 use crate::share::groups::check_enabled;
 use crate::share::sessions;
+use crate::share::settings::{Delivery, GroupSettings};
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::GROUP_ID_BYTES_MAX;
-use flowstone_shard::cluster::leader_hints::LeaderHints;
-use flowstone_shard::share::settings::{Delivery, GroupSettings};
+use flowstone_shard::leader_hints::LeaderHints;
 use flowstone_share::{
     Acknowledgements, Holder, SESSION_PARTITIONS_MAX, SessionError, SessionKey, Sessions,
 };
@@ -134,7 +134,7 @@ impl Consumer {
         async move {
             let ids: Vec<_> = valid.iter().map(|(id, _)| *id).collect();
             let applied =
-                sessions::acknowledge(call.shard, &self.key.group, holder, self.delivery, valid);
+                sessions::acknowledge(call.broker, &self.key.group, holder, self.delivery, valid);
             results.extend(ids.into_iter().zip(applied.await));
             results
         }
@@ -143,7 +143,7 @@ impl Consumer {
     /// Ends its session.
     pub async fn close(&self, call: Call<'_>, all: &mut Sessions) {
         if let Some(session) = all.remove(&self.key) {
-            sessions::close(call.shard, &self.key.group, session).await;
+            sessions::close(call.broker, &self.key.group, session).await;
         }
     }
 }

@@ -23,9 +23,9 @@ impl Respond for StreamsGroupDescribeRequest {
     /// Answers for every group. A group that is named twice gets one answer.
     async fn respond(
         request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
+        Call { broker, permissions, .. }: Call<'_>,
     ) -> StreamsGroupDescribeResponse {
-        let enabled = check_protocol(&shard.view, "streams", STREAMS_VERSION);
+        let enabled = check_protocol(&broker.view, "streams", STREAMS_VERSION);
         let (mut allowed, mut response) = (Vec::new(), StreamsGroupDescribeResponse::default());
         for id in &request.group_ids {
             let may = || permissions.check(AclOperation::Describe, AclResource::Group, id);
@@ -34,10 +34,10 @@ impl Respond for StreamsGroupDescribeRequest {
                 Err(refusal) => response.groups.push(failed(id.clone(), refusal)),
             }
         }
-        let answers = match by_partition(&shard.view.image(), &allowed) {
+        let answers = match by_partition(&broker.view.image(), &allowed) {
             Ok(groups) => {
                 let ask = |(partition, ids)| (partition, Request::DescribeStreams(ids));
-                ask_partitions(shard, groups.into_iter().map(ask)).await
+                ask_partitions(broker, groups.into_iter().map(ask)).await
             }
             Err(ids) => vec![Request::DescribeStreams(ids).refused(Error::NotCoordinator)],
         };

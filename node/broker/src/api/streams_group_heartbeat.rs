@@ -3,6 +3,7 @@
 
 use super::group_words::{check_protocol, host, optional};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::cluster::auto_create;
 use crate::cluster::forward::Requester;
 use crate::coordinator::group_calls::ask_group_as;
@@ -30,9 +31,9 @@ impl Respond for StreamsGroupHeartbeatRequest {
     /// Answers once the log has the state of the group.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> StreamsGroupHeartbeatResponse {
-        if let Err(Refusal { code, message, .. }) = check(shard, permissions, &request) {
+        if let Err(Refusal { code, message, .. }) = check(broker, permissions, &request) {
             return failed(code as i16, message);
         }
         let group = request.group_id.clone();
@@ -42,7 +43,7 @@ impl Respond for StreamsGroupHeartbeatRequest {
             client_host: host(client.address.ip()),
         };
         let answer = ask_group_as(
-            shard,
+            broker,
             client.as_owner(),
             &group,
             Request::StreamsHeartbeat(Box::new(heartbeat)),
@@ -54,7 +55,7 @@ impl Respond for StreamsGroupHeartbeatRequest {
             Err(Failure { error, message }) => {
                 // Java clients replace the message of this error by their own.
                 if let (Error::UnsupportedVersion, Some(message)) = (error, &message) {
-                    shard.peer_log.line(|left_out| {
+                    broker.peer_log.line(|left_out| {
                         warn!(group, left_out, "refused a streams group: {message}");
                     });
                 }
@@ -62,7 +63,7 @@ impl Respond for StreamsGroupHeartbeatRequest {
             }
         };
         if !missing_topics.is_empty()
-            && let Err(why) = Box::pin(create(shard, client, permissions, missing_topics)).await
+            && let Err(why) = Box::pin(create(broker, client, permissions, missing_topics)).await
         {
             let statuses = response.status.iter_mut().flatten();
             let code = StatusCode::MissingInternalTopics as i8;
@@ -109,7 +110,7 @@ fn failed(code: i16, message: Option<String>) -> StreamsGroupHeartbeatResponse {
 
 /// Creates the topics with the client's permissions. Returns what prevents that, for the application's log.
 async fn create(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: &Client,
     permissions: &Permissions<'_>,
     topics: Vec<TopicInfo>,
@@ -128,12 +129,12 @@ async fn create(
     }
     let (mut failures, mut new) = (Vec::new(), Vec::new());
     for topic in topics {
-        match shard.cluster.pending_topics.failure(&topic.name, flowstone_runtime::now()) {
+        match broker.pending_topics().failure(&topic.name, flowstone_runtime::now()) {
             Some(code) => failures.push(format!("{} ({})", topic.name, code.name())),
             None => new.push(new_topic(topic)),
         }
     }
-    auto_create::begin_as_described(shard, Requester::client(client), new);
+    auto_create::begin_as_described(broker, Requester::client(client), new);
     failures.truncate(NAMED_MAX);
     if failures.is_empty() {
         Ok(())

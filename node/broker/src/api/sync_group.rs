@@ -16,7 +16,7 @@ impl Respond for SyncGroupRequest {
     /// Answers once the leader's assignment is stored.
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> SyncGroupResponse {
         if let Err(error) = check(client.version, &request) {
             return respond(Err(error));
@@ -41,7 +41,7 @@ impl Respond for SyncGroupRequest {
         // The request would keep its frame in memory until the leader's assignment has come.
         drop(request);
         let group = Text::clone(&sync.group);
-        let answer = ask_group_as(shard, client.as_owner(), &group, Request::Sync(sync)).await;
+        let answer = ask_group_as(broker, client.as_owner(), &group, Request::Sync(sync)).await;
         let Answer::Sync(result) = answer else { unreachable!("a sync's answer") };
         respond(result)
     }

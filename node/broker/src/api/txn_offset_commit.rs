@@ -2,15 +2,16 @@
 
 use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::coordinator::group_calls::{ask_group_as, partition_of};
+use crate::transactions::calls;
 use flowstone_coordinators::{
     Answer, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
 };
 use flowstone_metadata::Topic;
 use flowstone_shard::network::client::Client;
-use flowstone_shard::shard::Shard;
-use flowstone_shard::transactions::calls;
-use flowstone_shard::transactions::verification::{Unverified, Writer, verify};
+use flowstone_shard::services::Writer;
+use flowstone_shard::verification::{Unverified, verify};
 use flowstone_transactions::Version;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::ErrorCode;
@@ -33,9 +34,9 @@ const IDS_SINCE: i16 = 6;
 impl Respond for TxnOffsetCommitRequest {
     async fn respond(
         request: Self,
-        Call { shard, client, permissions, .. }: Call<'_>,
+        Call { broker, client, permissions, .. }: Call<'_>,
     ) -> TxnOffsetCommitResponse {
-        let image = shard.view.image();
+        let image = broker.view.image();
         let allowed = permissions
             .check(AclOperation::Write, AclResource::TransactionalId, &request.transactional_id)
             .and_then(|()| {
@@ -50,7 +51,7 @@ impl Respond for TxnOffsetCommitRequest {
         let mut found: Vec<_> = request.topics.iter().map(find).collect();
         let topics = found.iter().zip(&request.topics);
         let topics = topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect();
-        let results = commit(shard, &request, client, topics).await.unwrap_or_else(|code| {
+        let results = commit(broker, &request, client, topics).await.unwrap_or_else(|code| {
             for topic in &mut found {
                 *topic = topic.and(Err(code));
             }
@@ -107,7 +108,7 @@ fn existing(topic: &Topic, asked: &TxnOffsetCommitRequestTopic) -> Option<Commit
 
 /// Verifies the transaction first, so that the group's coordinator checks the member in the same turn in which it writes.
 async fn commit(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     request: &TxnOffsetCommitRequest,
     client: &Client,
     topics: Vec<CommitTopic>,
@@ -127,8 +128,8 @@ async fn commit(
         knows_abortable: version >= ABORTABLE_SINCE,
     };
     let id =
-        partition_of(&shard.view.image(), &request.group_id).ok_or(ErrorCode::NotCoordinator)?;
-    verify(shard, &writer, &[(id, 0)]).await.remove(0).map_err(|unverified| match unverified {
+        partition_of(&broker.view.image(), &request.group_id).ok_or(ErrorCode::NotCoordinator)?;
+    verify(broker, &writer, &[(id, 0)]).await.remove(0).map_err(|unverified| match unverified {
         // The client retries at the same group coordinator.
         Unverified::Later(_) => ErrorCode::CoordinatorLoadInProgress,
         Unverified::Refused(refusal) => match refusal.code {
@@ -149,7 +150,8 @@ async fn commit(
     };
     let commit = TxnOffsetCommit { commit, producer: producer.id, epoch: producer.epoch };
     let answer =
-        ask_group_as(shard, client.as_owner(), &request.group_id, Request::TxnCommit(commit)).await;
+        ask_group_as(broker, client.as_owner(), &request.group_id, Request::TxnCommit(commit))
+            .await;
     let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
     Ok(committed)
 }

@@ -1,12 +1,12 @@
 //! CreateTopics with the field of `flowstone topics undelete`: brings a deleted topic back.
 
+use crate::broker::Broker;
 use crate::cluster::mutation_quota::decide_within;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Confirmation, CreatedTopic, Decision, undelete_topic};
 use flowstone_runtime::guarded_clock;
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::network::client::Client;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource, NodeId, Timestamp};
 use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::undelete::{BrokerLogs, SINCE_VERSION, Undelete};
@@ -21,7 +21,7 @@ pub fn asked(request: &CreateTopicsRequest) -> Option<(&str, Undelete)> {
 
 /// Undeletes a topic that the client may create. The client must also be allowed to delete it.
 pub async fn undelete(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     (client, permissions): (&Client, &Permissions<'_>),
     (name, field): (&str, Undelete),
     validate_only: bool,
@@ -29,9 +29,9 @@ pub async fn undelete(
     if !permissions.allows_cluster(AclOperation::Delete) {
         permissions.check(AclOperation::Delete, AclResource::Topic, name)?;
     }
-    let confirmation = |broker: BrokerLogs| {
-        let logs = broker.logs.iter().map(|log| (log.index, log.is_whole)).collect();
-        (NodeId(broker.broker_id), Confirmation { epoch: broker.broker_epoch, logs })
+    let confirmation = |kept: BrokerLogs| {
+        let logs = kept.logs.iter().map(|log| (log.index, log.is_whole)).collect();
+        (NodeId(kept.broker_id), Confirmation { epoch: kept.broker_epoch, logs })
     };
     let request = flowstone_controller::Undelete {
         name: name.to_owned(),
@@ -39,7 +39,7 @@ pub async fn undelete(
         deleted: Timestamp(field.deleted_ms),
         confirmed: field.brokers.into_iter().map(confirmation).collect(),
     };
-    let decided = decide_within(shard, client, SINCE_VERSION, move |image, allowance| {
+    let decided = decide_within(broker, client, SINCE_VERSION, move |image, allowance| {
         Decision::of(undelete_topic(image, &request, guarded_clock(), validate_only, allowance))
     });
     let created = decided.await??;

@@ -13,10 +13,10 @@ use std::iter::once;
 
 impl Respond for UnregisterBrokerRequest {
     /// Unregisters the broker.
-    async fn respond(request: Self, Call { shard, .. }: Call<'_>) -> UnregisterBrokerResponse {
+    async fn respond(request: Self, Call { broker, .. }: Call<'_>) -> UnregisterBrokerResponse {
         let id = NodeId(request.broker_id.0);
         let unregister = move |active: &mut Active| Decision::of(active.unregister(id));
-        let unregistered = match decide_as(shard, unregister).await {
+        let unregistered = match decide_as(broker, unregister).await {
             Ok(unregistered) => unregistered.map_err(Refusal::from),
             Err(refusal) => Err(refusal),
         };

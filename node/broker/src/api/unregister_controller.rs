@@ -11,12 +11,12 @@ use flowstone_wire::messages::{UnregisterControllerRequest, UnregisterController
 use std::iter::once;
 
 impl Respond for UnregisterControllerRequest {
-    async fn respond(request: Self, Call { shard, .. }: Call<'_>) -> UnregisterControllerResponse {
-        let (id, active_id) = (NodeId(request.controller_id), shard.node.id);
+    async fn respond(request: Self, Call { broker, .. }: Call<'_>) -> UnregisterControllerResponse {
+        let (id, active_id) = (NodeId(request.controller_id), broker.node.id);
         let unregister = move |active: &mut Active| {
             Decision::of(unregister_controller(active.image(), id, active_id))
         };
-        let decided = decide_as(shard, unregister).await;
+        let decided = decide_as(broker, unregister).await;
         match decided.and_then(|unregistered| unregistered.map_err(Refusal::from)) {
             Ok(()) => UnregisterControllerResponse::default(),
             Err(refusal) => refused(&request, 0, &refusal),

@@ -1,12 +1,12 @@
 //! UpdateFeatures (key 57): changes feature levels of the cluster (KIP-584, KIP-778).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use flowstone_audit::Change;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{FeatureUpdate, UpgradeType};
 use flowstone_security::audit::changes::change;
-use flowstone_shard::shard::Shard;
 use flowstone_wire::messages::update_features_response::UpdatableFeatureResult;
 use flowstone_wire::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use flowstone_wire::{ErrorCode, string};
@@ -20,7 +20,7 @@ impl Respond for UpdateFeaturesRequest {
     /// Changes all features of the request, or none.
     async fn respond(
         request: Self,
-        Call { shard, client, .. }: Call<'_>,
+        Call { broker, client, .. }: Call<'_>,
     ) -> UpdateFeaturesResponse {
         let version = client.version;
         let names: Vec<_> =
@@ -31,17 +31,17 @@ impl Respond for UpdateFeaturesRequest {
             upgrade: UpgradeType::told(version, update.upgrade_type, update.allow_downgrade),
         });
         let (updates, validate_only): (Vec<_>, _) = (updates.collect(), request.validate_only);
-        let update = move |shard: &Rc<Shard>| {
-            let shard = Rc::clone(shard);
+        let update = move |broker: &Rc<Broker>| {
+            let broker = Rc::clone(broker);
             async move {
-                let quorum = shard.cluster.quorum.replica().ok_or(ErrorCode::NotController)?;
+                let quorum = broker.quorum().replica().ok_or(ErrorCode::NotController)?;
                 let decided = quorum.update_features(&updates, validate_only).await?;
                 quorum.followed(decided.end).await;
                 decided.response.map_err(Refusal::from)
             }
         };
         let response = UpdateFeaturesResponse::default();
-        match shard.call(CONTROLLER_SHARD, update).await {
+        match broker.call(CONTROLLER_SHARD, update).await {
             Ok(()) if version <= LISTED_UNTIL => {
                 let result = |name| {
                     UpdatableFeatureResult::default().with_feature(name).with_error_message(None)

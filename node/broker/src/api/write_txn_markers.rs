@@ -20,7 +20,7 @@ impl Respond for WriteTxnMarkersRequest {
     /// Answers once the markers are committed.
     async fn respond(
         request: Self,
-        Call { shard, permissions, .. }: Call<'_>,
+        Call { broker, permissions, .. }: Call<'_>,
     ) -> WriteTxnMarkersResponse {
         if !permissions.allows_cluster(AclOperation::Alter)
             && let Err(refusal) = permissions.check_cluster(AclOperation::ClusterAction)
@@ -32,13 +32,13 @@ impl Respond for WriteTxnMarkersRequest {
             let marker = marker(asked);
             for topic in &asked.topics {
                 found.extend(topic.partition_indexes.iter().map(|index| {
-                    let id = shard.view.resolve(&topic.name, Uuid::ZERO, *index);
+                    let id = broker.view.resolve(&topic.name, Uuid::ZERO, *index);
                     Ok((id.map_err(|refusal| refusal.code)?, marker?))
                 }));
             }
         }
         let markers = found.iter().flatten().copied().collect();
-        let mut written = write_here(shard, markers).await.into_iter();
+        let mut written = write_here(broker, markers).await.into_iter();
         let mut found = found.into_iter();
         response(&request, || {
             let found = found.next().expect("there is one for each partition");

@@ -4,6 +4,7 @@ use super::controller_calls::decide_as;
 use super::controller_link;
 use super::controller_rpcs::ToController;
 use super::forward::{self, Requester};
+use crate::broker::Broker;
 use flowstone_base::node::Node;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Settings;
@@ -12,7 +13,6 @@ use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
 use flowstone_runtime::{deadline, now, random_u64, spawn};
-use flowstone_shard::shard::Shard;
 use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
 use flowstone_wire::messages::CreateTopicsRequest;
@@ -29,31 +29,31 @@ const CREATION_MS_MAX: i32 = 30_000;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Starts to create topics for a client, with the broker's defaults. A topic that is already being created is left out.
-pub fn begin(shard: &Rc<Shard>, client: Requester, names: impl Iterator<Item = String>) {
-    let topics = names.map(|name| describe(&shard.node.config.settings, &name));
-    begin_as_described(shard, client, topics);
+pub fn begin(broker: &Rc<Broker>, client: Requester, names: impl Iterator<Item = String>) {
+    let topics = names.map(|name| describe(&broker.node.config.settings, &name));
+    begin_as_described(broker, client, topics);
 }
 
 /// The same for topics with their own counts and configs.
 pub fn begin_as_described(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: Requester,
     topics: impl IntoIterator<Item = NewTopic>,
 ) {
-    let pending = &shard.cluster.pending_topics;
+    let pending = broker.pending_topics();
     let topics: Vec<_> = topics.into_iter().filter(|topic| pending.begin(&topic.name)).collect();
     if topics.is_empty() {
         return;
     }
-    let shard = Rc::clone(shard);
+    let broker = Rc::clone(broker);
     spawn(async move {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         // The error needs no answer: a client that asks again finds the topic, or starts its creation again.
-        let answers = create(&shard, &client, topics).await.unwrap_or_else(|why| {
+        let answers = create(&broker, &client, topics).await.unwrap_or_else(|why| {
             debug!("cannot auto-create topics: {why}");
             Vec::new()
         });
-        let pending = &shard.cluster.pending_topics;
+        let pending = broker.pending_topics();
         pending.end(&names);
         for (name, code) in &answers {
             if let Some(code) = code.filter(|code| *code != ErrorCode::TopicAlreadyExists) {
@@ -64,10 +64,10 @@ pub fn begin_as_described(
 }
 
 /// Waits a moment until this shard has these topics, or the controller has refused them.
-pub async fn wait_for(shard: &Shard, names: impl Iterator<Item = String>) {
-    let (pending, until) = (&shard.cluster.pending_topics, now().after(WAIT_MAX));
+pub async fn wait_for(broker: &Broker, names: impl Iterator<Item = String>) {
+    let (pending, until) = (broker.pending_topics(), now().after(WAIT_MAX));
     for name in names {
-        while shard.view.image().topics.named(&name).is_none() && !pending.is_refused(&name, now())
+        while broker.view.image().topics.named(&name).is_none() && !pending.is_refused(&name, now())
         {
             if deadline(until, pending.changed.notified()).await.is_none() {
                 return;
@@ -77,30 +77,30 @@ pub async fn wait_for(shard: &Shard, names: impl Iterator<Item = String>) {
 }
 
 /// Creates an internal topic, if it does not exist.
-pub async fn ensure_internal(shard: &Rc<Shard>, name: &str) -> Result<(), Refusal> {
-    ensure(shard, name, &[]).await
+pub async fn ensure_internal(broker: &Rc<Broker>, name: &str) -> Result<(), Refusal> {
+    ensure(broker, name, &[]).await
 }
 
 /// Creates a topic with further `configs`, if it does not exist. The active controller asks its ACLs about this node's own principal.
 pub async fn ensure(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     name: &str,
     configs: &[(&str, &str)],
 ) -> Result<(), Refusal> {
-    if shard.view.image().topics.named(name).is_some() {
+    if broker.view.image().topics.named(name).is_some() {
         return Ok(());
     }
     let failed = |why: &str| {
         Refusal::new(ErrorCode::CoordinatorNotAvailable, format!("cannot create {name}: {why}"))
     };
-    let mut topic = describe(&shard.node.config.settings, name);
+    let mut topic = describe(&broker.node.config.settings, name);
     topic
         .configs
         .extend(configs.iter().map(|&(key, value)| (key.to_owned(), Some(value.to_owned()))));
-    let response = controller_link::ask(shard, request(topic)).await;
+    let response = controller_link::ask(broker, request(topic)).await;
     let response = response.map_err(|error| failed(&error.to_string()))?;
     let code = response.topics.first().map_or(0, |topic| topic.error_code);
-    shard.own_rights.note(code, "the active controller", "Create on the cluster");
+    broker.own_rights.note(code, "the active controller", "Create on the cluster");
     match ErrorCode::from_number(code) {
         // Another request created it first.
         Some(ErrorCode::None | ErrorCode::TopicAlreadyExists) => Ok(()),
@@ -126,7 +126,7 @@ fn request(topic: NewTopic) -> messages::CreateTopicsRequest {
 }
 
 impl ToController for messages::CreateTopicsRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
         let names: Vec<String> = self.topics.iter().map(|topic| topic.name.clone()).collect();
         let topic = |topic: AskedTopic| NewTopic {
             name: topic.name,
@@ -136,7 +136,7 @@ impl ToController for messages::CreateTopicsRequest {
             configs: topic.configs.into_iter().map(|config| (config.name, config.value)).collect(),
         };
         let topics = self.topics.into_iter().map(topic).collect();
-        let answers = create_here(shard, None, topics).await.unwrap_or_else(|refusal| {
+        let answers = create_here(broker, None, topics).await.unwrap_or_else(|refusal| {
             names.into_iter().map(|name| (name, Some(refusal.code))).collect()
         });
         let result = |(name, code): (String, Option<ErrorCode>)| CreatedTopicResult {
@@ -195,25 +195,25 @@ fn describe(settings: &Settings, name: &str) -> NewTopic {
 }
 
 async fn create(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     from: &Requester,
     topics: Vec<NewTopic>,
 ) -> Result<Vec<(String, Option<ErrorCode>)>, Refusal> {
-    if !shard.node.is_only_controller() {
-        return create_elsewhere(shard, from, &topics).await;
+    if !broker.node.is_only_controller() {
+        return create_elsewhere(broker, from, &topics).await;
     }
-    let created = create_here(shard, Some(from.clone()), topics).await?;
-    shard.security.audit.created(&from.who(), &created);
+    let created = create_here(broker, Some(from.clone()), topics).await?;
+    broker.security.audit.created(&from.who(), &created);
     Ok(created)
 }
 
 /// Creates topics, if this node is the active controller. The quota of the client applies that needs them.
 async fn create_here(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: Option<Requester>,
     topics: Vec<NewTopic>,
 ) -> Result<Vec<(String, Option<ErrorCode>)>, Refusal> {
-    let (defaults, config) = (topic_defaults(&shard.node), (*shard.view.config()).clone());
+    let (defaults, config) = (topic_defaults(&broker.node), (*broker.view.config()).clone());
     let create = move |active: &mut Active| {
         let mut draw = random_u64;
         let random = &mut Random(&mut draw);
@@ -223,14 +223,14 @@ async fn create_here(
         };
         create_topics_within(image, &topics, defaults, false, &config, random, &mut allowance)
     };
-    let answers = decide_as(shard, create).await?;
+    let answers = decide_as(broker, create).await?;
     let code = |answer: Result<_, _>| answer.err().map(|error| Refusal::from(error).code);
     Ok(answers.into_iter().map(|(name, answer)| (name, code(answer.map(drop)))).collect())
 }
 
 /// Asks the active controller to create topics.
 async fn create_elsewhere(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     from: &Requester,
     topics: &[NewTopic],
 ) -> Result<Vec<(String, Option<ErrorCode>)>, Refusal> {
@@ -253,7 +253,7 @@ async fn create_elsewhere(
     let version = Api::CreateTopics.row().highest;
     let frame = client::encode(&request, version, 0, from.client_id());
     let frame = frame.map_err(|error| unreachable(error.to_string()))?.slice(PREFIX_LEN..);
-    let response = forward::call(shard, from, frame).await;
+    let response = forward::call(broker, from, frame).await;
     let response = response.map_err(|unanswered| unreachable(unanswered.why))?;
     let response = client::decode::<CreateTopicsRequest>(version, response);
     let response = response.map_err(|error| unreachable(error.to_string()))?;

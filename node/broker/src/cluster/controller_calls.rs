@@ -4,66 +4,66 @@
 //! shard. The caller gets its answer once all shards of this node follow the new image.
 
 use super::controller_link::{self, NoAnswer};
+use crate::broker::Broker;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::AllocateProducerIdsRequest;
 use flowstone_controller::{Active, Decision};
 use flowstone_metadata::Image;
 use flowstone_runtime::spawn;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;
 
 /// Lets the controller of this node decide. Any shard may call this. Fails if another node is the active controller.
-pub async fn decide<T, D>(shard: &Rc<Shard>, decide: D) -> Result<T, Refusal>
+pub async fn decide<T, D>(broker: &Rc<Broker>, decide: D) -> Result<T, Refusal>
 where
     T: Send + 'static,
     D: FnOnce(&Image, Offset) -> Decision<T> + Send + 'static,
 {
-    decide_as(shard, |active| decide(active.image(), active.next_offset())).await
+    decide_as(broker, |active| decide(active.image(), active.next_offset())).await
 }
 
 /// The same, for decisions that need more than the image.
-pub async fn decide_as<T, D>(shard: &Rc<Shard>, decide: D) -> Result<T, Refusal>
+pub async fn decide_as<T, D>(broker: &Rc<Broker>, decide: D) -> Result<T, Refusal>
 where
     T: Send + 'static,
     D: FnOnce(&mut Active) -> Decision<T> + Send + 'static,
 {
-    let ask = move |shard: &Rc<Shard>| {
-        let shard = Rc::clone(shard);
+    let ask = move |broker: &Rc<Broker>| {
+        let broker = Rc::clone(broker);
         async move {
-            let quorum = shard.cluster.quorum.replica().ok_or(ErrorCode::NotController)?;
+            let quorum = broker.quorum().replica().ok_or(ErrorCode::NotController)?;
             let decided = quorum.decide(decide).await?;
             quorum.followed(decided.end).await;
             Ok(decided.response)
         }
     };
-    shard.call(CONTROLLER_SHARD, ask).await
+    broker.call(CONTROLLER_SHARD, ask).await
 }
 
 /// Returns a producer id that was never handed out before. Any shard may call this.
-pub async fn new_producer_id(shard: &Rc<Shard>) -> Result<ProducerId, Refusal> {
-    shard.call(CONTROLLER_SHARD, |shard| take_producer_id(Rc::clone(shard))).await
+pub async fn new_producer_id(broker: &Rc<Broker>) -> Result<ProducerId, Refusal> {
+    broker.call(CONTROLLER_SHARD, |broker| take_producer_id(Rc::clone(broker))).await
 }
 
-async fn take_producer_id(shard: Rc<Shard>) -> Result<ProducerId, Refusal> {
-    let ids = &shard.cluster.producer_ids;
+async fn take_producer_id(broker: Rc<Broker>) -> Result<ProducerId, Refusal> {
+    let ids = broker.producer_ids();
     loop {
         let id = ids.next();
         let turn = if ids.is_low() { ids.fetching.try_acquire() } else { None };
         match (id, turn) {
             (Some(id), None) => return Ok(id),
             (Some(id), Some(turn)) => {
-                let shard = Rc::clone(&shard);
+                let broker = Rc::clone(&broker);
                 spawn(async move {
                     // After a failure, the next producer asks again.
-                    let _ = fetch_producer_ids(&shard).await;
+                    let _ = fetch_producer_ids(&broker).await;
                     drop(turn);
                 });
                 return Ok(id);
             }
-            (None, Some(_turn)) => fetch_producer_ids(&shard).await?,
+            (None, Some(_turn)) => fetch_producer_ids(&broker).await?,
             (None, None) => {
                 drop(ids.fetching.acquire().await);
                 let failed = || {
@@ -78,13 +78,13 @@ async fn take_producer_id(shard: Rc<Shard>) -> Result<ProducerId, Refusal> {
     }
 }
 
-async fn fetch_producer_ids(shard: &Rc<Shard>) -> Result<(), Refusal> {
+async fn fetch_producer_ids(broker: &Rc<Broker>) -> Result<(), Refusal> {
     let request = AllocateProducerIdsRequest {
-        broker_id: shard.node.id.0,
-        broker_epoch: shard.node.broker_epoch(),
+        broker_id: broker.node.id.0,
+        broker_epoch: broker.node.broker_epoch(),
         ..AllocateProducerIdsRequest::default()
     };
-    let block = controller_link::ask(shard, request)
+    let block = controller_link::ask(broker, request)
         .await
         .map_err(|error| unreachable_controller(&error))?;
     if let Some(code) = ErrorCode::from_number(block.error_code).filter(|c| *c != ErrorCode::None) {
@@ -92,7 +92,7 @@ async fn fetch_producer_ids(shard: &Rc<Shard>) -> Result<(), Refusal> {
         return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, code.message()));
     }
     let start = block.producer_id_start;
-    shard.cluster.producer_ids.refill(start..start + i64::from(block.producer_id_len));
+    broker.producer_ids().refill(start..start + i64::from(block.producer_id_len));
     Ok(())
 }
 

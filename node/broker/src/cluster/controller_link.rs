@@ -1,6 +1,7 @@
 //! Requests of this broker to the active controller, wherever that is.
 
 use super::controller_rpcs::ToController;
+use crate::broker::Broker;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, EnvelopeRequest,
@@ -9,7 +10,6 @@ use flowstone_links::CallError;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now, sleep};
 use flowstone_schema::Message;
-use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use futures_lite::future::or;
 use std::future::pending;
@@ -37,12 +37,12 @@ pub enum NoAnswer {
 }
 
 /// Waits until the connection for heartbeats has ended, or another controller is active.
-pub async fn controller_changed(shard: &Shard) {
-    let Some(quorum) = shard.cluster.quorum.replica() else { return pending().await };
+pub async fn controller_changed(broker: &Broker) {
+    let Some(quorum) = broker.quorum().replica() else { return pending().await };
     let changed = quorum.leader_changed();
     match quorum.leader().address.filter(|_| !quorum.is_active()) {
         Some(address) => {
-            let link = shard.cluster.quorum.heartbeats.to(&address);
+            let link = broker.quorum().heartbeats.to(&address);
             or(changed, link.lost()).await;
         }
         None => changed.await,
@@ -50,32 +50,38 @@ pub async fn controller_changed(shard: &Shard) {
 }
 
 /// Sends a request to the active controller. Any shard may call this.
-pub async fn ask<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::Response, NoAnswer> {
-    let ask = move |shard: &Rc<Shard>| {
-        let shard = Rc::clone(shard);
-        async move { ask_here(&shard, request).await }
+pub async fn ask<R: ToController>(
+    broker: &Rc<Broker>,
+    request: R,
+) -> Result<R::Response, NoAnswer> {
+    let ask = move |broker: &Rc<Broker>| {
+        let broker = Rc::clone(broker);
+        async move { ask_here(&broker, request).await }
     };
-    shard.call(CONTROLLER_SHARD, ask).await
+    broker.call(CONTROLLER_SHARD, ask).await
 }
 
-async fn ask_here<R: ToController>(shard: &Rc<Shard>, request: R) -> Result<R::Response, NoAnswer> {
-    let quorum = shard.cluster.quorum.replica().ok_or(NoAnswer::NoController)?;
+async fn ask_here<R: ToController>(
+    broker: &Rc<Broker>,
+    request: R,
+) -> Result<R::Response, NoAnswer> {
+    let quorum = broker.quorum().replica().ok_or(NoAnswer::NoController)?;
     let until = now().after(ELECTION);
     loop {
         let changed = quorum.leader_changed();
         if quorum.is_active() {
-            return Ok(request.answer(shard).await);
+            return Ok(request.answer(broker).await);
         }
         let leader = quorum.leader();
-        if let Some(address) = leader.address.filter(|_| leader.id != Some(shard.node.id)) {
+        if let Some(address) = leader.address.filter(|_| leader.id != Some(broker.node.id)) {
             let (links, timeout) = match R::KEY {
                 EnvelopeRequest::KEY | CreateTopicsRequest::KEY => {
-                    (&shard.cluster.quorum.forwards, FORWARD_TIMEOUT)
+                    (&broker.quorum().forwards, FORWARD_TIMEOUT)
                 }
                 BrokerHeartbeatRequest::KEY | BrokerRegistrationRequest::KEY => {
-                    (&shard.cluster.quorum.heartbeats, TIMEOUT)
+                    (&broker.quorum().heartbeats, TIMEOUT)
                 }
-                _ => (&shard.cluster.quorum.links, TIMEOUT),
+                _ => (&broker.quorum().links, TIMEOUT),
             };
             let link = links.to(&address);
             let given_up = async {

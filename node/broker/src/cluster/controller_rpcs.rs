@@ -2,6 +2,7 @@
 //!
 //! The rules are in `flowstone_controller`.
 
+use crate::broker::Broker;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
@@ -19,7 +20,6 @@ use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{guarded_clock, now};
 use flowstone_schema::Request;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use tracing::info;
 /// the active controller, too.
 pub trait ToController: Request<Response: Send> + Send + 'static {
     /// Answers it. Runs on the shard with the metadata quorum.
-    fn answer(self, shard: &Rc<Shard>) -> impl Future<Output = Self::Response>;
+    fn answer(self, broker: &Rc<Broker>) -> impl Future<Output = Self::Response>;
 }
 
 /// Lets the active controller decide. The error has its code.
@@ -66,8 +66,8 @@ fn features(features: Vec<RegisteredFeature>) -> Vec<BrokerFeature> {
 }
 
 impl ToController for BrokerRegistrationRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
-        let quorum = shard.cluster.quorum.replica();
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
+        let quorum = broker.quorum().replica();
         let kraft_version = quorum.map_or(0, MetadataQuorum::kraft_version);
         let last_run = match (self.previous_broker_epoch, self.flushed_broker_epoch) {
             (epoch @ 0.., _) => LastRun::Clean(epoch),
@@ -84,7 +84,7 @@ impl ToController for BrokerRegistrationRequest {
             rack: self.rack,
             log_dirs: self.log_dirs,
         };
-        let registered = if self.cluster_id == shard.node.cluster_id {
+        let registered = if self.cluster_id == broker.node.cluster_id {
             decide(quorum, |active| active.register(registration, kraft_version, &last_run)).await
         } else {
             Err(ErrorCode::InconsistentClusterId.into())
@@ -94,7 +94,7 @@ impl ToController for BrokerRegistrationRequest {
                 BrokerRegistrationResponse { broker_epoch, ..BrokerRegistrationResponse::default() }
             }
             Err(refusal) => {
-                log_refusal(shard, self.broker_id, &refusal);
+                log_refusal(broker, self.broker_id, &refusal);
                 BrokerRegistrationResponse {
                     error_code: refusal.code as i16,
                     ..BrokerRegistrationResponse::default()
@@ -104,18 +104,18 @@ impl ToController for BrokerRegistrationRequest {
     }
 }
 
-fn log_refusal(shard: &Shard, broker: i32, refusal: &Refusal) {
+fn log_refusal(broker: &Broker, id: i32, refusal: &Refusal) {
     const EVERY: Duration = Duration::from_secs(30);
-    let mut logged = shard.cluster.quorum.refusals_logged.borrow_mut();
+    let mut logged = broker.quorum().refusals_logged.borrow_mut();
     logged.retain(|_, at| now().since(*at) < EVERY);
-    logged.entry(broker).or_insert_with(|| {
-        info!(broker, "refused to register a broker: {refusal}");
+    logged.entry(id).or_insert_with(|| {
+        info!(broker = id, "refused to register a broker: {refusal}");
         now()
     });
 }
 
 impl ToController for BrokerHeartbeatRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
         let heartbeat = Heartbeat {
             id: NodeId(self.broker_id),
             epoch: self.broker_epoch,
@@ -125,7 +125,7 @@ impl ToController for BrokerHeartbeatRequest {
             offline_log_dirs: self.offline_log_dirs,
             cordoned_log_dirs: self.cordoned_log_dirs,
         };
-        let (id, quorum) = (heartbeat.id, shard.cluster.quorum.replica());
+        let (id, quorum) = (heartbeat.id, broker.quorum().replica());
         if let Some(quorum) = quorum {
             let unreachable = self.unreachable_brokers.into_iter().map(NodeId).collect();
             quorum.cannot_reach(id, heartbeat.epoch, unreachable);
@@ -164,7 +164,7 @@ impl ToController for BrokerHeartbeatRequest {
 }
 
 impl ToController for ControllerRegistrationRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
         let registration = ControllerRegistration {
             id: NodeId(self.controller_id),
             incarnation: self.incarnation_id,
@@ -173,7 +173,7 @@ impl ToController for ControllerRegistrationRequest {
         let features = features(self.features);
         let register =
             |active: &mut Active| register_controller(active.image(), registration, features);
-        match decide(shard.cluster.quorum.replica(), register).await {
+        match decide(broker.quorum().replica(), register).await {
             Ok(()) => ControllerRegistrationResponse::default(),
             Err(refusal) => ControllerRegistrationResponse {
                 error_code: refusal.code as i16,
@@ -185,10 +185,10 @@ impl ToController for ControllerRegistrationRequest {
 }
 
 impl ToController for AllocateProducerIdsRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
-        let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
-        let allocate = |active: &mut Active| allocate_producer_ids(active.image(), broker, epoch);
-        match decide(shard.cluster.quorum.replica(), allocate).await {
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
+        let (sender, epoch) = (NodeId(self.broker_id), self.broker_epoch);
+        let allocate = |active: &mut Active| allocate_producer_ids(active.image(), sender, epoch);
+        match decide(broker.quorum().replica(), allocate).await {
             Ok(block) => AllocateProducerIdsResponse {
                 producer_id_start: block.start,
                 producer_id_len: (block.end - block.start) as i32,
@@ -203,7 +203,7 @@ impl ToController for AllocateProducerIdsRequest {
 }
 
 impl ToController for AlterPartitionRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
         let alteration = |topic: Uuid, asked: &IsrPartition| {
             let known = asked.new_isr_with_epochs.iter().map(|broker| {
                 let epoch = (broker.broker_epoch >= 0).then_some(broker.broker_epoch);
@@ -224,9 +224,9 @@ impl ToController for AlterPartitionRequest {
         let alterations: Vec<_> = asked
             .flat_map(|topic| topic.partitions.iter().map(|p| alteration(topic.topic_id, p)))
             .collect();
-        let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
-        let alter = |active: &mut Active| active.alter_partitions(broker, epoch, &alterations);
-        let answers = match decide(shard.cluster.quorum.replica(), alter).await {
+        let (sender, epoch) = (NodeId(self.broker_id), self.broker_epoch);
+        let alter = |active: &mut Active| active.alter_partitions(sender, epoch, &alterations);
+        let answers = match decide(broker.quorum().replica(), alter).await {
             Ok(answers) => answers,
             Err(refusal) => {
                 return AlterPartitionResponse {
@@ -269,10 +269,10 @@ impl ToController for AlterPartitionRequest {
 }
 
 impl ToController for AssignReplicasToDirsRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
         if !self.slow_directories.is_empty() || !self.leave.is_empty() {
             let mut response = AssignReplicasToDirsResponse::default();
-            match decide(shard.cluster.quorum.replica(), |it| it.relieve_slow_disks(&self)).await {
+            match decide(broker.quorum().replica(), |it| it.relieve_slow_disks(&self)).await {
                 Ok(granted) => response.granted = granted,
                 Err(refusal) => response.error_code = refusal.code as i16,
             }
@@ -289,17 +289,17 @@ impl ToController for AssignReplicasToDirsRequest {
                 (directory.id, partitions.collect())
             })
             .collect();
-        let (broker, epoch) = (NodeId(self.broker_id), self.broker_epoch);
+        let (sender, epoch) = (NodeId(self.broker_id), self.broker_epoch);
         let (expired, released) = (&self.expired_topics, &self.released_topics);
         let assign = |active: &mut Active| {
             if !assignments.is_empty() {
-                return active.assign_to_directories(broker, epoch, &assignments);
+                return active.assign_to_directories(sender, epoch, &assignments);
             }
             let ended =
-                end_kept(active.image(), (broker, epoch), expired, released, guarded_clock());
+                end_kept(active.image(), (sender, epoch), expired, released, guarded_clock());
             Ok(ended?.map(|()| Vec::new()))
         };
-        match decide(shard.cluster.quorum.replica(), assign).await {
+        match decide(broker.quorum().replica(), assign).await {
             Ok(assigned) => {
                 let directories = assigned.into_iter().map(|(id, partitions)| {
                     let mut topics: BTreeMap<Uuid, Vec<AssignedPartition>> = BTreeMap::new();

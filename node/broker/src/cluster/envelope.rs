@@ -3,6 +3,7 @@
 use super::controller_rpcs::ToController;
 use super::quorum_task;
 use crate::api;
+use crate::broker::Broker;
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_controller::messages::{EnvelopeRequest, EnvelopeResponse};
@@ -10,22 +11,21 @@ use flowstone_quorum::MetadataQuorum;
 use flowstone_security::principal;
 use flowstone_shard::network::client::{Client, ConnectionState};
 use flowstone_shard::network::replies::Reply;
-use flowstone_shard::shard::Shard;
 use flowstone_wire::{self as wire, ErrorCode, RunsOn};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 impl ToController for EnvelopeRequest {
-    async fn answer(self, shard: &Rc<Shard>) -> Self::Response {
-        let listener = shard.node.listeners.iter().find(|listener| listener.for_controllers);
-        open(shard, listener.map_or("", |listener| listener.name), self).await
+    async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
+        let listener = broker.node.listeners.iter().find(|listener| listener.for_controllers);
+        open(broker, listener.map_or("", |listener| listener.name), self).await
     }
 }
 
 /// Answers the request in an envelope that came in on `listener`. Its sender may speak for any principal: it has
 /// CLUSTER_ACTION.
 pub async fn open(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     listener: &'static str,
     envelope: EnvelopeRequest,
 ) -> EnvelopeResponse {
@@ -33,10 +33,10 @@ pub async fn open(
         error_code: code as i16,
         ..EnvelopeResponse::default()
     };
-    if !shard.cluster.quorum.replica().is_some_and(MetadataQuorum::is_active) {
+    if !broker.quorum().replica().is_some_and(MetadataQuorum::is_active) {
         return refuse(ErrorCode::NotController);
     }
-    quorum_task::acls_in_force(shard).await;
+    quorum_task::acls_in_force(broker).await;
     let Ok((principal, is_delegated)) =
         principal::decode(&envelope.request_principal.unwrap_or_default())
     else {
@@ -61,8 +61,8 @@ pub async fn open(
     client.is_delegated = is_delegated;
     client.is_forwarded = true;
     client.asks(&request.header);
-    let mut connection = ConnectionState::new(client, shard.node.session_room.clone(), None);
-    let answer = api::answer(shard, &mut connection, &Rc::default(), request).await;
+    let mut connection = ConnectionState::new(client, broker.node.session_room.clone(), None);
+    let answer = api::answer(broker, &mut connection, &Rc::default(), request).await;
     match answer.await {
         // The broker asks the next controller, as with Apache Kafka's. Its client does not know controllers.
         _ if connection.client.met_no_controller.get() => refuse(ErrorCode::NotController),

@@ -5,11 +5,12 @@
 //!
 //! Invariant: a topic is listed in the file, or the file is gone, before a log of that topic has a weaker durability.
 
+use super::membership::FlushedRun;
+use crate::broker::Broker;
 use flowstone_config::Durability;
 use flowstone_log::names;
 use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
 use flowstone_runtime::fs;
-use flowstone_shard::cluster::membership::FlushedRun;
 use flowstone_shard::shard::Shard;
 use flowstone_types::Uuid;
 use std::collections::BTreeSet;
@@ -28,39 +29,39 @@ fn path(shard: &Shard) -> PathBuf {
 
 /// Reads what the last process has left. A file that cannot be read shows nothing. Neither the file nor a clean shutdown counts
 /// if a log may be truncated at its damage: as a leader, that log would make the intact replicas drop their records too.
-pub async fn read(shard: &Shard) {
-    for dir in &shard.node.dirs {
+pub async fn read(broker: &Broker) {
+    for dir in &broker.node.dirs {
         if dir.may_cut_a_log().await {
             warn!(
                 "{} has a file {}: the replicas of this broker are not eligible to lead until they are in sync",
                 dir.path().display(),
                 names::CUT_ALLOWED
             );
-            shard.cluster.membership.may_lack_records.set(true);
+            broker.membership().may_lack_records.set(true);
             return;
         }
     }
-    let bytes = fs::read(&path(shard)).await.ok();
-    shard.cluster.membership.last_run.replace(bytes.and_then(|bytes| decode(&bytes)));
+    let bytes = fs::read(&path(broker)).await.ok();
+    broker.membership().last_run.replace(bytes.and_then(|bytes| decode(&bytes)));
 }
 
 /// Writes the file for this run. The broker is registered, and opens its logs by this image next.
-pub async fn begin(shard: &Shard, image: &Image) {
+pub async fn begin(broker: &Broker, image: &Image) {
     let run = FlushedRun {
-        epoch: shard.node.broker_epoch(),
+        epoch: broker.node.broker_epoch(),
         except: weak_topics(image, image.topics.iter()),
     };
-    store(shard, is_default_flushed(shard, image).then_some(run)).await;
+    store(broker, is_default_flushed(broker, image).then_some(run)).await;
 }
 
 /// Updates the file, before the logs follow a new image.
-pub async fn follow(shard: &Shard, image: &Image, delta: &Delta) {
+pub async fn follow(broker: &Broker, image: &Image, delta: &Delta) {
     if delta.configs.is_empty() && delta.topics_created.is_empty() {
         return;
     }
-    let Some(mut run) = shard.cluster.membership.this_run.borrow().clone() else { return };
-    if !is_default_flushed(shard, image) {
-        return store(shard, None).await;
+    let Some(mut run) = broker.membership().this_run.borrow().clone() else { return };
+    if !is_default_flushed(broker, image) {
+        return store(broker, None).await;
     }
     let changed = delta.configs.iter().filter_map(|resource| image.topics.named(&resource.name));
     let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
@@ -69,7 +70,7 @@ pub async fn follow(shard: &Shard, image: &Image, delta: &Delta) {
         run.except
             .retain(|id| image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some());
         run.except.extend(weak);
-        store(shard, Some(run)).await;
+        store(broker, Some(run)).await;
     }
 }
 
@@ -90,8 +91,8 @@ fn weak_topics<'a>(image: &Image, topics: impl Iterator<Item = &'a Arc<Topic>>) 
 }
 
 /// Writes the file. Removes it for `None`, and if it cannot be written.
-async fn store(shard: &Shard, mut run: Option<FlushedRun>) {
-    let path = path(shard);
+async fn store(broker: &Broker, mut run: Option<FlushedRun>) {
+    let path = path(broker);
     if let Some(text) = run.as_ref().map(encode)
         && let Err(error) = fs::write_atomic(&path, text.into_bytes()).await
     {
@@ -99,11 +100,11 @@ async fn store(shard: &Shard, mut run: Option<FlushedRun>) {
         run = None;
     }
     if run.is_none()
-        && let Err(error) = remove(shard.node.metadata_dir.path()).await
+        && let Err(error) = remove(broker.node.metadata_dir.path()).await
     {
         error!(%error, "cannot remove {}: remove it before the next start", path.display());
     }
-    shard.cluster.membership.this_run.replace(run);
+    broker.membership().this_run.replace(run);
 }
 
 /// Removes the file from stable storage, if it exists.

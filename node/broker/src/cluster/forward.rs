@@ -2,6 +2,7 @@
 
 use super::controller_link::{self, NoAnswer};
 use crate::api;
+use crate::broker::Broker;
 use bytes::Bytes;
 use flowstone_access::Claims;
 use flowstone_audit::Who;
@@ -77,12 +78,12 @@ pub fn is_needed(shard: &Shard, request: &Request) -> bool {
 }
 
 /// Passes a request on to the active controller, and returns its response.
-pub async fn pass_on(shard: &Rc<Shard>, client: &Client, request: &Request) -> Reply {
+pub async fn pass_on(broker: &Rc<Broker>, client: &Client, request: &Request) -> Reply {
     let frame = match request.encode() {
         Ok(frame) => frame,
         Err(error) => return Reply::HangUp(error.to_string()),
     };
-    match call(shard, &Requester::client(client), frame).await {
+    match call(broker, &Requester::client(client), frame).await {
         Ok(response) => {
             client.limits.throttle(now(), throttle_time(request, &response));
             let length = (response.len() as i32).to_be_bytes();
@@ -124,7 +125,11 @@ fn refuse(request: &Request, code: ErrorCode) -> Reply {
 }
 
 /// Sends a request frame, without its length prefix, to the active controller. Returns the frame of the response.
-pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<Bytes, Unanswered> {
+pub async fn call(
+    broker: &Rc<Broker>,
+    from: &Requester,
+    frame: Bytes,
+) -> Result<Bytes, Unanswered> {
     let until = now().after(PATIENCE);
     let failed = |code, why: String| Unanswered { code, why };
     let unknown = Some(ErrorCode::UnknownServerError);
@@ -138,7 +143,7 @@ pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<B
             claims: from.claims.as_ref().map(|claims| claims.to_json().into()),
             ..EnvelopeRequest::default()
         };
-        let why = match controller_link::ask(shard, envelope).await {
+        let why = match controller_link::ask(broker, envelope).await {
             Ok(EnvelopeResponse { response_data: Some(response), error_code: 0, .. }) => {
                 return Ok(response);
             }
@@ -146,7 +151,7 @@ pub async fn call(shard: &Rc<Shard>, from: &Requester, frame: Bytes) -> Result<B
                 let code = ErrorCode::from_number(response.error_code);
                 let code = code.unwrap_or(ErrorCode::UnknownServerError);
                 let (by, permission) = ("the active controller", "ClusterAction on the cluster");
-                shard.own_rights.note(response.error_code, by, permission);
+                broker.own_rights.note(response.error_code, by, permission);
                 match code {
                     ErrorCode::NotController => {}
                     ErrorCode::UnsupportedVersion => {

@@ -6,6 +6,7 @@
 
 use super::controller_link;
 use super::stalls::silent_followers;
+use crate::broker::Broker;
 use crate::daemon::{log_dirs, log_filter};
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::settings;
@@ -43,43 +44,43 @@ type ToOpen = (PartitionId, bool);
 
 /// Applies a new image. Returns once the shard's replicas follow it. Slow logs are opened in the background, and all logs
 /// are deleted there. A log that cannot be opened is reported and left out.
-pub async fn take_over(shard: &Rc<Shard>, published: Published) {
+pub async fn take_over(broker: &Rc<Broker>, published: Published) {
     let (image, delta) = (Arc::clone(&published.image), Arc::clone(&published.delta));
-    let starts = !shard.replicas.follow_images.get();
-    let before = shard.view.image();
+    let starts = !broker.replicas.follow_images.get();
+    let before = broker.view.image();
     // Such a snapshot may be from a repair of the metadata. What it lacks was not deleted, so no log must follow it.
     // That holds too if this process has registered with the repaired controllers before it got their snapshot.
-    let epoch_in = |image: &Image| image.brokers.get(&shard.node.id).map(|it| it.broker_epoch);
+    let epoch_in = |image: &Image| image.brokers.get(&broker.node.id).map(|it| it.broker_epoch);
     let is_same_registration = epoch_in(&image).is_some_and(|it| Some(it) == epoch_in(&before));
     if published.is_snapshot && !starts && !is_same_registration {
-        cease(shard);
+        cease(broker);
     }
-    watch(shard, published);
-    let to_open = follow(shard, &before, &image, &delta);
+    watch(broker, published);
+    let to_open = follow(broker, &before, &image, &delta);
     let deleted = delta.topics_deleted.values().map(|topic| &topic.name);
-    shard.replicas.deleted_topics.remember(deleted, now());
+    broker.replicas.deleted_topics.remember(deleted, now());
     for topic in delta.topics_deleted.values() {
-        delete_logs(shard, topic);
+        delete_logs(broker, topic);
     }
     // The offsets of a deleted topic stay while it can be undeleted, and no new topic has its name.
     let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
     let replaced = created.flat_map(|topic| image.kept.undeletable_named(&topic.name));
     let mut ended = image.kept.ended_since(&before.kept).into_iter().chain(replaced);
     if let Some(id) = ended.find(|id| image.topics.with_id(*id).is_none()) {
-        shard.coordinators.groups.topic_deleted(id);
+        broker.coordinators().groups.topic_deleted(id);
     }
     if to_open.is_empty() {
         return;
     }
     let (done, opened) = oneshot();
-    let opening = Rc::clone(shard);
+    let opening = Rc::clone(broker);
     spawn(async move {
         open_logs(&opening, to_open).await;
         let _ = done.send(()); // The caller may have gone on.
     });
     if starts {
         // Who starts the node waits for it. Meanwhile, new images come.
-        shard.replicas.first_opening.set(Some(opened));
+        broker.replicas.first_opening.set(Some(opened));
     } else {
         let is_alone = image.brokers.len() == 1;
         let wait = if is_alone { OPENING_ALONE_MAX } else { OPENING_WAIT_MAX };
@@ -88,41 +89,41 @@ pub async fn take_over(shard: &Rc<Shard>, published: Published) {
 }
 
 /// Notes a new image, and its configs. No replica follows it.
-pub fn watch(shard: &Shard, published: Published) {
+pub fn watch(broker: &Broker, published: Published) {
     let Published { image, delta, offset, .. } = published;
-    let before = shard.view.image();
+    let before = broker.view.image();
     let is_new =
         |&(topic, index): &(_, _)| before.topics.partition(PartitionId { topic, index }).is_none();
     let topics_changed = !delta.topics_created.is_empty() || !delta.topics_deleted.is_empty();
     let has_new_partitions = delta.partitions.iter().any(is_new);
     if topics_changed || delta.acls || has_new_partitions {
-        shard.view.topics_changed_at.set(offset);
+        broker.view.topics_changed_at.set(offset);
     }
-    shard.cluster.new_logs.follow(has_new_partitions.then_some(before));
-    shard.cluster.lost_coordinators.follow(&image, now());
-    shard.view.set_image(Arc::clone(&image), offset);
-    shard.replicas.outdate();
+    broker.new_logs.follow(has_new_partitions.then_some(before));
+    broker.lost_coordinators.follow(&image, now());
+    broker.view.set_image(Arc::clone(&image), offset);
+    broker.replicas.outdate();
     if !delta.topics_created.is_empty() {
-        shard.cluster.pending_topics.changed.notify_all();
+        broker.pending_topics().changed.notify_all();
     }
-    let own = ConfigResource::broker(shard.node.id);
+    let own = ConfigResource::broker(broker.node.id);
     if delta.configs.contains(&own) || delta.configs.contains(&ConfigResource::all_brokers()) {
-        reconfigure(shard, &image);
+        reconfigure(broker, &image);
     } else {
         let topics = delta.configs.iter().filter(|it| it.kind == ResourceKind::Topic);
         for topic in topics.filter_map(|it| image.topics.named(&it.name)) {
-            reconfigure_topic(shard, topic);
+            reconfigure_topic(broker, topic);
         }
     }
     if delta.configs.contains(&own) {
-        shard.security.tls.outdate();
+        broker.security.tls.outdate();
     }
     if delta.client_quotas {
-        shard.quotas.change(offset);
+        broker.quotas.change(offset);
     }
     for topic in delta.topics_deleted.values() {
-        shard.view.forget_topic(topic.id);
-        shard.metrics.topic_deleted(topic.id);
+        broker.view.forget_topic(topic.id);
+        broker.metrics.topic_deleted(topic.id);
     }
 }
 
@@ -130,9 +131,9 @@ pub fn watch(shard: &Shard, published: Published) {
 ///
 /// Images from before the registration of this process say what an earlier process led. They change nothing here. After
 /// that, another process may register with the same node id, if this one was not heard for long. Then this one ends.
-fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) -> Vec<ToOpen> {
-    let (node, replicas) = (&shard.node, &shard.replicas);
-    if shard.cluster.membership.is_replaced.get() {
+fn follow(broker: &Rc<Broker>, before: &Image, image: &Arc<Image>, delta: &Delta) -> Vec<ToOpen> {
+    let (node, replicas) = (&broker.node, &broker.replicas);
+    if broker.membership().is_replaced.get() {
         return Vec::new();
     }
     let is_first = !replicas.follow_images.get();
@@ -142,15 +143,15 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
         Registration::None => {} // It was unregistered. It leads nothing until it has registered again.
         Registration::Other => {
             if !is_first {
-                cease(shard);
+                cease(broker);
             }
             return Vec::new();
         }
     }
     if is_first {
-        start_replication(shard);
-        spawn(silent_followers::watch(Rc::clone(shard)));
-        spawn(open_hurried(Rc::clone(shard)));
+        start_replication(broker);
+        spawn(silent_followers::watch(Rc::clone(broker)));
+        spawn(open_hurried(Rc::clone(broker)));
     }
     let is_changed = |id: &PartitionId| delta.partitions.contains(&(id.topic, id.index));
     let ids: Vec<PartitionId> = if is_first || delta.brokers.contains(&node.id) {
@@ -167,14 +168,14 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
             .collect()
     };
     let mut to_open = Vec::new();
-    for id in ids.into_iter().filter(|id| shard.owners.of(*id) == shard.index) {
+    for id in ids.into_iter().filter(|id| broker.owners.of(*id) == broker.index) {
         let Some(told) = image.topics.partition(id) else { continue };
         let open = replicas.find(id);
         match open {
             Some(partition) if told.replicas.contains(&node.id) => {
-                apply(shard, &partition, told, image);
+                apply(broker, &partition, told, image);
             }
-            Some(_) => remove(shard, id),
+            Some(_) => remove(broker, id),
             None if told.replicas.contains(&node.id) => {
                 let is_new = !is_first && !is_assigned(before, id, node.id);
                 to_open.push((id, is_new));
@@ -188,20 +189,20 @@ fn follow(shard: &Rc<Shard>, before: &Image, image: &Arc<Image>, delta: &Delta) 
             partition.brokers_changed(image);
         }
     }
-    shard.coordinators.follow(&shard.replicas);
+    broker.coordinators().follow(&broker.replicas);
     to_open
 }
 
-fn start_replication(shard: &Rc<Shard>) {
+fn start_replication(broker: &Rc<Broker>) {
     let context = Context {
-        base: Rc::clone(&shard.base),
-        replicas: Rc::clone(&shard.replicas),
-        to_brokers: shard.security.tls.to_brokers.clone(),
+        base: Rc::clone(&broker.base),
+        replicas: Rc::clone(&broker.replicas),
+        to_brokers: broker.security.tls.to_brokers.clone(),
     };
-    let (asking, leading) = (Rc::clone(shard), Rc::clone(shard));
+    let (asking, leading) = (Rc::clone(broker), Rc::clone(broker));
     let alter_partition = async move |request| controller_link::ask(&asking, request).await;
     replication::start(context, alter_partition, move || {
-        leading.coordinators.follow(&leading.replicas);
+        leading.coordinators().follow(&leading.replicas);
     });
 }
 
@@ -233,24 +234,24 @@ fn whose(image: &Image, node: &Node) -> Registration {
 }
 
 /// Closes all replicas of the shard, because this process has lost its registration. Nothing is acknowledged any more.
-fn cease(shard: &Shard) {
-    shard.coordinators.resign();
-    let all = shard.replicas.all();
-    close(shard, all.iter().map(|partition| partition.id));
-    shard.cluster.membership.is_replaced.set(true);
-    shard.cluster.membership.changed.notify_all();
+fn cease(broker: &Broker) {
+    broker.coordinators().resign();
+    let all = broker.replicas.all();
+    close(broker, all.iter().map(|partition| partition.id));
+    broker.membership().is_replaced.set(true);
+    broker.membership().changed.notify_all();
 }
 
 /// Closes a replica that moved to another broker, and deletes its log.
-fn remove(shard: &Rc<Shard>, id: PartitionId) {
-    for partition in close(shard, std::iter::once(id)) {
-        shard.coordinators.give_up(id);
+fn remove(broker: &Rc<Broker>, id: PartitionId) {
+    for partition in close(broker, std::iter::once(id)) {
+        broker.coordinators().give_up(id);
         info!(
             topic = &*partition.topic,
             partition = id.index,
             "deleting a replica that was reassigned to another broker"
         );
-        delete_log(shard, partition);
+        delete_log(broker, partition);
     }
 }
 
@@ -274,23 +275,23 @@ fn close(shard: &Shard, ids: impl Iterator<Item = PartitionId>) -> Vec<Rc<Partit
     closed
 }
 
-async fn open_logs(shard: &Rc<Shard>, logs: Vec<ToOpen>) {
+async fn open_logs(broker: &Rc<Broker>, logs: Vec<ToOpen>) {
     let places = Semaphore::new(LOGS_AT_ONCE);
     let (began, mut told, count) = (now(), now(), logs.len());
     for (id, is_new) in &logs {
-        shard.replicas.to_open.add(*id, *is_new);
+        broker.replicas.to_open.add(*id, *is_new);
     }
     for (done, (id, _)) in logs.into_iter().enumerate() {
         let place = places.acquire().await;
-        let Some(is_new) = shard.replicas.to_open.take(id) else { continue };
-        let opening = Rc::clone(shard);
+        let Some(is_new) = broker.replicas.to_open.take(id) else { continue };
+        let opening = Rc::clone(broker);
         spawn(async move {
             open_log(&opening, id, is_new).await;
             drop(place);
         });
         if now().since(told) > TELL_AFTER {
             told = now();
-            info!(shard = shard.index, opened = done, of = count, "opening logs");
+            info!(shard = broker.index, opened = done, of = count, "opening logs");
         }
     }
     let mut all = Vec::with_capacity(LOGS_AT_ONCE);
@@ -298,17 +299,17 @@ async fn open_logs(shard: &Rc<Shard>, logs: Vec<ToOpen>) {
         all.push(places.acquire().await); // Each permit comes back when its log is open.
     }
     if now().since(began) > TELL_AFTER {
-        info!(shard = shard.index, opened = count, took = ?now().since(began), "opened logs");
+        info!(shard = broker.index, opened = count, took = ?now().since(began), "opened logs");
     }
 }
 
 /// Opens the logs that writes wait for, before their turn.
-async fn open_hurried(shard: Rc<Shard>) {
+async fn open_hurried(broker: Rc<Broker>) {
     let places = Semaphore::new(LOGS_AT_ONCE);
     loop {
-        let id = shard.replicas.to_open.next_hurried().await;
-        if shard.replicas.to_open.has(id) {
-            let (place, opening) = (places.acquire().await, Rc::clone(&shard));
+        let id = broker.replicas.to_open.next_hurried().await;
+        if broker.replicas.to_open.has(id) {
+            let (place, opening) = (places.acquire().await, Rc::clone(&broker));
             spawn(async move {
                 if let Some(is_new) = opening.replicas.to_open.take(id) {
                     open_log(&opening, id, is_new).await;
@@ -317,60 +318,61 @@ async fn open_hurried(shard: Rc<Shard>) {
             });
             yield_now().await; // The log waits for its disk now.
         }
-        shard.store.hurry(id);
+        broker.store.hurry(id);
     }
 }
 
-async fn open_log(shard: &Shard, id: PartitionId, is_new: bool) {
+async fn open_log(broker: &Broker, id: PartitionId, is_new: bool) {
     // Two images may have queued this log. Then it is open by now, and may have moved.
-    shard.owners.settled(std::iter::once(id)).await;
-    if !shard.owners.is_here(id) {
+    broker.owners.settled(std::iter::once(id)).await;
+    if !broker.owners.is_here(id) {
         return;
     }
-    let (node, store, view, replicas) = (&shard.node, &shard.store, &shard.view, &shard.replicas);
+    let (node, store, view, replicas) =
+        (&broker.node, &broker.store, &broker.view, &broker.replicas);
     let before = view.settings(id.topic).ok();
     let opened = replicas.open(node.id, store, view, id, is_new).await;
-    shard.cluster.new_logs.opened.notify_all(); // The requests continue after this function, which does not wait again.
+    broker.new_logs.opened.notify_all(); // The requests continue after this function, which does not wait again.
     let Some(partition) = opened else { return };
     node.status.users.begin(id.topic, wall_clock());
     let is_same = |now| before.is_some_and(|before| Rc::ptr_eq(&before, &now));
     if !view.settings(id.topic).is_ok_and(is_same) {
-        reconfigure_partition(shard, &partition);
+        reconfigure_partition(broker, &partition);
     }
     // Images that came meanwhile have left it out.
     let image = view.image();
     if let Some(told) = image.topics.partition(id)
         && whose(&image, node) != Registration::Other
     {
-        apply(shard, &partition, told, &image);
-        shard.coordinators.follow(&shard.replicas);
+        apply(broker, &partition, told, &image);
+        broker.coordinators().follow(&broker.replicas);
     }
 }
 
 /// Opens the logs that failed before for lack of disk space or file descriptors.
-pub async fn retry_offline(shard: &Rc<Shard>) {
-    let again = shard.replicas.to_be_tried_again(&shard.view.image(), shard.node.id);
+pub async fn retry_offline(broker: &Rc<Broker>) {
+    let again = broker.replicas.to_be_tried_again(&broker.view.image(), broker.node.id);
     if !again.is_empty() {
-        open_logs(shard, again.into_iter().map(|id| (id, false)).collect()).await;
+        open_logs(broker, again.into_iter().map(|id| (id, false)).collect()).await;
     }
 }
 
 /// Closes the replicas of a deleted topic, and deletes their logs.
-fn delete_logs(shard: &Rc<Shard>, topic: &Topic) {
+fn delete_logs(broker: &Rc<Broker>, topic: &Topic) {
     let ids = topic.partitions().map(|(index, _)| PartitionId { topic: topic.id, index });
-    for partition in close(shard, ids) {
-        delete_log(shard, partition);
+    for partition in close(broker, ids) {
+        delete_log(broker, partition);
     }
-    shard.coordinators.topic_deleted(topic.id);
+    broker.coordinators().topic_deleted(topic.id);
 }
 
 /// Applies the dynamic broker configs of an image to the logs.
-fn reconfigure(shard: &Shard, image: &Image) {
-    let problems = shard.view.reconfigure(&shard.node, image);
-    add(&shard.metrics.metadata_problems, problems.len() as u64);
-    let is_repair_pending = shard.view.config().settings.repair_pending;
-    let was_repair_pending = shard.replicas.work.saves_truncated.replace(is_repair_pending);
-    if shard.index == CONTROLLER_SHARD {
+fn reconfigure(broker: &Broker, image: &Image) {
+    let problems = broker.view.reconfigure(&broker.node, image);
+    add(&broker.metrics.metadata_problems, problems.len() as u64);
+    let is_repair_pending = broker.view.config().settings.repair_pending;
+    let was_repair_pending = broker.replicas.work.saves_truncated.replace(is_repair_pending);
+    if broker.index == CONTROLLER_SHARD {
         match (was_repair_pending, is_repair_pending) {
             (false, true) => warn!(
                 "the metadata was repaired: retention, compaction and the removal of deleted topics wait for `flowstone metadata confirm`"
@@ -378,21 +380,21 @@ fn reconfigure(shard: &Shard, image: &Image) {
             (true, false) => info!("the repair of the metadata is confirmed"),
             _ => {}
         }
-        shard.node.status.throttles.configure(&shard.view.config());
-        let cleaner = settings::cleaner(&shard.view.config().settings, &shard.node.memory);
-        shard.node.status.cleaner.reconfigure(cleaner);
-        log_filter::change(&shard.view.config().settings.log_filter);
-        log_dirs::cordon(&shard.node.dirs, &shard.view.config());
-        shard.cluster.membership.changed.notify_all(); // The next heartbeat names the cordoned directories.
+        broker.node.status.throttles.configure(&broker.view.config());
+        let cleaner = settings::cleaner(&broker.view.config().settings, &broker.node.memory);
+        broker.node.status.cleaner.reconfigure(cleaner);
+        log_filter::change(&broker.view.config().settings.log_filter);
+        log_dirs::cordon(&broker.node.dirs, &broker.view.config());
+        broker.membership().changed.notify_all(); // The next heartbeat names the cordoned directories.
         for text in problems {
             warn!("a dynamic broker config is ignored: {text}");
         }
     }
-    shard.connections.counts.limits_changed();
-    let expiration = shard.view.config().settings.producer_id_expiration_ms;
-    shard.store.expire_producers_after(i64::from(expiration));
-    for partition in shard.replicas.all() {
-        reconfigure_partition(shard, &partition);
+    broker.connections.counts.limits_changed();
+    let expiration = broker.view.config().settings.producer_id_expiration_ms;
+    broker.store.expire_producers_after(i64::from(expiration));
+    for partition in broker.replicas.all() {
+        reconfigure_partition(broker, &partition);
     }
 }
 

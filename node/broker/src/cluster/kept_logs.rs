@@ -4,6 +4,7 @@
 //! metadata shows the end. Until then, another broker may undelete the topic.
 
 use super::controller_link;
+use crate::broker::Broker;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
 use flowstone_controller::messages::AssignReplicasToDirsRequest;
@@ -26,35 +27,35 @@ use tracing::{info, warn};
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Starts the checks. The image must have this broker's registration: an older one may lack topics that are kept.
-pub fn start(shard: &Rc<Shard>) {
-    let shard = Rc::clone(shard);
+pub fn start(broker: &Rc<Broker>) {
+    let broker = Rc::clone(broker);
     spawn(async move {
         // Each directory has a task of its own, because its disk may hang. So has the request to the controller.
-        let removing: Rc<[_]> = shard.node.dirs.iter().map(|_| Semaphore::new(1)).collect();
+        let removing: Rc<[_]> = broker.node.dirs.iter().map(|_| Semaphore::new(1)).collect();
         let asking = Semaphore::new(1);
-        while is_serving(&shard) {
-            if shard.view.config().settings.repair_pending {
+        while is_serving(&broker) {
+            if broker.view.config().settings.repair_pending {
                 sleep(CHECK_EVERY).await;
                 continue;
             }
-            for (dir, removing) in shard.node.dirs.iter().zip(&*removing) {
+            for (dir, removing) in broker.node.dirs.iter().zip(&*removing) {
                 if dir.failure().is_none()
                     && !dir.kept_topics().is_empty()
                     && let Some(turn) = removing.try_acquire()
                 {
-                    let (shard, dir) = (Rc::clone(&shard), dir.clone());
+                    let (broker, dir) = (Rc::clone(&broker), dir.clone());
                     spawn(async move {
-                        remove_ended(&shard, &dir).await;
+                        remove_ended(&broker, &dir).await;
                         drop(turn);
                     });
                 }
             }
-            if shard.view.image().kept.count() > 0
+            if broker.view.image().kept.count() > 0
                 && let Some(turn) = asking.try_acquire()
             {
-                let (shard, removing) = (Rc::clone(&shard), Rc::clone(&removing));
+                let (broker, removing) = (Rc::clone(&broker), Rc::clone(&removing));
                 spawn(async move {
-                    ask_to_end(&shard, &removing).await;
+                    ask_to_end(&broker, &removing).await;
                     drop(turn);
                 });
             }
@@ -63,8 +64,8 @@ pub fn start(shard: &Rc<Shard>) {
     });
 }
 
-fn is_serving(shard: &Shard) -> bool {
-    shard.life.stage() < Stage::Stopping && !shard.cluster.membership.is_replaced.get()
+fn is_serving(broker: &Broker) -> bool {
+    broker.life.stage() < Stage::Stopping && !broker.membership().is_replaced.get()
 }
 
 async fn remove_ended(shard: &Shard, dir: &LogDir) {
@@ -93,8 +94,8 @@ async fn remove_ended(shard: &Shard, dir: &LogDir) {
 }
 
 /// `removing` has one semaphore for each log directory, which is taken while kept logs are removed there.
-async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
-    let (node, image, now) = (&shard.node, shard.view.image(), guarded_clock());
+async fn ask_to_end(broker: &Rc<Broker>, removing: &[Semaphore]) {
+    let (node, image, now) = (&broker.node, broker.view.image(), guarded_clock());
     let expired = image.kept.all().filter(|kept| kept_until(&image, kept) <= now);
     let expired_topics: Vec<Uuid> = expired.map(|kept| kept.topic.id).collect();
     let mut released_topics = Vec::new();
@@ -103,7 +104,7 @@ async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
         if topics.is_empty() || dir.failure().is_some() {
             continue;
         }
-        let free_percent = shard.view.config().settings.undelete_free_percent;
+        let free_percent = broker.view.config().settings.undelete_free_percent;
         let missing = volume.space().await.map_or(0, |space| missing_bytes(&space, free_percent));
         // A removal in progress may free enough space.
         if missing == 0 || removing.try_acquire().is_none() {
@@ -113,7 +114,7 @@ async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
         let held = topics.into_iter().map(|topic| (topic, bytes(topic))).collect();
         let released = to_release(&image, &held, missing);
         if let Some(oldest) = released.first().and_then(|id| image.kept.with_id(*id)) {
-            shard.peer_log.line(|left_out| {
+            broker.peer_log.line(|left_out| {
                 warn!(left_out, dir = %dir.path().display(), topics = released.len(), oldest = &*oldest.topic.name, "the disk has less free space than flowstone.undelete.free.percent: asking the controller to remove deleted topics early");
             });
         }
@@ -130,7 +131,7 @@ async fn ask_to_end(shard: &Rc<Shard>, removing: &[Semaphore]) {
         ..AssignReplicasToDirsRequest::default()
     };
     // After a failure, the next check asks again.
-    let _ = controller_link::ask(shard, request).await;
+    let _ = controller_link::ask(broker, request).await;
 }
 
 /// The kept topics with this name, or all for an empty name, with this broker's logs of them.

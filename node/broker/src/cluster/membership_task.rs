@@ -6,6 +6,7 @@ use super::controller_rpcs::ToController;
 use super::stalls::{cut_off, slow_disks};
 use super::witness;
 use super::{controller_link, flushed_run, kept_logs, neighbours, quorum_task};
+use crate::broker::Broker;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
 use flowstone_controller::messages::{
@@ -64,10 +65,10 @@ const OUTDATED_STATE_FILE: &str = "the metadata was repaired with an outdated st
 
 /// Joins the cluster. Returns once this node serves its part: a broker is registered, has opened its logs, and may lead
 /// partitions; a controller knows the leader of the quorum.
-pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<()> {
-    let node = &shard.node;
+pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Result<()> {
+    let node = &broker.node;
     if node.config.roles.controller {
-        spawn(register_as_controller(Rc::clone(shard), quorum.clone()));
+        spawn(register_as_controller(Rc::clone(broker), quorum.clone()));
         if node.config.settings.controller_witness {
             spawn(witness::keep_resigning(quorum.clone()));
         }
@@ -85,39 +86,39 @@ pub async fn join(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<
         // The image on disk may lack the brokers that have registered last.
         quorum.followed(quorum.committed_end()).await;
     }
-    if is_alone(shard, quorum) {
-        return join_alone(shard, quorum).await;
+    if is_alone(broker, quorum) {
+        return join_alone(broker, quorum).await;
     }
-    flushed_run::read(shard).await;
-    register(shard).await?;
+    flushed_run::read(broker).await;
+    register(broker).await?;
     if !node.config.roles.controller && quorum.shares_id_with_voter() {
         bail!(
             "a controller of the metadata quorum has node.id {} too: give this broker another node.id",
             node.id
         );
     }
-    start_beating(shard);
-    open_logs(shard, quorum).await;
-    shard.cluster.membership.is_ready.set(true);
-    shard.cluster.membership.changed.notify_all();
-    while !shard.view.image().is_active(node.id) {
-        shard.cluster.membership.brokers_changed.notified().await;
+    start_beating(broker);
+    open_logs(broker, quorum).await;
+    broker.membership().is_ready.set(true);
+    broker.membership().changed.notify_all();
+    while !broker.view.image().is_active(node.id) {
+        broker.membership().brokers_changed.notified().await;
     }
     Ok(())
 }
 
 /// Opens the logs of this broker, which is registered, and handles the directories that are not those of its replicas.
-async fn open_logs(shard: &Rc<Shard>, quorum: &MetadataQuorum) {
-    let last_run = shard.cluster.membership.last_run.borrow().clone();
+async fn open_logs(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
+    let last_run = broker.membership().last_run.borrow().clone();
     let was_flushed = |topic| last_run.as_ref().is_some_and(|run| !run.except.contains(&topic));
-    let is_repair_pending = shard.view.config().settings.repair_pending;
-    strays::clear(&shard.node, &shard.view.image(), quorum, is_repair_pending, was_flushed).await;
-    kept_logs::start(shard);
-    if let Some(tier) = &shard.replicas.tier {
-        let shard = Rc::clone(shard);
-        tier.follow_topics(quorum, move || !shard.cluster.membership.is_replaced.get()).await;
+    let is_repair_pending = broker.view.config().settings.repair_pending;
+    strays::clear(&broker.node, &broker.view.image(), quorum, is_repair_pending, was_flushed).await;
+    kept_logs::start(broker);
+    if let Some(tier) = &broker.replicas.tier {
+        let broker = Rc::clone(broker);
+        tier.follow_topics(quorum, move || !broker.membership().is_replaced.get()).await;
     }
-    quorum_task::open_logs(shard).await;
+    quorum_task::open_logs(broker).await;
 }
 
 /// Whether this node decides about no other: it is the only controller and the only broker.
@@ -128,10 +129,10 @@ fn is_alone(shard: &Shard, quorum: &MetadataQuorum) -> bool {
 }
 
 /// Registers the only broker of a cluster, and lets it lead its partitions in new epochs.
-async fn join_alone(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Result<()> {
-    let node = &shard.node;
+async fn join_alone(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Result<()> {
+    let node = &broker.node;
     // So that it is known as soon as this node serves. A cluster of an older metadata.version refuses that.
-    let _ = controller_registration(node).answer(shard).await;
+    let _ = controller_registration(node).answer(broker).await;
     let kraft_version = quorum.kraft_version();
     let registered = quorum.decide(|active| {
         let end = active.next_offset().0;
@@ -147,20 +148,20 @@ async fn join_alone(shard: &Rc<Shard>, quorum: &MetadataQuorum) -> anyhow::Resul
         .await?;
     unfenced.response?;
     quorum.followed(unfenced.end).await;
-    open_logs(shard, quorum).await;
-    shard.cluster.membership.is_ready.set(true);
-    spawn(watch_for_others(Rc::clone(shard), quorum.clone()));
+    open_logs(broker, quorum).await;
+    broker.membership().is_ready.set(true);
+    spawn(watch_for_others(Rc::clone(broker), quorum.clone()));
     Ok(())
 }
 
 /// Sends heartbeats once other nodes have joined.
-async fn watch_for_others(shard: Rc<Shard>, quorum: MetadataQuorum) {
+async fn watch_for_others(broker: Rc<Broker>, quorum: MetadataQuorum) {
     let mut told = String::new();
-    while is_alone(&shard, &quorum) {
-        sleep(interval(&shard.node)).await;
-        register_directories(&shard, &mut told).await;
+    while is_alone(&broker, &quorum) {
+        sleep(interval(&broker.node)).await;
+        register_directories(&broker, &mut told).await;
     }
-    start_beating(&shard);
+    start_beating(&broker);
 }
 
 fn interval(node: &Node) -> Duration {
@@ -168,16 +169,16 @@ fn interval(node: &Node) -> Duration {
 }
 
 /// Registers at the active controller, and waits until the own image shows it.
-async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
-    let node = &shard.node;
+async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
+    let node = &broker.node;
     let patience = node.config.settings.initial_registration_timeout_ms.max(0) as u64;
     let until = now().after(Duration::from_millis(patience));
     let mut told = String::new();
     let epoch = loop {
-        if shard.cluster.membership.is_replaced.get() {
+        if broker.membership().is_replaced.get() {
             bail!("another process has registered with this node id");
         }
-        let why = match ask_to_register(shard).await {
+        let why = match ask_to_register(broker).await {
             Ok(epoch) => break epoch,
             Err(why) if why == OUTDATED_STATE_FILE => bail!(why),
             Err(why) => why,
@@ -185,7 +186,7 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
         if now() >= until {
             bail!(
                 "this broker could not register within initial.broker.registration.timeout.ms ({patience}): {why}{}",
-                troubles(shard)
+                troubles(broker)
             );
         }
         if told != why {
@@ -195,12 +196,12 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
         sleep(RETRY).await;
     };
     node.set_broker_epoch(epoch);
-    if let Some(quorum) = shard.cluster.quorum.replica() {
+    if let Some(quorum) = broker.quorum().replica() {
         quorum.set_broker_epoch(epoch);
     }
     let registered_at = now();
     loop {
-        let (image, applied) = shard.view.image_at();
+        let (image, applied) = broker.view.image_at();
         let own = |broker: &Arc<RegisterBrokerRecord>| {
             broker.incarnation_id == node.incarnation && broker.broker_epoch >= epoch
         };
@@ -216,28 +217,27 @@ async fn register(shard: &Rc<Shard>) -> anyhow::Result<()> {
             );
         }
         // A long metadata log may take any time, as long as it keeps coming.
-        let fetched =
-            shard.cluster.quorum.replica().map_or(registered_at, MetadataQuorum::last_fetched);
+        let fetched = broker.quorum().replica().map_or(registered_at, MetadataQuorum::last_fetched);
         if now().since(fetched.max(registered_at)) >= Duration::from_millis(patience) {
             bail!(
                 "this broker has registered, but has got no metadata after offset {applied} for \
                  initial.broker.registration.timeout.ms ({patience}){}",
-                troubles(shard)
+                troubles(broker)
             );
         }
-        deadline(now().after(RETRY), shard.cluster.membership.brokers_changed.notified()).await;
+        deadline(now().after(RETRY), broker.membership().brokers_changed.notified()).await;
     }
 }
 
 /// Why requests to the metadata quorum fail, for the end of a message.
-fn troubles(shard: &Shard) -> String {
-    let troubles = shard.cluster.quorum.replica().and_then(MetadataQuorum::troubles);
+fn troubles(broker: &Broker) -> String {
+    let troubles = broker.quorum().replica().and_then(MetadataQuorum::troubles);
     troubles.map(|text| format!("; {text}")).unwrap_or_default()
 }
 
 /// Sends a registration. Returns the broker epoch, or why there is none.
-async fn ask_to_register(shard: &Rc<Shard>) -> Result<i64, String> {
-    let response = controller_link::ask(shard, registration(shard)).await;
+async fn ask_to_register(broker: &Rc<Broker>) -> Result<i64, String> {
+    let response = controller_link::ask(broker, registration(broker)).await;
     let response = response.map_err(|error| error.to_string())?;
     if response.error_code == 0 {
         return Ok(response.broker_epoch);
@@ -258,13 +258,13 @@ async fn ask_to_register(shard: &Rc<Shard>) -> Result<i64, String> {
 /// Below metadata.version 3.7-IV2, the controller stores no log directories of a broker. After an upgrade, the broker tells
 /// them by registering again, as Kafka's `BrokerRegistrationTracker` does. It keeps its epoch. `told` is the last reason in
 /// the log why that is impossible.
-async fn register_directories(shard: &Rc<Shard>, told: &mut String) {
-    let (node, image) = (&shard.node, shard.view.image());
+async fn register_directories(broker: &Rc<Broker>, told: &mut String) {
+    let (node, image) = (&broker.node, broker.view.image());
     let lacks = image.brokers.get(&node.id).is_some_and(|broker| broker.log_dirs.is_empty());
     if !lacks || !image.metadata_version().has_directories() {
         return;
     }
-    match ask_to_register(shard).await {
+    match ask_to_register(broker).await {
         Ok(_) => info!("registered again: the controller stores log directories since the upgrade"),
         Err(why) if why == *told => {}
         Err(why) => {
@@ -295,10 +295,10 @@ fn supported(features: Vec<BrokerFeature>) -> Vec<RegisteredFeature> {
     features.into_iter().map(feature).collect()
 }
 
-fn registration(shard: &Shard) -> BrokerRegistrationRequest {
-    let (node, flushed) = (&shard.node, shard.cluster.membership.last_run.borrow());
+fn registration(broker: &Broker) -> BrokerRegistrationRequest {
+    let (node, flushed) = (&broker.node, broker.membership().last_run.borrow());
     let online = node.dirs.iter().filter(|dir| dir.failure().is_none());
-    let may_lack_records = shard.cluster.membership.may_lack_records.get();
+    let may_lack_records = broker.membership().may_lack_records.get();
     BrokerRegistrationRequest {
         broker_id: node.id.0,
         cluster_id: node.cluster_id.clone(),
@@ -326,17 +326,17 @@ fn previous_epoch(dirs: &[LogDir]) -> i64 {
 }
 
 /// Each controller registers once after a start, so that the cluster knows its listeners and features.
-async fn register_as_controller(shard: Rc<Shard>, quorum: MetadataQuorum) {
-    let node = &shard.node;
+async fn register_as_controller(broker: Rc<Broker>, quorum: MetadataQuorum) {
+    let node = &broker.node;
     let known = |image: &Image| {
         let known = image.controllers.get(&node.id);
         known.is_some_and(|known| known.incarnation_id == node.incarnation)
     };
-    while !quorum.is_stopping() && !known(&shard.view.image()) {
+    while !quorum.is_stopping() && !known(&broker.view.image()) {
         // Before metadata.version 3.7-IV0, controllers are not registered.
-        if shard.view.image().metadata_version().has_controller_registration() {
+        if broker.view.image().metadata_version().has_controller_registration() {
             // Whatever fails is tried again.
-            let _ = controller_link::ask(&shard, controller_registration(node)).await;
+            let _ = controller_link::ask(&broker, controller_registration(node)).await;
         }
         sleep(RETRY).await;
     }
@@ -355,25 +355,25 @@ fn controller_registration(node: &Node) -> ControllerRegistrationRequest {
     }
 }
 
-fn start_beating(shard: &Rc<Shard>) {
-    if !shard.cluster.membership.beats.replace(true) {
-        shard.cluster.membership.answered.set(now());
-        spawn(beat(Rc::clone(shard)));
-        spawn(watch_answers(Rc::clone(shard)));
-        spawn(neighbours::watch(Rc::clone(shard)));
-        spawn(slow_disks::watch(Rc::clone(shard)));
+fn start_beating(broker: &Rc<Broker>) {
+    if !broker.membership().beats.replace(true) {
+        broker.membership().answered.set(now());
+        spawn(beat(Rc::clone(broker)));
+        spawn(watch_answers(Rc::clone(broker)));
+        spawn(neighbours::watch(Rc::clone(broker)));
+        spawn(slow_disks::watch(Rc::clone(broker)));
     }
 }
 
 /// Whether the disk of the metadata log is full, so that this broker learns of no new leader.
-fn is_metadata_stuck(shard: &Shard) -> bool {
-    shard.cluster.quorum.replica().is_some_and(MetadataQuorum::waits_for_space)
+fn is_metadata_stuck(broker: &Broker) -> bool {
+    broker.quorum().replica().is_some_and(MetadataQuorum::waits_for_space)
 }
 
 /// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.
 /// If this node is the active controller, it cannot tell whether the other voters elect another one.
-fn is_cut_off(shard: &Shard) -> bool {
-    let (membership, quorum) = (&shard.cluster.membership, shard.cluster.quorum.replica());
+fn is_cut_off(broker: &Broker) -> bool {
+    let (membership, quorum) = (broker.membership(), broker.quorum().replica());
     let may_be_replaced = |quorum: &MetadataQuorum| quorum.is_active() && !quorum.is_only_voter();
     membership.has_lost_all_neighbours()
         && (membership.lost_controller.get() || quorum.is_some_and(may_be_replaced))
@@ -381,11 +381,11 @@ fn is_cut_off(shard: &Shard) -> bool {
 
 /// Tells all shards while others may lead in this broker's place without its knowledge: it is cut off from the other nodes, the
 /// controller has answered no heartbeat for a session, the metadata cannot be stored, or its controlled shutdown has begun.
-async fn watch_answers(shard: Rc<Shard>) {
-    let (settings, membership) = (&shard.node.config.settings, &shard.cluster.membership);
+async fn watch_answers(broker: Rc<Broker>) {
+    let (settings, membership) = (&broker.node.config.settings, broker.membership());
     let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
     // A broker's file may have a long interval, and lack the controller's long session.
-    let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&shard.node));
+    let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&broker.node));
     let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
     let (mut told, mut cut_off_at, mut timed_out_at, mut stuck_at) = (None, None, None, None);
     let mut leaders = cut_off::Leaders::default();
@@ -394,11 +394,11 @@ async fn watch_answers(shard: Rc<Shard>) {
         let changed = membership.connections_changed.notified();
         // The broker may have been fenced meanwhile. Only new metadata shows that.
         let has_caught_up =
-            |since| shard.cluster.quorum.replica().is_some_and(|it| it.has_caught_up_since(since));
+            |since| broker.quorum().replica().is_some_and(|it| it.has_caught_up_since(since));
         for (last, holds) in [
-            (&mut cut_off_at, is_cut_off(&shard)),
+            (&mut cut_off_at, is_cut_off(&broker)),
             (&mut timed_out_at, left.is_zero()),
-            (&mut stuck_at, is_metadata_stuck(&shard)),
+            (&mut stuck_at, is_metadata_stuck(&broker)),
         ] {
             *last = if holds { Some(now()) } else { last.filter(|at| !has_caught_up(*at)) };
         }
@@ -424,32 +424,32 @@ async fn watch_answers(shard: Rc<Shard>) {
                     "{why}: partitions whose followers have stopped fetching refuse acks=0 and acks=1"
                 );
             }
-            let tell = move |shard: Rc<Shard>| async move {
-                shard.replicas.work.unconfirmed.set(unconfirmed);
+            let tell = move |broker: Rc<Broker>| async move {
+                broker.replicas.work.unconfirmed.set(unconfirmed);
             };
-            shard.on_all(tell).await;
+            broker.on_all(tell).await;
         }
-        leaders.check(&shard, timed_out_at.map(|_| patience)).await;
+        leaders.check(&broker, timed_out_at.map(|_| patience)).await;
         let pause = if told.is_some() { RETRY } else { left.min(LOOK_AT_DISK) };
         deadline(now().after(pause), changed).await;
     }
 }
 
 /// Sends heartbeats until the node stops.
-async fn beat(shard: Rc<Shard>) {
-    let (node, membership) = (&shard.node, &shard.cluster.membership);
+async fn beat(broker: Rc<Broker>) {
+    let (node, membership) = (&broker.node, broker.membership());
     let (mut told, mut failing, mut wait) = (String::new(), None, FIRST_WAIT);
     while !membership.may_stop.get() && !membership.is_replaced.get() {
-        register_directories(&shard, &mut told).await;
+        register_directories(&broker, &mut told).await;
         // A change while this heartbeat is under way needs another one.
         let changed = membership.changed.notified();
-        let request = heartbeat(&shard);
+        let request = heartbeat(&broker);
         let late = async {
             sleep(ANSWER_LATE).await;
             membership.note_controller(true);
             pending().await
         };
-        let answer = or(controller_link::ask(&shard, request), late).await;
+        let answer = or(controller_link::ask(&broker, request), late).await;
         membership.note_controller(answer.is_err());
         let pause = match answer {
             Ok(BrokerHeartbeatResponse { error_code: 0, should_shut_down, is_fenced, .. }) => {
@@ -467,7 +467,7 @@ async fn beat(shard: Rc<Shard>) {
             }
             Ok(response) => {
                 let (by, permission) = ("the active controller", "ClusterAction on the cluster");
-                shard.own_rights.note(response.error_code, by, permission);
+                broker.own_rights.note(response.error_code, by, permission);
                 let code = ErrorCode::from_number(response.error_code);
                 if matches!(
                     code,
@@ -476,7 +476,7 @@ async fn beat(shard: Rc<Shard>) {
                     warn!(
                         "the controller no longer has this broker's registration; registering again"
                     );
-                    if let Err(why) = register(&shard).await {
+                    if let Err(why) = register(&broker).await {
                         warn!("{why:#}");
                     }
                 }
@@ -488,7 +488,7 @@ async fn beat(shard: Rc<Shard>) {
             }
         };
         let controller_changed = async {
-            controller_link::controller_changed(&shard).await;
+            controller_link::controller_changed(&broker).await;
             membership.note_controller(true);
             sleep(RECONNECT).await;
         };
@@ -497,17 +497,17 @@ async fn beat(shard: Rc<Shard>) {
     }
 }
 
-fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
-    let (node, membership) = (&shard.node, &shard.cluster.membership);
+fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
+    let (node, membership) = (&broker.node, broker.membership());
     let offline = node.dirs.iter().filter(|dir| dir.failure().is_some());
     let cordoned =
         node.dirs.iter().filter(|dir| dir.is_cordoned() && !dir.directory_id().is_zero());
-    let (_, applied) = shard.view.image_at();
+    let (_, applied) = broker.view.image_at();
     BrokerHeartbeatRequest {
         broker_id: node.id.0,
         broker_epoch: node.broker_epoch(),
         current_metadata_offset: applied.0 - 1,
-        want_fence: !membership.is_ready.get() || is_metadata_stuck(shard),
+        want_fence: !membership.is_ready.get() || is_metadata_stuck(broker),
         want_shut_down: membership.leaves.get(),
         offline_log_dirs: offline
             .map(LogDir::directory_id)
@@ -524,9 +524,9 @@ fn heartbeat(shard: &Shard) -> BrokerHeartbeatRequest {
 }
 
 /// Hands over the partitions that this broker leads.
-pub async fn leave(shard: &Rc<Shard>) {
-    let membership = &shard.cluster.membership;
-    if !membership.beats.get() || !shard.node.config.settings.controlled_shutdown {
+pub async fn leave(broker: &Rc<Broker>) {
+    let membership = broker.membership();
+    if !membership.beats.get() || !broker.node.config.settings.controlled_shutdown {
         return;
     }
     info!("starting controlled shutdown: moving leaderships to other brokers");
@@ -536,8 +536,8 @@ pub async fn leave(shard: &Rc<Shard>) {
     let began = now();
     let until = began.after(HANDOVER_MAX);
     let is_last = || {
-        let image = shard.view.image();
-        !image.brokers.keys().any(|id| *id != shard.node.id && image.is_active(*id))
+        let image = broker.view.image();
+        !image.brokers.keys().any(|id| *id != broker.node.id && image.is_active(*id))
     };
     while !membership.may_stop.get() {
         let patience = if is_last() { LAST_BROKER_UNANSWERED_MAX } else { HANDOVER_UNANSWERED_MAX };

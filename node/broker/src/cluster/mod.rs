@@ -10,7 +10,8 @@
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
-//! node/shard holds the state that these tasks change.
+//! `quorum`, `membership`, `producer_ids` and `pending_topics` hold the state that these tasks change. `peers` carries small calls
+//! to other brokers.
 
 pub mod auto_create;
 pub mod controller_calls;
@@ -21,12 +22,17 @@ pub mod flushed_run;
 pub mod forward;
 pub mod image_changes;
 pub mod kept_logs;
+pub mod membership;
 pub mod membership_task;
 pub mod mutation_quota;
 pub mod neighbours;
 pub mod node_apis;
 pub mod node_requests;
 pub mod own_produce;
+pub mod peers;
+pub mod pending_topics;
+pub mod producer_ids;
+pub mod quorum;
 pub mod quorum_task;
 pub mod replica_dirs;
 pub mod stalls;

@@ -1,19 +1,19 @@
 //! The quota on changes of topics and partitions (KIP-599). The active controller keeps it, for the whole cluster.
 
 use super::controller_calls::decide_as;
+use crate::broker::Broker;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Allowance, Decision, Enforcement};
 use flowstone_metadata::Image;
 use flowstone_runtime::now;
 use flowstone_security::principal;
 use flowstone_shard::network::client::Client;
-use flowstone_shard::shard::Shard;
 use std::rc::Rc;
 
 /// Lets the controller of this node decide, within the quota of the client. From version `strict_since` on, what exceeds the
 /// quota is refused. Clients of older versions do not know that error, and are throttled only.
 pub async fn decide_within<T, D>(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: &Client,
     strict_since: i16,
     decide: D,
@@ -31,7 +31,7 @@ where
         let decision = decide(image, &mut allowance);
         decision.map(|answer| (answer, allowance.throttle()))
     };
-    let (answer, throttle) = decide_as(shard, within).await?;
+    let (answer, throttle) = decide_as(broker, within).await?;
     client.limits.throttle(now(), throttle);
     Ok(answer)
 }

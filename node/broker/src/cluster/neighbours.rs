@@ -4,6 +4,7 @@
 //! heartbeats say which of them are lost. The controller fences a broker before its session times out only if the controller and
 //! the neighbours have all lost it.
 
+use crate::broker::Broker;
 use flowstone_controller::neighbours;
 use flowstone_links::{Address, Link};
 use flowstone_replicas::replication::broker_address;
@@ -26,13 +27,13 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 type Neighbour = (NodeId, i64, Address);
 
 /// Watches the current neighbours until the node stops.
-pub async fn watch(shard: Rc<Shard>) {
-    let membership = &shard.cluster.membership;
+pub async fn watch(broker: Rc<Broker>) {
+    let membership = broker.membership();
     // Each task ends when its sender is dropped.
     let mut watched: BTreeMap<Neighbour, local::Sender<()>> = BTreeMap::new();
     loop {
         let changed = membership.brokers_changed.notified();
-        let wanted = wanted(&shard);
+        let wanted = wanted(&broker);
         watched.retain(|neighbour, _| {
             let stays = wanted.contains(neighbour);
             if !stays {
@@ -41,7 +42,7 @@ pub async fn watch(shard: Rc<Shard>) {
             stays
         });
         for neighbour in wanted {
-            watched.entry(neighbour.clone()).or_insert_with(|| start(&shard, neighbour));
+            watched.entry(neighbour.clone()).or_insert_with(|| start(&broker, neighbour));
         }
         changed.await;
     }
@@ -58,23 +59,23 @@ fn wanted(shard: &Shard) -> Vec<Neighbour> {
     ids.into_iter().filter_map(neighbour).collect()
 }
 
-fn start(shard: &Rc<Shard>, (id, _, address): Neighbour) -> local::Sender<()> {
-    shard.cluster.membership.note_neighbour(id, Some(false));
-    let client_id = format!("broker-{}-neighbour", shard.node.id);
-    let link = Link::new(address, client_id, &shard.security.tls.to_brokers);
-    let (shard, (keeps, dropped)) = (Rc::clone(shard), local::oneshot());
+fn start(broker: &Rc<Broker>, (id, _, address): Neighbour) -> local::Sender<()> {
+    broker.membership().note_neighbour(id, Some(false));
+    let client_id = format!("broker-{}-neighbour", broker.node.id);
+    let link = Link::new(address, client_id, &broker.security.tls.to_brokers);
+    let (broker, (keeps, dropped)) = (Rc::clone(broker), local::oneshot());
     spawn(async move {
         let ended = async {
             dropped.await;
         };
-        or(ended, keep_connected(&shard, id, &link)).await;
+        or(ended, keep_connected(&broker, id, &link)).await;
         link.close("the broker is no neighbour any more");
     });
     keeps
 }
 
-async fn keep_connected(shard: &Shard, id: NodeId, link: &Link) {
-    let note = |is_lost| shard.cluster.membership.note_neighbour(id, Some(is_lost));
+async fn keep_connected(broker: &Broker, id: NodeId, link: &Link) {
+    let note = |is_lost| broker.membership().note_neighbour(id, Some(is_lost));
     let mut lost_at = now();
     loop {
         if link.connect(TIMEOUT).await.is_ok() {

@@ -2,6 +2,7 @@
 
 use super::controller_rpcs::ToController;
 use super::{envelope, node_apis};
+use crate::broker::Broker;
 use bytes::Bytes;
 use flowstone_access::Question;
 use flowstone_base::node::CONTROLLER_SHARD;
@@ -22,7 +23,6 @@ use flowstone_security::permissions::Permissions;
 use flowstone_shard::metrics::counts::Counted;
 use flowstone_shard::network::client::Client;
 use flowstone_shard::network::replies::Reply;
-use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use flowstone_wire::PeerApi;
 use std::rc::Rc;
@@ -43,19 +43,19 @@ struct Response {
 }
 
 /// Answers a frame of this API, without its length prefix.
-pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: Bytes) -> Reply {
+pub async fn answer(broker: &Rc<Broker>, client: &Client, api: &PeerApi, frame: Bytes) -> Reply {
     let began = now();
     let (head, body) = match read_head(api, &frame) {
         Ok(read) => read,
         Err(why) => return Reply::HangUp(why),
     };
-    match respond(shard, client, api, head, body).await {
+    match respond(broker, client, api, head, body).await {
         Ok(Response { frame, error_code }) => {
             // As in Kafka, an envelope that was opened counts as the request in it.
             if head.key != EnvelopeRequest::KEY || error_code != 0 {
                 let is_from_follower = head.key == FetchRequest::KEY;
                 let counted = Counted { key: head.key, is_from_follower };
-                shard.metrics.answered(counted, head.version, &[error_code], began);
+                broker.metrics.answered(counted, head.version, &[error_code], began);
             }
             Reply::Parts(vec![frame.into()])
         }
@@ -65,33 +65,33 @@ pub async fn answer(shard: &Rc<Shard>, client: &Client, api: &PeerApi, frame: By
 
 /// Checks the permission, and has the controller's shard answer. An error says why the connection is closed.
 async fn respond(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     client: &Client,
     api: &PeerApi,
     head: Head,
     body: Bytes,
 ) -> Result<Response, String> {
     let name = node_apis::name(api);
-    let permissions = Permissions::new(&shard.view, client, name, &shard.security);
+    let permissions = Permissions::new(&broker.view, client, name, &broker.security);
     client.asked.set((head.key, i32::from_be_bytes(head.correlation)));
     permissions.foresee([Question::cluster(api.needs)]).await;
     if let Err(refusal) = permissions.check_cluster(api.needs) {
         return refuse(head, refusal.code as i16);
     }
     let (listener, connection) = (client.listener, client.connection);
-    let broker = broker_of(head, &body);
+    let sender = broker_of(head, &body);
     let voter = voter_of(head, &body);
-    let serve = move |shard: &Rc<Shard>| {
+    let serve = move |broker: &Rc<Broker>| {
         // At once: the end of this connection is told in the same order.
-        if let (Some(quorum), Some(broker)) = (shard.cluster.quorum.replica(), broker) {
-            quorum.connected(connection, broker);
+        if let (Some(quorum), Some(sender)) = (broker.quorum().replica(), sender) {
+            quorum.connected(connection, sender);
         }
-        let shard = Rc::clone(shard);
-        async move { serve(&shard, listener, head, &body).await }
+        let broker = Rc::clone(broker);
+        async move { serve(&broker, listener, head, &body).await }
     };
-    let response = shard.call(CONTROLLER_SHARD, serve).await?;
+    let response = broker.call(CONTROLLER_SHARD, serve).await?;
     if let Some(voter) = voter {
-        shard.security.audit.voter_changed(client, name, voter, response.error_code);
+        broker.security.audit.voter_changed(client, name, voter, response.error_code);
     }
     Ok(response)
 }
@@ -189,12 +189,12 @@ fn refuse(head: Head, code: i16) -> Result<Response, String> {
 
 /// Answers on the shard with the metadata quorum. Returns the response, or why the connection is closed.
 async fn serve(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     listener: &'static str,
     head: Head,
     body: &Bytes,
 ) -> Result<Response, String> {
-    let quorum = shard.cluster.quorum.replica().ok_or("the metadata log is not open yet")?;
+    let quorum = broker.quorum().replica().ok_or("the metadata log is not open yet")?;
     macro_rules! raft {
         ($kind:ident, $request:ty) => {{
             let request = RaftRequest::$kind(decode::<$request>(head, body)?);
@@ -206,7 +206,7 @@ async fn serve(
     }
     macro_rules! controller {
         ($request:ty) => {{
-            let response = decode::<$request>(head, body)?.answer(shard).await;
+            let response = decode::<$request>(head, body)?.answer(broker).await;
             encode(head, &response, response.error_code)
         }};
     }
@@ -227,7 +227,7 @@ async fn serve(
         AllocateProducerIdsRequest::KEY => controller!(AllocateProducerIdsRequest),
         EnvelopeRequest::KEY => {
             let envelope = decode::<EnvelopeRequest>(head, body)?;
-            let response = envelope::open(shard, listener, envelope).await;
+            let response = envelope::open(broker, listener, envelope).await;
             encode(head, &response, response.error_code)
         }
         key => unreachable!("API {key} is in the list"),

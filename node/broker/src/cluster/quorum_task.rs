@@ -1,13 +1,14 @@
 //! Takes part in the metadata quorum, and has every shard follow its images, one after the other.
 
+use super::quorum;
 use super::{flushed_run, image_changes};
+use crate::broker::Broker;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::references;
 use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_security::acls::Acls;
-use flowstone_shard::cluster::quorum;
 use flowstone_shard::shard::Shard;
 use flowstone_types::Instant;
 use std::rc::Rc;
@@ -16,20 +17,20 @@ use std::time::Duration;
 
 /// Opens the metadata log, and starts to take part in the quorum.
 pub async fn start(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     bootstrap: Vec<MetadataRecord>,
 ) -> anyhow::Result<MetadataQuorum> {
     let settings =
-        quorum::settings(&shard.node, shard.security.tls.to_controllers.clone(), bootstrap);
-    let quorum = MetadataQuorum::open(settings, &shard.store).await?;
+        quorum::settings(&broker.node, broker.security.tls.to_controllers.clone(), bootstrap);
+    let quorum = MetadataQuorum::open(settings, &broker.store).await?;
     assert!(
-        shard.cluster.quorum.replica.set(quorum.clone()).is_ok(),
+        broker.quorum().replica.set(quorum.clone()).is_ok(),
         "a node opens its metadata log once"
     );
-    quorum.run(follower(shard));
-    spawn(note_leader(Rc::clone(shard), quorum.clone()));
-    spawn(load_acls(Rc::clone(shard), quorum.clone()));
-    spawn(confirm_metadata(Rc::clone(shard), quorum.clone()));
+    quorum.run(follower(broker));
+    spawn(note_leader(Rc::clone(broker), quorum.clone()));
+    spawn(load_acls(Rc::clone(broker), quorum.clone()));
+    spawn(confirm_metadata(Rc::clone(broker), quorum.clone()));
     Ok(quorum)
 }
 
@@ -74,53 +75,53 @@ async fn catch_up(quorum: &MetadataQuorum, pause: Duration) {
 
 /// Waits until all shards follow the changes that the active controller has confirmed, as far as this node knows that controller.
 /// That takes up to a second if the metadata does not change. Returns false if `until` comes first. Any shard may call this.
-pub async fn wait_for_metadata(shard: &Rc<Shard>, until: Instant) -> bool {
+pub async fn wait_for_metadata(broker: &Rc<Broker>, until: Instant) -> bool {
     const PAUSE: Duration = Duration::from_millis(100);
-    let wait = move |shard: &Rc<Shard>| {
+    let wait = move |broker: &Rc<Broker>| {
         // The only voter confirms a change when all its shards follow the change.
-        let quorum = shard.cluster.quorum.replica().filter(|it| !it.is_only_voter()).cloned();
+        let quorum = broker.quorum().replica().filter(|it| !it.is_only_voter()).cloned();
         async move {
             let Some(quorum) = quorum else { return true };
             deadline(until, catch_up(&quorum, PAUSE)).await.is_some()
         }
     };
-    shard.call(CONTROLLER_SHARD, wait).await
+    broker.call(CONTROLLER_SHARD, wait).await
 }
 
 /// Enforces the cluster's ACLs once they are known. The image on disk may lack the last ones.
-async fn load_acls(shard: Rc<Shard>, quorum: MetadataQuorum) {
-    if shard.security.acls_state().is_some() {
+async fn load_acls(broker: Rc<Broker>, quorum: MetadataQuorum) {
+    if broker.security.acls_state().is_some() {
         quorum.caught_up().await;
-        let _turn = shard.cluster.quorum.turn.acquire().await;
-        enforce_acls(&shard, &shard.view.image()).await;
+        let _paused = broker.quorum().pause_images().await;
+        enforce_acls(&broker, &broker.view.image()).await;
     }
-    shard.cluster.quorum.knows_acls.set(true);
-    shard.cluster.quorum.acls_known.notify_all();
+    broker.quorum().knows_acls.set(true);
+    broker.quorum().acls_known.notify_all();
 }
 
 /// Waits until the cluster's ACLs are enforced.
-pub async fn acls_known(shard: &Shard) {
-    while !shard.cluster.quorum.knows_acls.get() {
-        shard.cluster.quorum.acls_known.notified().await;
+pub async fn acls_known(broker: &Broker) {
+    while !broker.quorum().knows_acls.get() {
+        broker.quorum().acls_known.notified().await;
     }
 }
 
 /// Waits until this node enforces the ACLs that are committed now. Requests to the active controller may come before: it
 /// decides as soon as it leads. Any shard may call this.
-pub async fn acls_in_force(shard: &Rc<Shard>) {
-    if shard.security.acls_state().is_none() {
+pub async fn acls_in_force(broker: &Rc<Broker>) {
+    if broker.security.acls_state().is_none() {
         return; // There is no authorizer.
     }
-    let wait = |shard: &Rc<Shard>| {
-        let shard = Rc::clone(shard);
+    let wait = |broker: &Rc<Broker>| {
+        let broker = Rc::clone(broker);
         async move {
-            acls_known(&shard).await;
-            if let Some(quorum) = shard.cluster.quorum.replica() {
+            acls_known(&broker).await;
+            if let Some(quorum) = broker.quorum().replica() {
                 quorum.followed(quorum.committed_end()).await;
             }
         }
     };
-    shard.call(CONTROLLER_SHARD, wait).await;
+    broker.call(CONTROLLER_SHARD, wait).await;
 }
 
 /// Enforces the ACLs of an image on all shards, if there is an authorizer.
@@ -136,40 +137,40 @@ async fn enforce_acls(shard: &Rc<Shard>, image: &Image) {
     spawn(before.free());
 }
 
-fn follower(shard: &Rc<Shard>) -> Follower {
-    let shard = Rc::clone(shard);
-    Box::new(move |published| Box::pin(follow(Rc::clone(&shard), published)))
+fn follower(broker: &Rc<Broker>) -> Follower {
+    let broker = Rc::clone(broker);
+    Box::new(move |published| Box::pin(follow(Rc::clone(&broker), published)))
 }
 
-async fn follow(shard: Rc<Shard>, published: Published) {
+async fn follow(broker: Rc<Broker>, published: Published) {
     #[cfg(feature = "sim")]
-    if let Some(watcher) = shard.cluster.quorum.image_watcher.get() {
+    if let Some(watcher) = broker.quorum().image_watcher.get() {
         watcher(&published);
     }
-    let _turn = shard.cluster.quorum.turn.acquire().await;
-    if published.delta.acls && shard.cluster.quorum.knows_acls.get() {
-        enforce_acls(&shard, &published.image).await;
+    let _paused = broker.quorum().pause_images().await;
+    if published.delta.acls && broker.quorum().knows_acls.get() {
+        enforce_acls(&broker, &published.image).await;
     }
-    read_references(&shard.node, &published).await;
+    read_references(&broker.node, &published).await;
     let changes_brokers = !published.delta.brokers.is_empty();
     let is_one_leaving =
         published.image.brokers.values().any(|it| it.in_controlled_shutdown && !it.fenced);
-    if shard.cluster.quorum.opens_logs.get() {
-        flushed_run::follow(&shard, &published.image, &published.delta).await;
-        take_over(&shard, published).await;
+    if broker.quorum().opens_logs.get() {
+        flushed_run::follow(&broker, &published.image, &published.delta).await;
+        take_over(&broker, published).await;
     } else {
-        let watch = move |shard: Rc<Shard>| {
+        let watch = move |broker: Rc<Broker>| {
             let published = published.clone();
-            async move { image_changes::watch(&shard, published) }
+            async move { image_changes::watch(&broker, published) }
         };
-        shard.on_all(watch).await;
+        broker.on_all(watch).await;
     }
     if changes_brokers {
-        shard.cluster.membership.brokers_changed.notify_all();
+        broker.membership().brokers_changed.notify_all();
     }
     if is_one_leaving {
         // That broker may stop once the heartbeats of all others have reported this image.
-        shard.cluster.membership.changed.notify_all();
+        broker.membership().changed.notify_all();
     }
 }
 
@@ -184,29 +185,29 @@ async fn read_references(node: &Node, Published { image, delta, .. }: &Published
 }
 
 /// Opens the logs of this broker, as the latest image has them. From now on, each new image changes them.
-pub async fn open_logs(shard: &Rc<Shard>) {
-    let turn = shard.cluster.quorum.turn.acquire().await;
-    shard.cluster.quorum.opens_logs.set(true);
-    let (image, offset) = shard.view.image_at();
+pub async fn open_logs(broker: &Rc<Broker>) {
+    let paused = broker.quorum().pause_images().await;
+    broker.quorum().opens_logs.set(true);
+    let (image, offset) = broker.view.image_at();
     // The only node of a cluster leads its partitions after a crash anyway.
-    if shard.cluster.membership.beats.get() {
-        flushed_run::begin(shard, &image).await;
+    if broker.membership().beats.get() {
+        flushed_run::begin(broker, &image).await;
     }
     let delta = Arc::new(Delta::between(&Image::default(), &image));
-    take_over(shard, Published { image, delta, offset, is_snapshot: false }).await;
-    drop(turn);
-    let opened = |shard: Rc<Shard>| async move {
-        if let Some(opened) = shard.replicas.first_opening.take() {
+    take_over(broker, Published { image, delta, offset, is_snapshot: false }).await;
+    drop(paused);
+    let opened = |broker: Rc<Broker>| async move {
+        if let Some(opened) = broker.replicas.first_opening.take() {
             opened.await;
         }
     };
-    shard.on_all(opened).await;
+    broker.on_all(opened).await;
 }
 
-async fn take_over(shard: &Rc<Shard>, published: Published) {
-    let take_over = move |shard: Rc<Shard>| {
+async fn take_over(broker: &Rc<Broker>, published: Published) {
+    let take_over = move |broker: Rc<Broker>| {
         let published = published.clone();
-        async move { image_changes::take_over(&shard, published).await }
+        async move { image_changes::take_over(&broker, published).await }
     };
-    shard.on_all(take_over).await;
+    broker.on_all(take_over).await;
 }

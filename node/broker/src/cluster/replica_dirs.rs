@@ -7,6 +7,7 @@
 
 use super::controller_link;
 use super::stalls::slow_replicas;
+use crate::broker::Broker;
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{
     AssignReplicasToDirsRequest, Directory, DirectoryPartition, DirectoryTopic,
@@ -43,15 +44,15 @@ enum Condition {
 }
 
 /// Tells the controller what it does not know yet. Called once a second.
-pub fn tell(shard: &Rc<Shard>) {
-    let (work, image) = (&shard.replicas.work, shard.view.image());
+pub fn tell(broker: &Rc<Broker>) {
+    let (work, image) = (&broker.replicas.work, broker.view.image());
     if !image.metadata_version().has_directories() || work.is_telling.get() {
         return;
     }
     let (mut found, now) = (Vec::new(), now());
     work.to_place.borrow_mut().retain(|id, since| {
-        let condition = condition(shard, *id, *since, now);
-        let directory = condition.and_then(|is| directory_to_tell(&image, *id, shard.node.id, is));
+        let condition = condition(broker, *id, *since, now);
+        let directory = condition.and_then(|is| directory_to_tell(&image, *id, broker.node.id, is));
         found.extend(directory.map(|directory| (*id, directory)));
         // What is in trouble is looked at until it is over.
         directory.is_some()
@@ -70,16 +71,16 @@ pub fn tell(shard: &Rc<Shard>) {
         );
     }
     work.is_telling.set(true);
-    let shard = Rc::clone(shard);
+    let broker = Rc::clone(broker);
     // This needs its own task: the controller may wait for disk space that this shard's retention frees.
     spawn(async move {
         let request = AssignReplicasToDirsRequest {
-            broker_id: shard.node.id.0,
-            broker_epoch: shard.node.broker_epoch(),
+            broker_id: broker.node.id.0,
+            broker_epoch: broker.node.broker_epoch(),
             directories: by_directory(&found),
             ..AssignReplicasToDirsRequest::default()
         };
-        let why = match controller_link::ask(&shard, request).await {
+        let why = match controller_link::ask(&broker, request).await {
             Ok(response) if response.error_code == 0 => None,
             Ok(response) => {
                 let code = ErrorCode::from_number(response.error_code);
@@ -88,14 +89,14 @@ pub fn tell(shard: &Rc<Shard>) {
             Err(error) => Some(error.to_string()),
         };
         if let Some(why) = why {
-            shard.peer_log.line(|left_out| {
+            broker.peer_log.line(|left_out| {
                 warn!(
                     left_out,
                     "cannot report the log directories of replicas to the controller; will try again: {why}"
                 );
             });
         }
-        shard.replicas.work.is_telling.set(false);
+        broker.replicas.work.is_telling.set(false);
     });
 }
 

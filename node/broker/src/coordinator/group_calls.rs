@@ -1,11 +1,11 @@
 //! Sends requests to group coordinators on any shard.
 
+use super::runtime::Coordinators;
+use crate::broker::Broker;
 use crate::cluster::quorum_task::wait_for_metadata;
 use flowstone_coordinators::{Answer, Error, Groups, OffsetFetch, Request};
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, now, sleep, spawn};
-use flowstone_shard::coordinator::runtime::Coordinators;
-use flowstone_shard::shard::Shard;
 use flowstone_state_memory::Sender;
 use flowstone_types::{CONSUMER_OFFSETS, Instant, PartitionId};
 use std::rc::Rc;
@@ -15,43 +15,43 @@ use std::time::Duration;
 const FOLLOWERS_LATE: Duration = Duration::from_millis(50);
 
 /// Asks the coordinator of `group`, with a request that adds no data of a client.
-pub async fn ask_group(shard: &Rc<Shard>, group: &str, request: Request) -> Answer {
-    ask_group_as(shard, Sender::BROKER, group, request).await
+pub async fn ask_group(broker: &Rc<Broker>, group: &str, request: Request) -> Answer {
+    ask_group_as(broker, Sender::BROKER, group, request).await
 }
 
 /// The same for a request that may enlarge the group. The memory counts for `sender`.
 pub async fn ask_group_as(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     sender: Sender,
     group: &str,
     request: Request,
 ) -> Answer {
-    match partition_of(&shard.view.image(), group) {
-        Some(id) => ask_partition(shard, id, request, sender).await,
+    match partition_of(&broker.view.image(), group) {
+        Some(id) => ask_partition(broker, id, request, sender).await,
         None => request.refused(Error::NotCoordinator),
     }
 }
 
 /// Asks the coordinator of one partition of `__consumer_offsets`.
 async fn ask_partition(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     id: PartitionId,
     request: Request,
     sender: Sender,
 ) -> Answer {
-    let ask = move |shard: &Rc<Shard>| shard.coordinators.groups.ask(id, request, sender);
-    shard.call(shard.owners.of(id), ask).await
+    let ask = move |broker: &Rc<Broker>| broker.coordinators().groups.ask(id, request, sender);
+    broker.call(broker.owners.of(id), ask).await
 }
 
 /// Asks the coordinators of several partitions at once. Returns the answers in the order of the questions.
 pub async fn ask_partitions(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     questions: impl IntoIterator<Item = (PartitionId, Request)>,
 ) -> Vec<Answer> {
     let ask = |(id, request)| {
-        let (shard, (sender, answer)) = (Rc::clone(shard), local::oneshot());
+        let (broker, (sender, answer)) = (Rc::clone(broker), local::oneshot());
         spawn(async move {
-            drop(sender.send(ask_partition(&shard, id, request, Sender::BROKER).await));
+            drop(sender.send(ask_partition(&broker, id, request, Sender::BROKER).await));
         });
         answer
     };
@@ -65,21 +65,25 @@ pub async fn ask_partitions(
 
 /// Fetches offsets of groups of one partition, on the shard that owns the partition.
 pub async fn fetch_offsets(
-    shard: Rc<Shard>,
+    broker: Rc<Broker>,
     id: PartitionId,
     fetches: Vec<OffsetFetch>,
 ) -> Vec<Answer> {
     let by_controller = async |until: Instant| {
         sleep(FOLLOWERS_LATE).await;
-        let may_be_fenced = || shard.replicas.work.unconfirmed.get().is_some();
-        if wait_for_metadata(&shard, until).await && !may_be_fenced() {
-            let leader = shard.view.image().topics.partition(id).map(|it| it.leader);
-            return if leader == Some(shard.node.id) { Ok(()) } else { Err(Error::NotCoordinator) };
+        let may_be_fenced = || broker.replicas.work.unconfirmed.get().is_some();
+        if wait_for_metadata(&broker, until).await && !may_be_fenced() {
+            let leader = broker.view.image().topics.partition(id).map(|it| it.leader);
+            return if leader == Some(broker.node.id) {
+                Ok(())
+            } else {
+                Err(Error::NotCoordinator)
+            };
         }
         sleep(until.since(now())).await;
         Err(if may_be_fenced() { Error::NotCoordinator } else { Error::FETCH_LATER })
     };
-    shard.coordinators.groups.fetch_offsets(id, fetches, by_controller).await
+    broker.coordinators().groups.fetch_offsets(id, fetches, by_controller).await
 }
 
 /// The partition of `__consumer_offsets` that holds a group's records. `None` until that topic exists.

@@ -1,7 +1,10 @@
 //! Writes the markers that end a transaction, in the partitions of this broker and of others.
 
+use super::transactions::{Shell, Task};
+use crate::broker::Broker;
 use crate::cluster::controller_calls::new_producer_id;
 use crate::cluster::kept_logs;
+use crate::transactions::peers::result_of;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::Marker;
@@ -9,9 +12,6 @@ use flowstone_metadata::Image;
 use flowstone_partition::Acks;
 use flowstone_replicas::replication::broker_address::address;
 use flowstone_runtime::{deadline, now, sleep, spawn};
-use flowstone_shard::coordinator::transactions::{Shell, Task};
-use flowstone_shard::shard::Shard;
-use flowstone_shard::transactions::peers::result_of;
 use flowstone_transactions::{Markers, Partitions, Text, Version};
 use flowstone_types::{CONSUMER_OFFSETS, Instant, NodeId, PartitionId};
 use flowstone_wire::messages::ProducerId;
@@ -37,15 +37,18 @@ const WARN_AFTER: Duration = Duration::from_secs(30);
 type Failed = (Text, i32, ErrorCode);
 
 /// Performs the tasks of a shard's transaction coordinators.
-pub async fn serve_coordinators(shard: Rc<Shard>) {
+pub async fn serve_coordinators(broker: Rc<Broker>) {
     loop {
-        let (coordinator, task) = shard.coordinators.transactions.context.shared.next_task().await;
-        let shard = Rc::clone(&shard);
+        let (coordinator, task) =
+            broker.coordinators().transactions.context.shared.next_task().await;
+        let broker = Rc::clone(&broker);
         spawn(async move {
             match task {
-                Task::WriteMarkers(markers) => end_transaction(&shard, &coordinator, markers).await,
+                Task::WriteMarkers(markers) => {
+                    end_transaction(&broker, &coordinator, markers).await;
+                }
                 Task::GetProducerId => {
-                    let unused = new_producer_id(&shard).await.ok();
+                    let unused = new_producer_id(&broker).await.ok();
                     coordinator.decide(|core, turn| core.producer_id(unused, turn));
                 }
             }
@@ -54,7 +57,7 @@ pub async fn serve_coordinators(shard: Rc<Shard>) {
 }
 
 /// Writes markers until each partition has one, or until this coordinator has ended. Its successor writes them again.
-async fn end_transaction(shard: &Rc<Shard>, coordinator: &Rc<Shell>, markers: Markers) {
+async fn end_transaction(broker: &Rc<Broker>, coordinator: &Rc<Shell>, markers: Markers) {
     let Markers { transactional_id: id, producer, is_commit, version, mut partitions } = markers;
     let (began, mut pause, mut warned) = (now(), RETRY_MIN, now());
     let mut is_current = false;
@@ -66,16 +69,16 @@ async fn end_transaction(shard: &Rc<Shard>, coordinator: &Rc<Shell>, markers: Ma
             is_commit,
             bumps_epoch: version == Version::V2,
         };
-        let mut failed = send(shard, marker, std::mem::take(&mut partitions), is_current).await;
+        let mut failed = send(broker, marker, std::mem::take(&mut partitions), is_current).await;
         // Such a partition has seen a later epoch of this producer, so this transaction has ended there.
         failed.retain(|(.., code)| *code != ErrorCode::InvalidProducerEpoch);
         let Some((topic, partition, code)) = failed.first() else {
             return coordinator.decide(|core, turn| core.markers_written(&id, turn));
         };
-        shard.own_rights.note(*code as i16, "a partition leader", "ClusterAction on the cluster");
+        broker.own_rights.note(*code as i16, "a partition leader", "ClusterAction on the cluster");
         if now().since(warned) >= WARN_AFTER {
             warned = now();
-            shard.peer_log.line(|left_out| {
+            broker.peer_log.line(|left_out| {
                 warn!(
                     transactional_id = ?id, %topic, partition, error = code.name(), left_out,
                     "a transaction cannot end, because this partition takes no marker. Its read_committed consumers wait"
@@ -89,16 +92,16 @@ async fn end_transaction(shard: &Rc<Shard>, coordinator: &Rc<Shell>, markers: Ma
         }
         sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
-        is_current = is_current || (is_unknown && has_metadata_since(shard, began).await);
+        is_current = is_current || (is_unknown && has_metadata_since(broker, began).await);
     }
 }
 
 /// Whether all shards have the metadata that was committed before `time`.
-async fn has_metadata_since(shard: &Rc<Shard>, time: Instant) -> bool {
-    let ask = move |owner: &Rc<Shard>| {
-        ready(owner.cluster.quorum.replica().is_some_and(|it| it.has_caught_up_since(time)))
+async fn has_metadata_since(broker: &Rc<Broker>, time: Instant) -> bool {
+    let ask = move |owner: &Rc<Broker>| {
+        ready(owner.quorum().replica().is_some_and(|it| it.has_caught_up_since(time)))
     };
-    shard.call(CONTROLLER_SHARD, ask).await
+    broker.call(CONTROLLER_SHARD, ask).await
 }
 
 /// The partitions by their leaders, and those that must wait because `image` lacks them. If the image `is_current`, such
@@ -131,28 +134,31 @@ fn by_leader(
 
 /// Sends a marker to the leaders of these partitions once.
 async fn send(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     marker: Marker,
     partitions: Partitions,
     is_current: bool,
 ) -> Vec<Failed> {
-    let image = shard.view.image();
+    let image = broker.view.image();
     let (mut elsewhere, mut failed) = by_leader(&image, partitions, is_current);
     let (mut here, mut names) = (Vec::new(), Vec::new());
-    for (name, indexes) in elsewhere.remove(&shard.node.id).unwrap_or_default() {
+    for (name, indexes) in elsewhere.remove(&broker.node.id).unwrap_or_default() {
         let topic = image.topics.named(&name).expect("the image has its leader").id;
         for index in indexes {
             here.push((PartitionId { topic, index }, marker));
             names.push((name.clone(), index));
         }
     }
-    let listener = &shard.node.config.inter_broker_listener;
+    let listener = &broker.node.config.inter_broker_listener;
     let send_to = |(leader, partitions): (NodeId, Partitions)| {
         let to = address(&image, leader, listener);
-        (to.map(|to| shard.cluster.markers.send(to, entry(marker, &partitions))), partitions)
+        (
+            to.map(|to| broker.transaction_peers().write_marker(to, entry(marker, &partitions))),
+            partitions,
+        )
     };
     let sent: Vec<_> = elsewhere.into_iter().map(send_to).collect();
-    for ((name, index), result) in names.into_iter().zip(write_here(shard, here).await) {
+    for ((name, index), result) in names.into_iter().zip(write_here(broker, here).await) {
         failed.extend(result.err().map(|code| (name, index, code)));
     }
     for (outcome, partitions) in sent {
@@ -189,18 +195,18 @@ fn entry(marker: Marker, partitions: &Partitions) -> WritableTxnMarker {
 ///
 /// Apart from the two errors for old epochs, each error is one after which Apache Kafka's coordinator tries again.
 pub async fn write_here(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     markers: Vec<(PartitionId, Marker)>,
 ) -> Vec<Result<(), ErrorCode>> {
     let until = now().after(COMMIT_TIMEOUT);
-    let write = move |owner: &Rc<Shard>, id, marker: Marker| {
+    let write = move |owner: &Rc<Broker>, id, marker: Marker| {
         let appended = append(owner, id, &marker, until);
         async move {
             let committed = deadline(until, appended.map_err(|refusal| refusal.code)?).await;
             committed.unwrap_or(Err(ErrorCode::RequestTimedOut))
         }
     };
-    let results = shard.on_owners(markers, write).await;
+    let results = broker.on_owners(markers, write).await;
     let retriable = |code| match code {
         ErrorCode::FencedLeaderEpoch => ErrorCode::NotLeaderOrFollower,
         code => code,
@@ -211,16 +217,16 @@ pub async fn write_here(
 type Committed = std::pin::Pin<Box<dyn Future<Output = Result<(), ErrorCode>>>>;
 
 fn append(
-    shard: &Shard,
+    broker: &Broker,
     id: PartitionId,
     marker: &Marker,
     until: Instant,
 ) -> Result<Committed, Refusal> {
-    let partition = shard.replicas.get(id)?;
+    let partition = broker.replicas.get(id)?;
     if &*partition.topic == CONSUMER_OFFSETS {
-        return Ok(Box::pin(shard.coordinators.groups.append_marker(id, marker)?));
+        return Ok(Box::pin(broker.coordinators().groups.append_marker(id, marker)?));
     }
-    if !shard.view.settings(id.topic)?.mirror_state.is_writable() {
+    if !broker.view.settings(id.topic)?.mirror_state.is_writable() {
         // A producer can add a mirror topic to its transaction, but has no records there. The offset is the source's.
         return Ok(Box::pin(ready(Ok(()))));
     }

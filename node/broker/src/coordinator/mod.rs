@@ -1,4 +1,20 @@
-//! The work of coordinators that needs the controller or other brokers. node/shard has the coordinators.
+//! The coordinators of a shard.
+//!
+//! | file | job |
+//! |---|---|
+//! | `runtime`, `log`, `all`, `memory` | load, append and keep time for every kind of coordinator |
+//! | `groups`, `transactions`, `share_states` | connect one pure core each |
+//! | `group_calls` | asks a group coordinator on any shard |
+//! | `markers` | sends and appends the markers that end transactions |
 
+pub mod all;
 pub mod group_calls;
+mod group_cluster;
+mod group_log;
+pub mod groups;
+mod log;
 pub mod markers;
+pub mod memory;
+pub mod runtime;
+mod share_states;
+pub mod transactions;

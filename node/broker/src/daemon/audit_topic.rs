@@ -5,6 +5,7 @@
 //!
 //! The copy makes no line for each batch. Another broker logs this node's login, and its access once in an interval.
 
+use crate::broker::Broker;
 use crate::cluster::auto_create::ensure_internal;
 use crate::cluster::own_produce::produce;
 use flowstone_audit::{FileName, TAIL_BYTES, ToCopy};
@@ -13,7 +14,6 @@ use flowstone_batch::BatchBuilder;
 use flowstone_links::Links;
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, sleep, spawn, wall_clock};
 use flowstone_security::audit::Counts;
-use flowstone_shard::shard::Shard;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::io;
@@ -32,7 +32,7 @@ const FAILURES_TOLD: u32 = 5;
 
 /// The state of the copy.
 struct Copier {
-    shard: Rc<Shard>,
+    broker: Rc<Broker>,
     name: String,
     dir: PathBuf,
     links: Links,
@@ -45,14 +45,15 @@ struct Copier {
 }
 
 /// Begins to copy, if a topic is set.
-pub fn start(shard: &Rc<Shard>) {
-    let settings = &shard.node.config.settings;
+pub fn start(broker: &Rc<Broker>) {
+    let settings = &broker.node.config.settings;
     let Some(name) = settings.audit_topic.clone() else { return };
-    let links = Links::new(format!("node-{}-audit", shard.node.id), &shard.security.tls.to_brokers);
+    let links =
+        Links::new(format!("node-{}-audit", broker.node.id), &broker.security.tls.to_brokers);
     let dir = settings.audit_dir.clone().into();
     spawn(
         Copier {
-            shard: Rc::clone(shard),
+            broker: Rc::clone(broker),
             name,
             dir,
             links,
@@ -67,7 +68,7 @@ pub fn start(shard: &Rc<Shard>) {
 impl Copier {
     async fn run(mut self) {
         let mut failures = 0_u32;
-        while self.shard.life.stage() < Stage::Stopping {
+        while self.broker.life.stage() < Stage::Stopping {
             let (outcome, topic) = (self.step().await, &self.name);
             match outcome {
                 Ok(has_more) => {
@@ -94,7 +95,7 @@ impl Copier {
     }
 
     fn counts(&self) -> &Counts {
-        self.shard.security.audit.counts().expect("a topic needs flowstone.audit.dir")
+        self.broker.security.audit.counts().expect("a topic needs flowstone.audit.dir")
     }
 
     /// Copies one batch. Returns whether more lines may wait.
@@ -118,11 +119,11 @@ impl Copier {
         let found = ToCopy::find(&bytes, after, through);
         if !found.lines.is_empty() {
             let (mut batch, key) =
-                (BatchBuilder::new(Offset::ZERO), self.shard.node.id.to_string());
+                (BatchBuilder::new(Offset::ZERO), self.broker.node.id.to_string());
             for line in &found.lines {
                 batch.push(wall_clock(), Some(key.as_bytes()), Some(line), &[]);
             }
-            match produce(&self.shard, &self.links, (&self.name, partition), batch.build()).await {
+            match produce(&self.broker, &self.links, (&self.name, partition), batch.build()).await {
                 Err(why) if why.code == ErrorCode::MessageTooLarge && found.lines.len() > 1 => {
                     self.lines_max = found.lines.len() as u64 / 2;
                     return Ok(true);
@@ -153,17 +154,17 @@ impl Copier {
 
     /// The partition of this node. Creates the topic if it does not exist.
     async fn partition(&self) -> Result<PartitionId, String> {
-        ensure_internal(&self.shard, &self.name).await.map_err(|refusal| refusal.text())?;
-        let image = self.shard.view.image();
+        ensure_internal(&self.broker, &self.name).await.map_err(|refusal| refusal.text())?;
+        let image = self.broker.view.image();
         let topic =
             image.topics.named(&self.name).ok_or("this node does not know the topic yet")?;
-        let index = self.shard.node.id.0.checked_rem(topic.partition_count() as i32);
+        let index = self.broker.node.id.0.checked_rem(topic.partition_count() as i32);
         Ok(PartitionId { topic: topic.id, index: index.ok_or("the topic has no partitions yet")? })
     }
 
     /// The file that says how far the copy is: the id of the topic, and the number of a line.
     fn note_path(&self) -> PathBuf {
-        self.dir.join(format!("audit-{}.copied", self.shard.node.id))
+        self.dir.join(format!("audit-{}.copied", self.broker.node.id))
     }
 
     /// The last line that an earlier run has copied to this topic. Without a valid note, all that the files have is copied.
@@ -183,7 +184,7 @@ impl Copier {
         let names =
             fs::read_dir(&self.dir).await?.into_iter().filter_map(|it| it.name.parse().ok());
         let mut files: Vec<FileName> =
-            names.filter(|it: &FileName| it.node == self.shard.node.id.0).collect();
+            names.filter(|it: &FileName| it.node == self.broker.node.id.0).collect();
         files.sort_unstable();
         let at = files.partition_point(|file| file.first <= line + 1).saturating_sub(1);
         let through = files.get(at + 1).map_or(u64::MAX, |next| next.first - 1);

@@ -29,9 +29,9 @@ const ALIASES: &[(&str, &str)] = &[
     ("controller_requests", "flowstone_broker::cluster::controller_rpcs"),
     ("disks", "flowstone_broker::daemon::log_dirs"),
     ("forward", "flowstone_broker::cluster::forward"),
-    ("group_log", "flowstone_shard::coordinator::group_log"),
-    ("groups", "flowstone_shard::coordinator::groups"),
-    ("groups", "flowstone_shard::coordinator::runtime"),
+    ("group_log", "flowstone_broker::coordinator::group_log"),
+    ("groups", "flowstone_broker::coordinator::groups"),
+    ("groups", "flowstone_broker::coordinator::runtime"),
     ("http", "flowstone_broker::metrics::http"),
     ("image_changes", "flowstone_broker::cluster::image_changes"),
     ("joining", "flowstone_broker::cluster::membership_task"),
@@ -41,6 +41,13 @@ const ALIASES: &[(&str, &str)] = &[
     ("start", "flowstone_broker::daemon::start"),
     ("tls::renewal", "flowstone_broker::network::tls_renewal"),
     ("transactions::markers", "flowstone_broker::coordinator::markers"),
+];
+/// Further names that configurations use, and the module that has that code. The modules within it count too.
+const SYNONYMS: &[(&str, &str)] = &[
+    ("flowstone_shard::cluster::peers", "flowstone_broker::cluster::peers"),
+    ("flowstone_shard::coordinator", "flowstone_broker::coordinator"),
+    ("flowstone_shard::share", "flowstone_broker::share"),
+    ("flowstone_shard::transactions", "flowstone_broker::transactions"),
 ];
 
 /// Changes the filter of this process. The simulator has none.
@@ -110,13 +117,21 @@ fn other_modules(name: &str) -> Vec<String> {
             .into_iter()
             .collect();
     }
-    let Some(path) = name.strip_prefix(BROKER) else { return Vec::new() };
+    let Some(path) = name.strip_prefix(BROKER) else { return synonyms(name).collect() };
     let in_parts = PARTS.iter().map(|part| format!("{part}{path}")).filter(|name| exists(name));
     // tracing takes a name as a prefix of the text, so `connection` also names `connection_watch`.
     let is_named =
         |alias: &str| path.strip_prefix("::").is_some_and(|path| alias.starts_with(path));
     let aliased = ALIASES.iter().filter(|(alias, _)| is_named(alias));
     in_parts.chain(aliased.map(|(_, module)| (*module).to_owned())).collect()
+}
+
+/// The modules of [`SYNONYMS`] that `name` stands for.
+fn synonyms(name: &str) -> impl Iterator<Item = String> {
+    SYNONYMS.iter().filter_map(move |(synonym, module)| match name.strip_prefix(synonym) {
+        Some(path) => Some(format!("{module}{path}")).filter(|module| exists(module)),
+        None => synonym.starts_with(name).then(|| (*module).to_owned()),
+    })
 }
 
 #[cfg(test)]
@@ -158,6 +173,10 @@ mod tests {
                 "flowstone_security_settings::tls::stored",
                 true,
             ),
+            ("flowstone_shard=debug", "flowstone_broker::coordinator::groups", true),
+            ("flowstone_shard::coordinator::log=debug", "flowstone_broker::coordinator::log", true),
+            ("flowstone_shard::cluster=debug", "flowstone_broker::cluster::peers", true),
+            ("flowstone_shard::cluster=debug", "flowstone_broker::cluster::forward", false),
             ("flowstone_broker::tls=debug", "flowstone_broker::network::tls_renewal", true),
             ("flowstone_broker::replication::fetcher=info,flowstone_broker=debug", fetcher, false),
             ("flowstone_broker=debug,flowstone_replicas=info", fetcher, false),

@@ -1,11 +1,11 @@
 //! Shows the state of a shard to the simulator, which checks the rules of a cluster after each step.
 
+use crate::broker::Broker;
 use flowstone_controller::Controller;
 use flowstone_metadata::Image;
 use flowstone_partition::{Fetching, Isolation, Role};
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local;
-use flowstone_shard::shard::Shard;
 use flowstone_store::{CommitStats, Log};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::rc::{Rc, Weak};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Looks at a shard, between two runs of its tasks. It does not keep the shard.
-pub struct Probe(Weak<Shard>);
+pub struct Probe(Weak<Broker>);
 
 /// A replica of a partition.
 pub struct ProbedReplica<'a>(&'a Partition);
@@ -62,8 +62,8 @@ pub struct ShardWork {
 }
 
 impl Probe {
-    pub(crate) fn of(shard: &Rc<Shard>) -> Self {
-        Self(Rc::downgrade(shard))
+    pub(crate) fn of(broker: &Rc<Broker>) -> Self {
+        Self(Rc::downgrade(broker))
     }
 
     /// The shard's image, and the offset of the metadata log below which it holds all changes.
@@ -73,7 +73,7 @@ impl Probe {
 
     /// The epoch in which this shard leads the metadata quorum, if it does.
     pub fn leads_quorum_in(&self) -> Option<LeaderEpoch> {
-        self.0.upgrade()?.cluster.quorum.replica()?.leading_epoch()
+        self.0.upgrade()?.quorum().replica()?.leading_epoch()
     }
 
     /// Shows each image of the node from now on, with its delta, before any shard follows it. Only the shard with the
@@ -83,19 +83,19 @@ impl Probe {
         &self,
         watcher: impl Fn(&Arc<Image>, Offset, Option<&flowstone_metadata::Delta>) + 'static,
     ) {
-        let Some(shard) = self.0.upgrade() else { return };
+        let Some(broker) = self.0.upgrade() else { return };
         let watcher = Box::new(move |it: &flowstone_quorum::Published| {
             watcher(&it.image, it.offset, (!it.is_snapshot).then_some(&it.delta));
         });
-        assert!(shard.cluster.quorum.image_watcher.set(watcher).is_ok(), "it has one watcher");
+        broker.quorum().watch_images(watcher);
     }
 
     /// Shows the active controller, if this shard is one.
     pub fn controller(&self, look: impl FnOnce(ProbedController<'_>)) {
-        let Some(shard) = self.0.upgrade() else { return };
-        let Some(quorum) = shard.cluster.quorum.replica() else { return };
+        let Some(broker) = self.0.upgrade() else { return };
+        let Some(quorum) = broker.quorum().replica() else { return };
         quorum.show_controller(|controller, timed_out_brokers| {
-            let settings = &shard.node.config.settings;
+            let settings = &broker.node.config.settings;
             let ms = settings.broker_disconnect_grace_ms.min(settings.broker_session_timeout_ms);
             let grace = Duration::from_millis(ms.unsigned_abs().into());
             look(ProbedController { controller, timed_out_brokers, grace });

@@ -8,8 +8,10 @@ use super::audit_topic;
 use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs, usage_file};
+use crate::broker::Broker;
 use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
 use crate::coordinator::markers;
+use crate::coordinator::memory::CoordinatorMemory;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
 use crate::placement;
@@ -31,7 +33,6 @@ use flowstone_security::policy::decisions::Decisions;
 use flowstone_security::policy::source::Source;
 use flowstone_security::tls::load::Loaded;
 use flowstone_security::tls::stored;
-use flowstone_shard::coordinator::memory::CoordinatorMemory;
 use flowstone_shard::shard::Shard;
 use flowstone_shard::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
 use flowstone_store::{LogDir, RouteLimits, StorageError, Store, StoreConfig, segment_files};
@@ -171,11 +172,11 @@ impl Boot {
         let Mailboxes { jobs, mut start } = mail.expect("each shard runs once");
         if index != LISTENER_SHARD {
             let Some(node) = start.recv().await else { return };
-            let shard = self.shard(index, &node);
-            started(Probe::of(&shard));
-            spawn(shard_mail::serve(Rc::clone(&shard), jobs));
-            run_tasks(&shard);
-            shard.life.ended().await;
+            let broker = self.broker(index, &node);
+            started(Probe::of(&broker));
+            spawn(serve_mail(Rc::clone(&broker), jobs));
+            run_tasks(&broker);
+            broker.life.ended().await;
             return;
         }
         if let Err(why) = self.lead(jobs, started).await {
@@ -187,7 +188,7 @@ impl Boot {
         }
     }
 
-    fn shard(&self, index: usize, node: &Arc<Node>) -> Rc<Shard> {
+    fn broker(&self, index: usize, node: &Arc<Node>) -> Rc<Broker> {
         let usual = StoreConfig::new(node.all_dirs());
         let store = Store::new(StoreConfig {
             direct_io: node.direct_io,
@@ -215,15 +216,9 @@ impl Boot {
         }
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
-        let shard = Shard::new(
-            index,
-            node,
-            mail,
-            self.room.clone(),
-            store,
-            audit,
-            self.coordinator_memory.clone(),
-        );
+        let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
+        let broker = Broker::new(Rc::clone(&shard), self.coordinator_memory.clone());
+        shard.set_services(&broker);
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
         if let Some(account) = to_brokers {
@@ -232,7 +227,7 @@ impl Boot {
         if let Some(account) = to_controllers {
             shard.security.tls.to_controllers.log_in_as(Ok(account));
         }
-        shard
+        broker
     }
 
     /// Runs shard 0: starts the node, serves, and stops it.
@@ -265,16 +260,16 @@ impl Boot {
         for start in &self.starts[1..] {
             assert!(start.send(Some(Arc::clone(&node))).is_ok(), "the first mail of an empty box");
         }
-        let shard = self.shard(LISTENER_SHARD, &node);
-        started(Probe::of(&shard));
-        spawn(shard_mail::serve(Rc::clone(&shard), jobs));
+        let broker = self.broker(LISTENER_SHARD, &node);
+        started(Probe::of(&broker));
+        spawn(serve_mail(Rc::clone(&broker), jobs));
         let audit = audit.map(Writer::start);
-        self.secure(&shard, tls).await;
+        self.secure(&broker, tls).await;
         if let Some(policy) = policy {
-            enforce(&shard, policy).await;
+            enforce(&broker, policy).await;
         }
         let metrics = metrics.map(|(address, status)| {
-            status.follow(&shard);
+            status.follow(&broker);
             address
         });
         let mut told = Box::pin(async {
@@ -283,22 +278,22 @@ impl Boot {
             }
             Ok(())
         });
-        let mut served = self.serve(&shard, listeners, metrics, began, &mut told).await;
+        let mut served = self.serve(&broker, listeners, metrics, began, &mut told).await;
         // The epoch in the marker is still the one that the controller knows.
-        let is_unregistered = matches!(served, Ok(None)) && shard.node.broker_epoch() < 0;
+        let is_unregistered = matches!(served, Ok(None)) && broker.node.broker_epoch() < 0;
         let has_not_served = served.is_err() || is_unregistered;
         if let Ok(Some(quorum)) = &served {
-            let cannot_go_on = or(quorum_fails(quorum), is_replaced(&shard));
-            let ended = or(told, or(disks_fail(&shard.node), cannot_go_on)).await;
+            let cannot_go_on = or(quorum_fails(quorum), is_replaced(&broker));
+            let ended = or(told, or(disks_fail(&broker.node), cannot_go_on)).await;
             served = ended.map(|()| None);
         }
         // The other shards are stopped in order even if serving failed.
-        let stopped = stop(&shard, served.is_ok()).await;
+        let stopped = stop(&broker, served.is_ok()).await;
         if let Some(audit) = audit {
             audit.stop().await;
         }
         if has_not_served && stopped.is_ok() {
-            log_dirs::leave_as_they_were(&shard.node.all_dirs()).await;
+            log_dirs::leave_as_they_were(&broker.node.all_dirs()).await;
         }
         served.map(drop).and(stopped)
     }
@@ -324,61 +319,66 @@ impl Boot {
     /// Starts to serve. Returns the metadata quorum, or nothing if the node was told to stop meanwhile.
     async fn serve(
         &self,
-        shard: &Rc<Shard>,
+        broker: &Rc<Broker>,
         listeners: Vec<listener::Bound>,
         metrics: Option<SocketAddr>,
         began: flowstone_types::Instant,
         told: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Option<MetadataQuorum>> {
-        let bootstrap = log_dirs::bootstrap_records(&shard.node).await?;
-        let quorum = quorum_task::start(shard, bootstrap).await;
+        let bootstrap = log_dirs::bootstrap_records(&broker.node).await?;
+        let quorum = quorum_task::start(broker, bootstrap).await;
         let quorum = quorum.context("cannot start from the metadata log")?;
-        run_tasks(shard);
-        token_sweep::start(shard);
+        run_tasks(broker);
+        token_sweep::start(broker);
         let accept = |(listener, plan): (listener::Bound, &ListenerPlan)| {
-            let (shard, plan) = (Rc::clone(shard), plan.clone());
-            let waits = !shard.node.config.settings.starts_early(plan.name);
+            let (broker, plan) = (Rc::clone(broker), plan.clone());
+            let waits = !broker.node.config.settings.starts_early(plan.name);
             spawn(async move {
                 if waits {
-                    quorum_task::acls_known(&shard).await;
+                    quorum_task::acls_known(&broker).await;
                 }
-                listener::accept(shard, listener, plan).await;
+                listener::accept(broker, listener, plan).await;
             });
         };
-        let all = listeners.into_iter().zip(&shard.node.listeners);
+        let all = listeners.into_iter().zip(&broker.node.listeners);
         let (for_controllers, for_clients): (Vec<_>, Vec<_>) =
             all.partition(|(_, plan)| plan.for_controllers);
         for_controllers.into_iter().for_each(accept);
-        spawn(systemd::tell_of_waiting(Rc::clone(shard), quorum.clone()));
+        spawn(systemd::tell_of_waiting(Rc::clone(broker), quorum.clone()));
         let joined = async {
-            membership_task::join(shard, &quorum).await?;
-            quorum_task::acls_known(shard).await;
-            tls_renewal::catch_up(shard).await;
+            membership_task::join(broker, &quorum).await?;
+            quorum_task::acls_known(broker).await;
+            tls_renewal::catch_up(broker).await;
             Ok(true)
         };
-        let failed = or(quorum_fails(&quorum), is_replaced(shard));
+        let failed = or(quorum_fails(&quorum), is_replaced(broker));
         let failed = async { failed.await.map(|()| false) };
         let stopped = async { told.await.map(|()| false) };
         if !or(or(failed, joined), stopped).await? {
             return Ok(None);
         }
-        usage_file::start(shard).await;
+        usage_file::start(broker).await;
         for (listener, plan) in for_clients {
             let shown = shown(plan);
             listener.socket.listen().with_context(|| format!("cannot listen on {shown}"))?;
             accept((listener, plan));
         }
-        shard.life.set(Stage::Ready);
-        announce(shard, metrics, now().since(began));
-        systemd::tell_of_serving(shard);
-        audit_topic::start(shard);
-        placement::task::start(shard, self.cpus.get().copied().unwrap_or(self.shards));
-        spawn(systemd::keep_watchdog(Rc::clone(shard), Stage::Stopping));
+        broker.life.set(Stage::Ready);
+        announce(broker, metrics, now().since(began));
+        systemd::tell_of_serving(broker);
+        audit_topic::start(broker);
+        placement::task::start(broker, self.cpus.get().copied().unwrap_or(self.shards));
+        spawn(systemd::keep_watchdog(Rc::clone(broker), Stage::Stopping));
         if self.served == Served::Dev && io::stdout().is_terminal() {
-            welcome(&shard.node, metrics);
+            welcome(&broker.node, metrics);
         }
         Ok(Some(quorum))
     }
+}
+
+/// Runs the jobs of other shards. This task never ends, so the broker outlives all work of its shard.
+async fn serve_mail(broker: Rc<Broker>, jobs: Mailbox<Job<Shard>>) {
+    shard_mail::serve::<Shard>(&broker, &broker.mail, jobs).await;
 }
 
 /// Lets a policy decide on all shards.
@@ -418,39 +418,36 @@ async fn quorum_fails(quorum: &MetadataQuorum) -> anyhow::Result<()> {
 
 /// Returns an error once another process has registered with this node id. Its replicas may be others, so this one must not
 /// take over again by itself. Apache Kafka's broker goes on, and sends heartbeats in vain.
-async fn is_replaced(shard: &Shard) -> anyhow::Result<()> {
-    let membership = &shard.cluster.membership;
-    while !membership.is_replaced.get() {
-        membership.changed.notified().await;
-    }
+async fn is_replaced(broker: &Broker) -> anyhow::Result<()> {
+    broker.membership().replaced().await;
     bail!(
         "another process has registered with node.id={}, or the metadata was repaired: this broker has stopped serving \
          its partitions. Give each broker its own node.id. After a repair, start this broker again",
-        shard.node.id
+        broker.node.id
     )
 }
 
 /// Tasks that every shard runs while it lives.
-fn run_tasks(shard: &Rc<Shard>) {
-    shard.coordinators.start(&shard.base);
-    spawn(markers::serve_coordinators(Rc::clone(shard)));
-    spawn(connection_watch::watch(Rc::clone(shard)));
-    let shard = Rc::clone(shard);
+fn run_tasks(broker: &Rc<Broker>) {
+    broker.coordinators().start(&broker.base);
+    spawn(markers::serve_coordinators(Rc::clone(broker)));
+    spawn(connection_watch::watch(Rc::clone(broker)));
+    let broker = Rc::clone(broker);
     spawn(async move {
-        while shard.life.stage() < Stage::Stopping {
+        while broker.life.stage() < Stage::Stopping {
             sleep(TICK).await;
-            shard.metrics.tick();
-            let quorum = shard.cluster.quorum.replica();
-            shard.metrics.symptoms.borrow_mut().look(now(), &shard, &shard.store, quorum);
-            shard.quotas.paces.borrow_mut().tick(now());
-            shard.security.audit.turns(); // Each fetch then looks its partitions up again, and so is in the log.
+            broker.metrics.tick();
+            let quorum = broker.quorum().replica();
+            broker.metrics.symptoms.borrow_mut().look(now(), &broker, &broker.store, quorum);
+            broker.quotas.paces.borrow_mut().tick(now());
+            broker.security.audit.turns(); // Each fetch then looks its partitions up again, and so is in the log.
             // Each has a task of its own, so that a hanging disk does not delay the others.
-            let keeping = Rc::clone(&shard);
+            let keeping = Rc::clone(&broker);
             spawn(async move { keeping.store.tick(guarded_clock()).await });
-            let opening = Rc::clone(&shard);
+            let opening = Rc::clone(&broker);
             spawn(async move { image_changes::retry_offline(&opening).await });
-            replica_dirs::tell(&shard);
-            full_disks::look_after(&shard);
+            replica_dirs::tell(&broker);
+            full_disks::look_after(&broker);
         }
     });
 }
@@ -513,31 +510,31 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>) {
 
 /// Stops the node: lets requests in flight end, then closes the logs. If all of that succeeds, it leaves the
 /// marker of a clean shutdown.
-async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
+async fn stop(broker: &Rc<Broker>, served: bool) -> anyhow::Result<()> {
     if served {
         info!("stopping");
     }
     systemd::send(Event::Stopping); // Also after a failure: the watchdog must not end what closes its logs.
     if served {
-        membership_task::leave(shard).await;
+        membership_task::leave(broker).await;
     }
-    if let Some(quorum) = shard.cluster.quorum.replica() {
+    if let Some(quorum) = broker.quorum().replica() {
         quorum.resign().await; // While the others can still reach it.
     }
-    shard.connections.counts.close();
-    let was_ready = shard.life.stage() == Stage::Ready;
-    shard.on_all(drain).await;
-    shard.owners.all_settled().await; // No log is between two stores, and none moves from now on.
+    broker.connections.counts.close();
+    let was_ready = broker.life.stage() == Stage::Ready;
+    broker.on_all(drain).await;
+    broker.owners.all_settled().await; // No log is between two stores, and none moves from now on.
     if served && was_ready {
-        usage_file::stop(shard).await;
+        usage_file::stop(broker).await;
     }
-    if let Some(quorum) = shard.cluster.quorum.replica() {
+    if let Some(quorum) = broker.quorum().replica() {
         quorum.stop().await;
     }
-    let closed = shard
-        .on_all(|shard: Rc<Shard>| async move {
-            let closed = shard.store.shutdown().await;
-            (shard.index, closed)
+    let closed = broker
+        .on_all(|broker: Rc<Broker>| async move {
+            let closed = broker.store.shutdown().await;
+            (broker.index, closed)
         })
         .await;
     let mut outcome = Ok(());
@@ -548,18 +545,18 @@ async fn stop(shard: &Rc<Shard>, served: bool) -> anyhow::Result<()> {
         }
     }
     if served && outcome.is_ok() {
-        outcome = mark_clean(&shard.node).await;
+        outcome = mark_clean(&broker.node).await;
     }
     if served && outcome.is_ok() {
         info!("stopped");
     }
     // Not with `on_all`: a shard that has ended passes no answers on.
-    for index in (0..shard.mail.count()).rev() {
-        let end = |shard: &Rc<Shard>| {
-            let life = Rc::clone(&shard.life);
+    for index in (0..broker.mail.count()).rev() {
+        let end = |broker: &Rc<Broker>| {
+            let life = Rc::clone(&broker.life);
             async move { life.set(Stage::Ended) }
         };
-        shard.call(index, end).await;
+        broker.call(index, end).await;
     }
     outcome
 }
@@ -576,13 +573,13 @@ async fn mark_clean(node: &Node) -> anyhow::Result<()> {
 }
 
 /// Closes each connection once none of its requests is under way, and the rest after [`DRAIN`].
-async fn drain(shard: Rc<Shard>) {
-    shard.life.set(Stage::Stopping);
-    shard.coordinators.resign(); // Otherwise JoinGroup requests would wait for the group's next generation.
+async fn drain(broker: Rc<Broker>) {
+    broker.life.set(Stage::Stopping);
+    broker.coordinators().resign(); // Otherwise JoinGroup requests would wait for the group's next generation.
     let until = now().after(DRAIN);
-    while shard.connections.count() > 0 && now() < until {
-        shard.connections.for_each(|connection| connection.close_if_quiet());
+    while broker.connections.count() > 0 && now() < until {
+        broker.connections.for_each(|connection| connection.close_if_quiet());
         sleep(DRAIN_LOOK).await;
     }
-    shard.connections.for_each(|connection| connection.close());
+    broker.connections.for_each(|connection| connection.close());
 }

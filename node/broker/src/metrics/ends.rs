@@ -1,10 +1,10 @@
 //! Asks other brokers where the partitions end that they lead. A group's coordinator needs that to tell the group's lag.
 
 use super::scrape::ReadableEnds;
+use crate::broker::Broker;
 use flowstone_replicas::replication::broker_address;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
-use flowstone_shard::shard::Shard;
 use flowstone_types::NodeId;
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{BrokerId, ListOffsetsRequest};
@@ -30,26 +30,26 @@ type Partitions = BTreeMap<Arc<str>, BTreeSet<i32>>;
 pub type Wanted = BTreeMap<NodeId, Partitions>;
 
 /// Asks all leaders at once. Partitions whose leader does not answer are left out.
-pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
-    let (image, config) = (shard.view.image(), shard.view.config());
+pub async fn ask(broker: &Rc<Broker>, wanted: Wanted) -> ReadableEnds {
+    let (image, config) = (broker.view.image(), broker.view.config());
     let address = |id: &NodeId| broker_address::address(&image, *id, &config.inter_broker_listener);
     let addresses: BTreeSet<_> = image.brokers.keys().filter_map(address).collect();
-    shard.cluster.to_leaders.retain(|address| addresses.contains(address));
+    broker.to_leaders().retain(|address| addresses.contains(address));
     let mut coming = Vec::with_capacity(wanted.len());
     for (leader, partitions) in wanted {
         let Some(address) = address(&leader) else { continue };
-        let (link, shard) = (shard.cluster.to_leaders.to(&address), Rc::clone(shard));
+        let (link, broker) = (broker.to_leaders().to(&address), Rc::clone(broker));
         let (done, answer) = oneshot();
         spawn(async move {
             let request = request(&partitions);
             let answer = link.call_in(VERSIONS, &request, WAIT_MAX).await;
-            let _ = done.send(answer.map(|answer| (shard, leader, answer)));
+            let _ = done.send(answer.map(|answer| (broker, leader, answer)));
         });
         coming.push(answer);
     }
     let mut ends = ReadableEnds::new();
     for answer in coming {
-        let (shard, leader, answer) = match answer.await.expect("a task runs to its end") {
+        let (broker, leader, answer) = match answer.await.expect("a task runs to its end") {
             Ok(answer) => answer,
             Err(why) => {
                 debug!("cannot get the end offsets of partitions for consumer lag: {why}");
@@ -60,7 +60,7 @@ pub async fn ask(shard: &Rc<Shard>, wanted: Wanted) -> ReadableEnds {
             let of_topic = ends.entry(Arc::from(topic.name.as_str())).or_default();
             for partition in topic.partitions {
                 let by = format_args!("broker {}", leader.0);
-                shard.own_rights.note(partition.error_code, by, "Describe on all topics");
+                broker.own_rights.note(partition.error_code, by, "Describe on all topics");
                 if partition.error_code == 0 && partition.offset >= 0 {
                     of_topic.insert(partition.partition_index, partition.offset);
                 }

@@ -7,6 +7,7 @@
 //! With `flowstone.metrics.tls`, the port speaks HTTPS and HTTP: probes and the tools on this host need no truststore. Other
 //! hosts get `/metrics` by HTTPS only. `flowstone.metrics.password` is for `/metrics`, from every host.
 
+use crate::broker::Broker;
 use crate::daemon::systemd::is_catching_up;
 use crate::metrics;
 use crate::network::listener::bind_one;
@@ -20,7 +21,6 @@ use flowstone_http::Request;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
 use flowstone_security::tls::load::Loaded;
-use flowstone_shard::shard::Shard;
 use flowstone_tls::ServerTls;
 use flowstone_transport::{HandshakeError, Stream, Turns};
 use std::cell::{OnceCell, RefCell};
@@ -48,12 +48,12 @@ const TLS_HANDSHAKE: u8 = 22;
 
 /// Tells how far the node is. It is empty until the first shard runs.
 #[derive(Default)]
-pub struct Status(OnceCell<Rc<Shard>>);
+pub struct Status(OnceCell<Rc<Broker>>);
 
 impl Status {
     /// Takes the node's stage from this shard from now on.
-    pub fn follow(&self, shard: &Rc<Shard>) {
-        assert!(self.0.set(Rc::clone(shard)).is_ok(), "a node starts once");
+    pub fn follow(&self, broker: &Rc<Broker>) {
+        assert!(self.0.set(Rc::clone(broker)).is_ok(), "a node starts once");
     }
 }
 
@@ -272,31 +272,31 @@ async fn request(stream: &Stream, mut buffer: Buffer) -> Option<Result<Request, 
 }
 
 /// Whether a replica of a partition or of the metadata log has yet to catch up.
-async fn is_behind(shard: Option<&Rc<Shard>>) -> bool {
-    let Some(shard) = shard else { return true };
-    let lacks_metadata = |shard: Rc<Shard>| {
-        std::future::ready(shard.cluster.quorum.replica().is_some_and(|it| !it.was_current()))
+async fn is_behind(broker: Option<&Rc<Broker>>) -> bool {
+    let Some(broker) = broker else { return true };
+    let lacks_metadata = |broker: Rc<Broker>| {
+        std::future::ready(broker.quorum().replica().is_some_and(|it| !it.was_current()))
     };
-    is_catching_up(shard) || shard.on_all(lacks_metadata).await.contains(&true)
+    is_catching_up(broker) || broker.on_all(lacks_metadata).await.contains(&true)
 }
 
 async fn answer(asked: &Request, status: &Status) -> Answer {
-    let shard = status.0.get();
-    let stage = shard.map_or(Stage::Starting, |shard| shard.life.stage());
+    let broker = status.0.get();
+    let stage = broker.map_or(Stage::Starting, |broker| broker.life.stage());
     match asked.path.as_str() {
         "/healthz" => Answer::text(OK, "ok\n"),
         "/readyz" => match stage {
-            Stage::Ready if asked.query == "insync" && is_behind(shard).await => {
+            Stage::Ready if asked.query == "insync" && is_behind(broker).await => {
                 Answer::text(UNAVAILABLE, "replicas are not in sync\n")
             }
             Stage::Ready => Answer::text(OK, "ready\n"),
             Stage::Starting => Answer::text(UNAVAILABLE, "starting\n"),
             Stage::Stopping | Stage::Ended => Answer::text(UNAVAILABLE, "stopping\n"),
         },
-        "/metrics" => match shard {
-            Some(shard) => Answer {
+        "/metrics" => match broker {
+            Some(broker) => Answer {
                 kind: "text/plain; version=0.0.4; charset=utf-8",
-                ..Answer::text(OK, metrics::exposition(shard).await)
+                ..Answer::text(OK, metrics::exposition(broker).await)
             },
             None => Answer::text(UNAVAILABLE, "starting\n"),
         },

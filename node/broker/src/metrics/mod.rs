@@ -13,16 +13,15 @@ mod partitions;
 mod process;
 mod quorum;
 mod scrape;
-mod shares;
 mod text;
 mod tiered;
 mod transactions;
 
+use crate::broker::Broker;
 use flowstone_base::remote_counters::RemoteWork;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::{io_in_use, now, offload};
-use flowstone_shard::shard::Shard;
 use flowstone_share::AckType;
 use flowstone_transactions::State;
 use flowstone_types::{NodeId, Offset};
@@ -39,8 +38,8 @@ struct Metric {
 }
 
 /// All metrics of this node, in Prometheus' text format.
-pub async fn exposition(shard: &Rc<Shard>) -> String {
-    let mut scrape = Scrape::gather(shard).await;
+pub async fn exposition(broker: &Rc<Broker>) -> String {
+    let mut scrape = Scrape::gather(broker).await;
     if scrape.image.brokers.len() > 1 {
         let look = move || {
             let wanted = scrape.ends_wanted();
@@ -48,9 +47,9 @@ pub async fn exposition(shard: &Rc<Shard>) -> String {
         };
         let wanted;
         (scrape, wanted) = offload(look).await;
-        scrape.ends_elsewhere = ends::ask(shard, wanted).await;
+        scrape.ends_elsewhere = ends::ask(broker, wanted).await;
     }
-    let (history, now) = (Arc::clone(&shard.metrics.end_history), now());
+    let (history, now) = (Arc::clone(&broker.metrics.end_history), now());
     // The text can be megabytes with 10 000 partitions, so it is not written on a shard.
     offload(move || {
         scrape.lag_seconds =

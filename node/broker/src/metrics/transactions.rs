@@ -1,8 +1,8 @@
 //! The transactions that a shard coordinates, and those that are open in the partitions that it leads.
 
+use crate::broker::Broker;
+use crate::coordinator::transactions::Ended;
 use flowstone_runtime::wall_clock;
-use flowstone_shard::coordinator::transactions::Ended;
-use flowstone_shard::shard::Shard;
 use flowstone_transactions::State;
 
 /// Kafka adds this to `transaction.max.timeout.ms` before it calls a transaction late.
@@ -22,21 +22,25 @@ pub struct OfTransactions {
 
 impl OfTransactions {
     /// Requests go on meanwhile.
-    pub async fn look(shard: &Shard) -> Self {
+    pub async fn look(broker: &Broker) -> Self {
         let mut by_state = [0; State::ALL.len()];
-        shard.coordinators.transactions.visit(|_, found| by_state[found.state as usize] += 1).await;
-        let timeout_ms = i64::from(shard.view.config().settings.transaction_timeout_ms_max);
+        broker
+            .coordinators()
+            .transactions
+            .visit(|_, found| by_state[found.state as usize] += 1)
+            .await;
+        let timeout_ms = i64::from(broker.view.config().settings.transaction_timeout_ms_max);
         let late_before = wall_clock().0 - timeout_ms - LATE_AFTER_MS;
         let mut late_partitions = 0;
-        shard.replicas.for_each(|partition| {
+        broker.replicas.for_each(|partition| {
             let is_late =
                 partition.log.oldest_transaction_seen().is_some_and(|at| at.0 < late_before);
             late_partitions += u64::from(is_late && partition.is_led());
         });
         Self {
             by_state,
-            ended: shard.coordinators.transactions.context.shared.ended.get(),
-            verifications_failed: shard.metrics.verifications_failed.get(),
+            ended: broker.coordinators().transactions.context.shared.ended.get(),
+            verifications_failed: broker.metrics.verifications_failed.get(),
             late_partitions,
         }
     }

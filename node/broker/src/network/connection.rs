@@ -11,6 +11,7 @@
 
 use super::sasl::{self, LoginError};
 use crate::api;
+use crate::broker::Broker;
 use crate::cluster::stalls::cut_off;
 use crate::cluster::{forward, node_apis, node_requests, quorum_task};
 use crate::share;
@@ -24,9 +25,9 @@ use flowstone_runtime::{Buffer, now, sleep, spawn, yield_now};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
 use flowstone_shard::api::fetch;
-use flowstone_shard::cluster::lost_coordinators::may_hang_after;
 use flowstone_shard::network::client::{Client, ConnectionState};
 use flowstone_shard::network::frames::{Frame, FrameError, Frames};
+use flowstone_shard::network::lost_coordinators::may_hang_after;
 use flowstone_shard::network::open_connections::Handle;
 use flowstone_shard::network::replies::{Broken, Pending, Reply, Share};
 use flowstone_shard::quotas::enforce;
@@ -111,29 +112,29 @@ enum End {
 }
 
 /// Serves a connection until it ends or moves away.
-pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
+pub async fn serve(broker: Rc<Broker>, arrived: Moving) {
     let Moving { socket, rules, staged, mut state, from } = arrived;
-    let here = shard.index;
+    let here = broker.index;
     if let Some(from) = from {
         // The new shard sends this, so that the listener's shard counts the move before the connection's end.
-        shard
+        broker
             .mail
             .send(LISTENER_SHARD, Box::new(move |s| s.connections.counts.moved(from, here)))
             .await;
     }
     let socket = socket.attach();
     let handle = Rc::new(Handle::new(socket.clone(), state.client.listener));
-    let entry = shard.connections.enter(Rc::clone(&handle));
-    let limit = shard.node.config.settings.socket_request_bytes_max as usize;
-    let memory = Rc::clone(&shard.connections.memory.arriving);
+    let entry = broker.connections.enter(Rc::clone(&handle));
+    let limit = broker.node.config.settings.socket_request_bytes_max as usize;
+    let memory = Rc::clone(&broker.connections.memory.arriving);
     let mut frames = Frames::new(staged, limit, memory, Rc::clone(&handle.arrival));
     let reading = async {
         let ended = match rules {
-            Some(rules) => identify(&shard, &socket, &rules, &mut state).await,
+            Some(rules) => identify(&broker, &socket, &rules, &mut state).await,
             None => Ok(()),
         };
         let ended = match ended {
-            Ok(()) => requests(&shard, &handle, &mut frames, &mut state).await,
+            Ok(()) => requests(&broker, &handle, &mut frames, &mut state).await,
             Err(end) => Err(end),
         };
         handle.replies.complete();
@@ -143,41 +144,46 @@ pub async fn serve(shard: Rc<Shard>, arrived: Moving) {
         reading,
         handle.replies.send_all(
             &socket,
-            &shard.connections.memory.responses,
-            &shard.connections.fetched,
+            &broker.connections.memory.responses,
+            &broker.connections.fetched,
         ),
     )
     .await;
     // If a reply failed, that is the reason. The read error only followed from it.
     let ended = handle.replies.check().map_err(End::Replies).and(ended);
-    shard.connections.leave(entry);
+    broker.connections.leave(entry);
     let is_closed = handle.is_closed.get();
     drop(handle);
     match ended {
         Ok(to) => {
             let (socket, staged) = (socket.detach(), frames.into_staged());
             let moving = Moving { socket, rules: None, staged, state, from: Some(here) };
-            let arrive = move |shard: &Rc<Shard>| spawn(serve(Rc::clone(shard), moving));
-            shard.mail.send(to, Box::new(arrive)).await;
+            let arrive = move |broker: &Rc<Broker>| spawn(serve(Rc::clone(broker), moving));
+            broker.send(to, arrive).await;
         }
         Err(end) => {
             socket.close().await;
-            report(&shard, &state.client, &end);
-            Box::pin(share::sessions::close_all(&shard, &mut state.share_sessions)).await;
+            report(&broker, &state.client, &end);
+            Box::pin(share::sessions::close_all(&broker, &mut state.share_sessions)).await;
             let Identity { address, connection, listener, on_controller_listener, .. } =
                 state.client.identity;
-            let left = move |shard: &Rc<Shard>| {
-                shard.connections.counts.left(address.ip(), here, listener, on_controller_listener);
+            let left = move |broker: &Rc<Broker>| {
+                broker.connections.counts.left(
+                    address.ip(),
+                    here,
+                    listener,
+                    on_controller_listener,
+                );
             };
-            shard.mail.send(LISTENER_SHARD, Box::new(left)).await;
+            broker.send(LISTENER_SHARD, left).await;
             if on_controller_listener {
                 let is_lost = !is_closed && end.is_of_peer();
-                let ended = move |shard: &Rc<Shard>| {
+                let ended = move |broker: &Rc<Broker>| {
                     // A node that stops takes nobody back.
-                    let is_lost = is_lost && !shard.connections.counts.is_closed();
-                    shard.cluster.quorum.disconnected(connection, is_lost);
+                    let is_lost = is_lost && !broker.connections.counts.is_closed();
+                    broker.quorum().disconnected(connection, is_lost);
                 };
-                shard.mail.send(CONTROLLER_SHARD, Box::new(ended)).await;
+                broker.send(CONTROLLER_SHARD, ended).await;
             }
         }
     }
@@ -247,7 +253,7 @@ async fn fetch_memory(
 
 /// Reads requests and has them answered. Returns the shard that the connection should move to.
 async fn requests(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     handle: &Handle,
     frames: &mut Frames,
     state: &mut ConnectionState,
@@ -257,11 +263,11 @@ async fn requests(
     let mut overlapping = 0;
     let mut was_lookup = false;
     if state.login.as_ref().is_some_and(|login| !login.is_done()) {
-        Box::pin(sasl::log_in(shard, &handle.socket, frames, state, None)).await?;
+        Box::pin(sasl::log_in(broker, &handle.socket, frames, state, None)).await?;
     }
     loop {
         if state.client.limits.is_throttled() && frames.can_wait() {
-            Box::pin(enforce::wait(shard, &state.client, &handle.waiting)).await;
+            Box::pin(enforce::wait(broker, &state.client, &handle.waiting)).await;
         }
         if budget.free() == 0 {
             // Before the next frame is received, so that the connection keeps no memory from others meanwhile.
@@ -274,7 +280,7 @@ async fn requests(
         if let Some(login) = &mut state.login {
             if sasl::is_handshake(&frame) && login.renews(now()) {
                 replies.drained().await?;
-                Box::pin(sasl::log_in(shard, &handle.socket, frames, state, Some(frame))).await?;
+                Box::pin(sasl::log_in(broker, &handle.socket, frames, state, Some(frame))).await?;
                 // Another token may allow other topics.
                 state.sessions.outdate();
                 handle.rests();
@@ -287,29 +293,29 @@ async fn requests(
         let of_connection = budget.hold(frame.len() as u64 + REPLY_BYTES);
         let mut of_shard = None;
         if !state.client.on_controller_listener && needs_shard_memory(&frame) {
-            of_shard = Some(request_memory(shard, frame.len(), arrived.take()).await);
+            of_shard = Some(request_memory(broker, frame.len(), arrived.take()).await);
         }
         if state.client.on_controller_listener
             && let Some(api) = node_apis::of_frame(&frame)
         {
             drop(arrived);
             let share = Share { of_connection, of_shard };
-            Box::pin(controller_request(shard, handle, &state.client, api, frame, share)).await?;
+            Box::pin(controller_request(broker, handle, &state.client, api, frame, share)).await?;
             continue;
         }
         state.client.limits.request_bytes = frame.len();
         let mut request = wire::decode(frame.clone())
-            .inspect_err(|why| note_refused_version(shard, &mut state.client, why))?;
+            .inspect_err(|why| note_refused_version(broker, &mut state.client, why))?;
         let (mut of_partitions, mut is_of_follower) = (None, false);
         if let RequestBody::Fetch(fetch) = &request.body {
             let (bytes, fetches) =
-                (fetch::partition_memory(fetch), &shard.connections.memory.fetches);
+                (fetch::partition_memory(fetch), &broker.connections.memory.fetches);
             is_of_follower = fetch::follower(fetch).is_some();
             let is_large = !is_of_follower && (bytes > 0 || frame.len() > SMALL_BYTES_MAX);
             if is_large && (bytes > fetches.free() || !replies.is_empty()) {
                 drop(request); // The frame alone takes much less memory.
                 of_partitions =
-                    Box::pin(fetch_memory(shard, handle, frame.len(), arrived.take(), bytes))
+                    Box::pin(fetch_memory(broker, handle, frame.len(), arrived.take(), bytes))
                         .await?;
                 request = wire::decode(frame.clone())?;
             } else {
@@ -317,7 +323,7 @@ async fn requests(
             }
         }
         if is_of_follower {
-            state.client.follows(shard.owners.generation());
+            state.client.follows(broker.owners.generation());
         } else {
             state.client.transfers(frame.len());
             if handle.socket.is_secured() {
@@ -328,7 +334,7 @@ async fn requests(
         state.client.asks(&request.header);
         let is_lookup = matches!(request.header.api, Api::Metadata | Api::FindCoordinator);
         if std::mem::replace(&mut was_lookup, is_lookup) && is_lookup {
-            cut_off::asks_again(shard, &state.client);
+            cut_off::asks_again(broker, &state.client);
         }
         handle.may_hang.set(may_hang_after(request.header.api, &state.client));
         let row = request.header.api.row();
@@ -349,25 +355,25 @@ async fn requests(
         } else {
             replies.drained().await?;
         }
-        if !state.client.limits.are_of(shard.quotas.state()) {
-            Box::pin(enforce::look_up(shard, &mut state.client)).await;
+        if !state.client.limits.are_of(broker.quotas.state()) {
+            Box::pin(enforce::look_up(broker, &mut state.client)).await;
         }
         let has_quota = state.client.limits.pace(Kind::Request).is_some();
-        if forward::is_needed(shard, &request) {
+        if forward::is_needed(broker, &request) {
             let passed_on =
-                enforce::measured(shard, has_quota, pass_on(shard, &state.client, &request));
+                enforce::measured(broker, has_quota, pass_on(broker, &state.client, &request));
             let reply = Box::pin(passed_on).await;
             replies.push(Box::pin(ready(reply)), Share { of_connection, of_shard });
             handle.rests();
             continue;
         }
         if row.runs_on == wire::RunsOn::Controller {
-            Box::pin(quorum_task::acls_in_force(shard)).await;
+            Box::pin(quorum_task::acls_in_force(broker)).await;
         }
         let is_pipelined =
             matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
-        let answer = api::answer(shard, state, &handle.waiting, request);
-        let answer = enforce::measured(shard, has_quota, answer);
+        let answer = api::answer(broker, state, &handle.waiting, request);
+        let answer = enforce::measured(broker, has_quota, answer);
         let share = Share { of_connection, of_shard };
         match row.wait {
             _ if is_pipelined => Box::pin(pipelined_fetch(handle, frames, answer, share)).await?,
@@ -382,13 +388,13 @@ async fn requests(
             }
         }
         drop(of_partitions);
-        if shard.life.stage() >= Stage::Stopping {
+        if broker.life.stage() >= Stage::Stopping {
             return Err(End::Stopping); // Queued replies are still sent.
         }
         if state.client.is_sent_away.get() {
             return Err(End::Closed);
         }
-        if let Some(to) = state.client.better_home(shard.index) {
+        if let Some(to) = state.client.better_home(broker.index) {
             replies.drained().await?;
             return Ok(to);
         }
@@ -427,18 +433,18 @@ async fn pipelined_fetch(
 }
 
 /// Has the active controller answer a request. The time of this shard counts for `request_percentage`.
-async fn pass_on(shard: &Rc<Shard>, client: &Client, request: &wire::Request) -> Reply {
-    let reply = match api::refuse(shard, client, request).await {
+async fn pass_on(broker: &Rc<Broker>, client: &Client, request: &wire::Request) -> Reply {
+    let reply = match api::refuse(broker, client, request).await {
         Some(refused) => refused,
-        None => forward::pass_on(shard, client, request).await,
+        None => forward::pass_on(broker, client, request).await,
     };
-    enforce::charge(shard, client, &[Kind::Request], || 0);
+    enforce::charge(broker, client, &[Kind::Request], || 0);
     reply
 }
 
 /// Answers a request of another node to the metadata quorum or to the active controller.
 async fn controller_request(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     handle: &Handle,
     client: &Client,
     api: &'static PeerApi,
@@ -449,7 +455,7 @@ async fn controller_request(
     // A follower of the metadata log waits for news.
     handle.awaits_others.set(true);
     let follows = node_apis::is_fetch(&frame);
-    let answer = node_requests::answer(shard, client, api, frame);
+    let answer = node_requests::answer(broker, client, api, frame);
     let answered = async { Some(answer.await) };
     let gone = async {
         if !follows {
@@ -461,7 +467,7 @@ async fn controller_request(
     let reply = or(answered, gone).await.ok_or(FrameError::Closed)?;
     handle.replies.push(Box::pin(ready(reply)), share);
     handle.rests();
-    if shard.life.stage() >= Stage::Ended {
+    if broker.life.stage() >= Stage::Ended {
         return Err(End::Stopping);
     }
     Ok(())

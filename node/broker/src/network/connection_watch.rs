@@ -1,10 +1,10 @@
 //! Closes connections that are idle, whose client is gone, or that hold memory that others wait for. Before that, it has the
 //! cache give up memory.
 
+use crate::broker::Broker;
 use flowstone_base::life::Stage;
 use flowstone_runtime::{buffers_grown, deadline, now};
 use flowstone_shard::network::open_connections::Handle;
-use flowstone_shard::shard::Shard;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};
@@ -15,23 +15,23 @@ const LOOK: Duration = Duration::from_secs(1);
 const LOOK_WHILE_SHORT: Duration = Duration::from_millis(100);
 
 /// Checks a shard's connections until the node stops.
-pub async fn watch(shard: Rc<Shard>) {
-    let (connections, memory) = (&shard.connections, &shard.connections.memory);
-    let idle = shard.node.config.settings.connections_idle_ms_max;
-    while shard.life.stage() < Stage::Stopping {
+pub async fn watch(broker: Rc<Broker>) {
+    let (connections, memory) = (&broker.connections, &broker.connections.memory);
+    let idle = broker.node.config.settings.connections_idle_ms_max;
+    while broker.life.stage() < Stage::Stopping {
         let is_short = memory.do_requests_wait()
             || memory.response_budgets().iter().any(|it| it.headroom() < 0);
         let next = now().after(if is_short { LOOK_WHILE_SHORT } else { LOOK });
         // A burst of requests for the partitions of other shards causes no commit here, which would evict records.
         while deadline(next, buffers_grown()).await.is_some() {
-            shrink_cache(&shard);
+            shrink_cache(&broker);
         }
-        shrink_cache(&shard);
+        shrink_cache(&broker);
         let now = now();
         let idle_since = u64::try_from(idle).map(|ms| now.before(Duration::from_millis(ms)));
         let close = |connection: &Handle, why: &str| {
             let peer = connection.socket.peer();
-            shard.peer_log.line(|left_out| warn!(%peer, left_out, "closed a connection: {why}"));
+            broker.peer_log.line(|left_out| warn!(%peer, left_out, "closed a connection: {why}"));
             connection.close();
         };
         for connection in connections.with_unread_responses(now) {
@@ -53,7 +53,7 @@ pub async fn watch(shard: Rc<Shard>) {
                 connection.close();
             } else if connection.may_hang.get()
                 && !connection.working.get()
-                && shard.cluster.lost_coordinators.is_hanging(connection.last_used.get(), now)
+                && broker.lost_coordinators.is_hanging(connection.last_used.get(), now)
             {
                 close(connection, "librdkafka seems to wait for a lost group coordinator, and will look for the new one when it connects again");
             } else if connection.is_abandoned(now) {
@@ -65,18 +65,21 @@ pub async fn watch(shard: Rc<Shard>) {
 }
 
 /// Has the cache leave room for the memory that is not in this shard's buffers, or may not be.
-fn shrink_cache(shard: &Shard) {
-    let (node, memory) = (&shard.node, &shard.connections.memory);
+fn shrink_cache(broker: &Broker) {
+    let (node, memory) = (&broker.node, &broker.connections.memory);
     let mut bytes = memory.response_bytes() + memory.fetches.used() + memory.windows.used();
-    bytes += shard.shares.dead_letters.memory.used();
-    bytes +=
-        shard.replicas.tier.as_ref().map_or(0, |tier| tier.reads.shrink() + tier.catalogue_bytes());
-    if node.data_shards.contains(&shard.index) {
+    bytes += broker.shares().dead_letter_bytes();
+    bytes += broker
+        .replicas
+        .tier
+        .as_ref()
+        .map_or(0, |tier| tier.reads.shrink() + tier.catalogue_bytes());
+    if node.data_shards.contains(&broker.index) {
         let coordinators: u64 =
-            shard.coordinators.memory.usage().iter().map(|(_, it)| it.bytes as u64).sum();
+            broker.coordinators().memory.usage().iter().map(|(_, it)| it.bytes as u64).sum();
         let of_node =
             coordinators + node.session_room.bytes() + node.status.cleaner.memory() as u64;
         bytes += of_node / node.data_shards.len() as u64;
     }
-    shard.store.leave_memory(bytes as usize);
+    broker.store.leave_memory(bytes as usize);
 }

@@ -3,6 +3,7 @@
 
 use super::address_limits::{AddressLimits, BrokerAddresses};
 use super::connection::{self, Moving};
+use crate::broker::Broker;
 use anyhow::{Context, anyhow};
 use flowstone_base::node::{Endpoint, ListenerPlan};
 use flowstone_config::{self as config, Config};
@@ -145,34 +146,34 @@ fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> 
 }
 
 /// Accepts connections on `listener` until the node stops.
-pub async fn accept(shard: Rc<Shard>, listener: Bound, plan: ListenerPlan) {
-    let counts = &shard.connections.counts;
+pub async fn accept(broker: Rc<Broker>, listener: Bound, plan: ListenerPlan) {
+    let counts = &broker.connections.counts;
     let (for_controllers, room) = (plan.for_controllers, room(plan.for_controllers));
     // As with Kafka's `ConnectionQuotas.protectedListener`, clients at their limit do not lock out brokers.
-    let is_protected = plan.name == shard.node.config.inter_broker_listener
-        && shard.node.listeners.iter().any(|it| !it.for_controllers && it.name != plan.name);
-    let mut limits = AddressLimits::new(shard.view.config()).await;
+    let is_protected = plan.name == broker.node.config.inter_broker_listener
+        && broker.node.listeners.iter().any(|it| !it.for_controllers && it.name != plan.name);
+    let mut limits = AddressLimits::new(broker.view.config()).await;
     let brokers = Rc::new(BrokerAddresses::default());
-    let mut arrivals = Arrivals::new(&shard);
+    let mut arrivals = Arrivals::new(&broker);
     while !counts.is_closed() {
         match listener.socket.accept().await {
             Ok(socket) => {
                 // At the limit of all connections, the accepted one waits here until another ends, as in Kafka.
                 // Later ones wait in the kernel. The check follows the accept, because other listeners accept
                 // connections too.
-                let limit = || match shard.view.config().settings.connections_max as usize {
+                let limit = || match broker.view.config().settings.connections_max as usize {
                     _ if is_protected => usize::MAX,
                     limit => limit,
                 };
                 let own =
-                    || shard.view.config().own_connections_max(plan.name).unwrap_or(usize::MAX);
+                    || broker.view.config().own_connections_max(plan.name).unwrap_or(usize::MAX);
                 let is_full = || {
                     counts.total() >= room
                         || counts.of(for_controllers) >= limit()
                         || counts.of_listener(plan.name) >= own()
                 };
                 while is_full() && !counts.is_closed() {
-                    shard.peer_log.line(|left_out| {
+                    broker.peer_log.line(|left_out| {
                         let limit = limit().min(room).min(own());
                         warn!(
                             listener = plan.name,
@@ -181,16 +182,17 @@ pub async fn accept(shard: Rc<Shard>, listener: Bound, plan: ListenerPlan) {
                     });
                     counts.change().await;
                 }
-                if !limits.are_of(&shard.view.config()) {
-                    limits = AddressLimits::new(shard.view.config()).await;
+                if !limits.are_of(&broker.view.config()) {
+                    limits = AddressLimits::new(broker.view.config()).await;
                 }
-                if let Some(socket) = arrivals.admit(&shard, socket, &plan).await {
-                    admit(&shard, socket, &plan, listener.logins.as_ref(), &limits, &brokers).await;
+                if let Some(socket) = arrivals.admit(&broker, socket, &plan).await {
+                    admit(&broker, socket, &plan, listener.logins.as_ref(), &limits, &brokers)
+                        .await;
                 }
             }
             Err(error) => {
-                add(&shard.metrics.accepts_failed, 1);
-                shard.peer_log.line(|left_out| {
+                add(&broker.metrics.accepts_failed, 1);
+                broker.peer_log.line(|left_out| {
                     warn!(%error, left_out, "could not accept a connection");
                 });
                 sleep(ACCEPT_RETRY).await;
@@ -229,50 +231,50 @@ fn for_followers(
 }
 
 async fn admit(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     socket: Connection,
     plan: &ListenerPlan,
     logins: Option<&Arc<Logins>>,
     limits: &AddressLimits,
     brokers: &Rc<BrokerAddresses>,
 ) {
-    let counts = &shard.connections.counts;
+    let counts = &broker.connections.counts;
     let mut client = Client::new(socket.peer(), plan.name, plan.for_controllers);
     let address = client.address.ip();
     let mut limit = limits.of(address);
     let here = counts.of_address(address, plan.for_controllers);
     // From half of the limit on, so that the lookup is done in time. A limit of 0 locks brokers out too.
     if limit > 0 && here >= limit / 2 {
-        limit += for_followers(shard, plan, brokers, address);
+        limit += for_followers(broker, plan, brokers, address);
     }
     if counts.is_closed() {
         socket.shutdown();
         return;
     }
     if here >= limit {
-        shard.peer_log.line(|left_out| {
+        broker.peer_log.line(|left_out| {
             warn!(%address, limit, left_out, "closed a connection: max.connections.per.ip is reached");
         });
         socket.shutdown();
         return;
     }
-    let Some((socket, rules)) = shard.security.tls.accept(socket, plan) else {
-        shard.peer_log.line(|left_out| {
+    let Some((socket, rules)) = broker.security.tls.accept(socket, plan) else {
+        broker.peer_log.line(|left_out| {
             warn!(%address, left_out, "closed a connection: listener {} has no certificate", plan.name);
         });
         return;
     };
     let to;
-    let shards = shard.node.shards_for(plan.for_controllers);
+    let shards = broker.node.shards_for(plan.for_controllers);
     (client.connection, to) = counts.enter(address, plan.name, plan.for_controllers, shards);
-    let room = shard.node.session_room.clone();
+    let room = broker.node.session_room.clone();
     let login = logins.map(|logins| Box::new(Login::new(Arc::clone(logins))));
     let moving = Moving::accepted(socket.detach(), rules, client, room, login);
-    let arrive = move |shard: &Rc<Shard>| spawn(connection::serve(Rc::clone(shard), moving));
-    if to == shard.index {
-        arrive(shard);
+    let arrive = move |broker: &Rc<Broker>| spawn(connection::serve(Rc::clone(broker), moving));
+    if to == broker.index {
+        arrive(broker);
     } else {
-        shard.mail.send(to, Box::new(arrive)).await;
+        broker.send(to, arrive).await;
     }
 }
 

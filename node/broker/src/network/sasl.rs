@@ -4,6 +4,7 @@
 //! frames count in the memory for logins until they are handled.
 
 use crate::api;
+use crate::broker::Broker;
 use bytes::Bytes;
 use flowstone_runtime::{now, offload, sleep, wall_clock};
 use flowstone_security::login::state::{Answer, Login, Next, Now, Refused};
@@ -73,18 +74,18 @@ struct Refusal {
 
 /// Lets the client of a connection log in. `first` is its first request, if that was read already.
 pub async fn log_in(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     socket: &Stream,
     frames: &mut Frames,
     state: &mut ConnectionState,
     first: Option<Bytes>,
 ) -> Result<(), LoginError> {
-    let logins = Rc::clone(&shard.connections.memory.logins);
+    let logins = Rc::clone(&broker.connections.memory.logins);
     let limit = login(state).logins().request_bytes_max;
     let arrival = Rc::default();
     let mut own = Frames::new(frames.take_staged(), limit, logins, Rc::clone(&arrival));
     let is_renewal = login(state).is_renewal();
-    let messages = messages(shard, socket, &mut own, &arrival, state, first);
+    let messages = messages(broker, socket, &mut own, &arrival, state, first);
     // Not a deadline: a send must not be dropped half-way.
     let (outcome, is_late) = socket.within(LOGIN_MAX, messages).await;
     let refusal = match outcome {
@@ -95,15 +96,15 @@ pub async fn log_in(
         }
     };
     if is_renewal {
-        shard.metrics.reauthenticated(state.client.listener, refusal.is_none());
+        broker.metrics.reauthenticated(state.client.listener, refusal.is_none());
     } else {
-        shard.metrics.authenticated(state.client.listener, refusal.is_none());
+        broker.metrics.authenticated(state.client.listener, refusal.is_none());
     }
     if let Some(Refusal { why, answer }) = refusal {
         // The client can tell a refusal by the delay, and can make the answer fail. So the refusal is recorded first.
         let claimed = login(state).claimed();
-        shard.security.audit.login_failed(&state.client, claimed, &why.to_string());
-        state.client.warn_of_close(&shard.peer_log, &why);
+        broker.security.audit.login_failed(&state.client, claimed, &why.to_string());
+        state.client.warn_of_close(&broker.peer_log, &why);
         sleep(login(state).logins().failure_delay).await;
         if !answer.is_empty() {
             let _ = socket.within(LOGIN_MAX, socket.send(answer)).await; // The connection is closed anyway.
@@ -114,7 +115,7 @@ pub async fn log_in(
     (state.client.principal, state.client.is_delegated) = (who.principal, who.is_delegated);
     state.client.set_claims(who.claims);
     let mechanism = login(state).mechanism().unwrap_or_default();
-    shard.security.audit.login(&state.client, mechanism);
+    broker.security.audit.login(&state.client, mechanism);
     frames.put_back(own.into_staged());
     Ok(())
 }
@@ -129,7 +130,7 @@ fn login(state: &mut ConnectionState) -> &mut Login {
 }
 
 async fn messages(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     socket: &Stream,
     frames: &mut Frames,
     arrival: &Arrival,
@@ -140,17 +141,17 @@ async fn messages(
         let is_bare = login(state).is_bare();
         let Frame { bytes: frame, arrived } = match first.take() {
             Some(bytes) => Frame { bytes, arrived: None },
-            None => next_frame(shard, socket, frames, arrival, is_bare).await?,
+            None => next_frame(broker, socket, frames, arrival, is_bare).await?,
         };
         let holds_memory = arrived.is_some();
         let (answer, refused) = if is_bare {
             // There is no form for an error.
-            match take(shard, state, frame, holds_memory).await? {
+            match take(broker, state, frame, holds_memory).await? {
                 Ok(answer) => (vec![bare(&answer.message)], None),
                 Err(refused) => (Vec::new(), Some(refused)),
             }
         } else {
-            answer(shard, state, frame, holds_memory).await?
+            answer(broker, state, frame, holds_memory).await?
         };
         drop(arrived);
         if let Some(why) = refused {
@@ -192,13 +193,14 @@ async fn next_frame(
 /// Takes a message of a mechanism. One that holds memory does not wait for an identity provider while others wait for that memory:
 /// its connection is closed, and the client tries again.
 async fn take(
-    shard: &Shard,
+    broker: &Broker,
     state: &mut ConnectionState,
     message: Bytes,
     holds_memory: bool,
 ) -> Result<Result<Answer, Refused>, LoginError> {
     let time = || Now { steady: now(), wall: wall_clock() };
-    let mut next = login(state).take(&message, &shard.view.image(), &shard.node.cluster_id, time());
+    let mut next =
+        login(state).take(&message, &broker.view.image(), &broker.node.cluster_id, time());
     loop {
         let work = match next {
             Ok(Next::Answer(answer)) => return Ok(Ok(answer)),
@@ -211,14 +213,14 @@ async fn take(
                 Ok(())
             };
             let is_in_the_way = async {
-                while !holds_memory || !shard.connections.memory.logins.is_awaited() {
+                while !holds_memory || !broker.connections.memory.logins.is_awaited() {
                     sleep(LOOK_WHILE_KEYS_COME).await;
                 }
                 Err(LoginError::KeysAreLate)
             };
             or(have_come, is_in_the_way).await?;
         }
-        let _turn = shard.security.login_turns.acquire().await;
+        let _turn = broker.security.login_turns.acquire().await;
         let step = offload(work.run).await;
         next = login(state).go_on(step, time());
     }
@@ -232,7 +234,7 @@ fn bare(message: &[u8]) -> Bytes {
 
 /// Answers a request. The second value says why the client is refused.
 async fn answer(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     state: &mut ConnectionState,
     frame: Bytes,
     holds_memory: bool,
@@ -261,7 +263,7 @@ async fn answer(
         RequestBody::SaslAuthenticate(authenticate) => {
             let response = SaslAuthenticateResponse::default();
             let (response, refused) =
-                match take(shard, state, authenticate.auth_bytes, holds_memory).await? {
+                match take(broker, state, authenticate.auth_bytes, holds_memory).await? {
                     Ok(answer) => {
                         let response = response
                             .with_error_message(None)
@@ -285,7 +287,7 @@ async fn answer(
                 _ => unreachable!("only ApiVersions is expected besides"),
             };
             let request = Request { header: request.header, body };
-            let reply = api::answer(shard, state, &Rc::default(), request).await.await;
+            let reply = api::answer(broker, state, &Rc::default(), request).await.await;
             login(state).told_versions(refused.is_none());
             match reply {
                 Reply::Parts(parts) => Ok((parts, None)),

@@ -1,6 +1,8 @@
 //! What the old and the new owner of a partition do for its move.
 
+use crate::broker::Broker;
 use crate::share::hand_over as shares;
+use crate::share::partitions::DetachedShare;
 use flowstone_partition::NotCommitted;
 use flowstone_placement::Move;
 use flowstone_replicas::partition::hand_over::DetachedPartition;
@@ -9,7 +11,6 @@ use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_shard::shard::Shard;
-use flowstone_shard::share::partitions::DetachedShare;
 use flowstone_store::Log;
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -39,18 +40,18 @@ struct Parcel {
 }
 
 /// Takes the logs out of the journal. Returns the moves that can go on, with [`give`] or [`cancel`].
-pub async fn prepare(shard: Rc<Shard>, mut moves: Vec<Move>) -> Vec<Move> {
+pub async fn prepare(broker: Rc<Broker>, mut moves: Vec<Move>) -> Vec<Move> {
     // Images and requests would wait for the commit of a slow disk. Another shard would count the silence of a follower anew.
     moves.retain(|it| {
-        shard.replicas.find(it.id).is_some_and(|it| {
+        broker.replicas.find(it.id).is_some_and(|it| {
             it.replica().may_change_shard()
                 && it.remote().is_none_or(|remote| remote.may_change_shard())
                 && !it.replica().awaits_overdue_follower(now())
-                && !has_slow_disk(&shard, &it.log)
+                && !has_slow_disk(&broker, &it.log)
         })
     });
     let until = now().after(PREPARE_MAX);
-    let prepared = shard.store.prepare_to_detach(logs(&shard, &moves), until).await;
+    let prepared = broker.store.prepare_to_detach(logs(&broker, &moves), until).await;
     moves.retain(|it| prepared.contains(&it.id));
     moves
 }
@@ -61,15 +62,15 @@ pub fn cancel(shard: &Shard, moves: &[Move]) {
 }
 
 /// Gives held partitions to their new owners. Returns the moves that have happened.
-pub async fn give(shard: Rc<Shard>, mut left: Vec<Move>) -> Vec<Move> {
+pub async fn give(broker: Rc<Broker>, mut left: Vec<Move>) -> Vec<Move> {
     let until = now().after(SHARES_WAIT_MAX);
-    let mut of_groups = shares::detach(&shard, left.iter().map(|it| it.id).collect(), until).await;
-    shard.store.pause_to_detach(logs(&shard, &left), now().after(COMMIT_WAIT_MAX)).await;
+    let mut of_groups = shares::detach(&broker, left.iter().map(|it| it.id).collect(), until).await;
+    broker.store.pause_to_detach(logs(&broker, &left), now().after(COMMIT_WAIT_MAX)).await;
     let (mut parcels, mut moved) = (BTreeMap::<usize, Parcel>::new(), Vec::new());
     let until = now().after(TASKS_WAIT_MAX);
     loop {
         left.retain(|it| {
-            let detached = shard.replicas.detach(it.id, |ack| await_outcome(&shard, ack));
+            let detached = broker.replicas.detach(it.id, |ack| await_outcome(&broker, ack));
             let Some(partition) = detached else { return true };
             let parcel = parcels.entry(it.to).or_default();
             parcel.partitions.push(partition);
@@ -82,15 +83,15 @@ pub async fn give(shard: Rc<Shard>, mut left: Vec<Move>) -> Vec<Move> {
         }
         sleep(LOOK).await;
     }
-    cancel(&shard, &left);
-    shares::attach(&shard, of_groups);
-    let (from, mut answers) = (shard.index, Vec::new());
+    cancel(&broker, &left);
+    shares::attach(&broker, of_groups);
+    let (from, mut answers) = (broker.index, Vec::new());
     for (to, parcel) in parcels {
-        let arrive = move |owner: &Rc<Shard>| {
+        let arrive = move |owner: &Rc<Broker>| {
             take(owner, from, parcel);
             ready(())
         };
-        answers.push(shard.post(to, arrive).await);
+        answers.push(broker.post(to, arrive).await);
     }
     for answer in answers {
         answer.get().await;
@@ -98,13 +99,13 @@ pub async fn give(shard: Rc<Shard>, mut left: Vec<Move>) -> Vec<Move> {
     moved
 }
 
-fn take(shard: &Rc<Shard>, from: usize, parcel: Parcel) {
-    add(&shard.metrics.partitions_moved, parcel.partitions.len() as u64);
+fn take(broker: &Rc<Broker>, from: usize, parcel: Parcel) {
+    add(&broker.metrics.partitions_moved, parcel.partitions.len() as u64);
     for partition in parcel.partitions {
-        let ack = |key| send_outcome(shard, from, key);
-        shard.replicas.attach(shard.node.id, &shard.store, partition, ack);
+        let ack = |key| send_outcome(broker, from, key);
+        broker.replicas.attach(broker.node.id, &broker.store, partition, ack);
     }
-    shares::attach(shard, parcel.shares);
+    shares::attach(broker, parcel.shares);
 }
 
 fn has_slow_disk(shard: &Shard, log: &Log) -> bool {

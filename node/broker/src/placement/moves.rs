@@ -8,6 +8,7 @@
 //! Invariant: no image is published from step 2 to step 4, so a partition misses none.
 
 use super::hand_over;
+use crate::broker::Broker;
 use flowstone_base::life::Stage;
 use flowstone_base::owners::Table;
 use flowstone_placement::{Move, home_of};
@@ -25,52 +26,52 @@ const PREPARED_MAX: usize = 512;
 const HELD_MAX: usize = 128;
 
 /// Tries these moves. Returns those that have happened.
-pub async fn perform(shard: &Rc<Shard>, wanted: &[Move]) -> Vec<Move> {
+pub async fn perform(broker: &Rc<Broker>, wanted: &[Move]) -> Vec<Move> {
     let mut moved = Vec::new();
     for some in wanted.chunks(PREPARED_MAX) {
-        for prepared in on_old_owners(shard, some, hand_over::prepare).await.chunks(HELD_MAX) {
-            moved.extend(switch(shard, prepared).await);
+        for prepared in on_old_owners(broker, some, hand_over::prepare).await.chunks(HELD_MAX) {
+            moved.extend(switch(broker, prepared).await);
         }
     }
     moved
 }
 
-async fn switch(shard: &Rc<Shard>, moves: &[Move]) -> Vec<Move> {
-    let _turn = shard.cluster.quorum.turn.acquire().await;
-    let mut table = lasting_owners(shard);
+async fn switch(broker: &Rc<Broker>, moves: &[Move]) -> Vec<Move> {
+    let _paused = broker.quorum().pause_images().await;
+    let mut table = lasting_owners(broker);
     let (ids, began): (BTreeSet<_>, _) = (moves.iter().map(|it| it.id).collect(), now());
-    let hold = move |shard: Rc<Shard>| {
-        shard.owners.hold(ids.clone());
+    let hold = move |broker: Rc<Broker>| {
+        broker.owners.hold(ids.clone());
         // Work that waits for room in a mailbox would reach the old owner too late.
         ready(
-            !shard.mail.is_waiting()
-                && !shard.owners.is_pinned()
-                && shard.life.stage() < Stage::Stopping,
+            !broker.mail.is_waiting()
+                && !broker.owners.is_pinned()
+                && broker.life.stage() < Stage::Stopping,
         )
     };
-    let moved = if shard.on_all(hold).await.contains(&false) {
-        let cancel = |owner: Rc<Shard>, moves: Vec<Move>| {
+    let moved = if broker.on_all(hold).await.contains(&false) {
+        let cancel = |owner: Rc<Broker>, moves: Vec<Move>| {
             hand_over::cancel(&owner, &moves);
             ready(Vec::new())
         };
-        on_old_owners(shard, moves, cancel).await
+        on_old_owners(broker, moves, cancel).await
     } else {
-        on_old_owners(shard, moves, hand_over::give).await
+        on_old_owners(broker, moves, hand_over::give).await
     };
     for &Move { id, to, .. } in &moved {
-        if to == home_of(id, &shard.node.data_shards) {
+        if to == home_of(id, &broker.node.data_shards) {
             table.remove(&id);
         } else {
             table.insert(id, to);
         }
     }
     let table = Arc::new(table);
-    let release = move |shard: Rc<Shard>| {
-        shard.owners.release(Arc::clone(&table));
-        shard.replicas.outdate();
+    let release = move |broker: Rc<Broker>| {
+        broker.owners.release(Arc::clone(&table));
+        broker.replicas.outdate();
         ready(())
     };
-    shard.on_all(release).await;
+    broker.on_all(release).await;
     debug!(moved = moved.len(), of = moves.len(), pause = ?now().since(began), "moved partitions to other shards");
     moved
 }
@@ -87,9 +88,9 @@ fn lasting_owners(shard: &Shard) -> Table {
 
 /// Runs a step on all shards that give partitions away, at the same time. Returns the moves for which it has succeeded.
 async fn on_old_owners<F: Future<Output = Vec<Move>> + 'static>(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     moves: &[Move],
-    step: impl Fn(Rc<Shard>, Vec<Move>) -> F + Copy + Send + 'static,
+    step: impl Fn(Rc<Broker>, Vec<Move>) -> F + Copy + Send + 'static,
 ) -> Vec<Move> {
     let mut by_owner: BTreeMap<usize, Vec<Move>> = BTreeMap::new();
     for it in moves {
@@ -97,7 +98,7 @@ async fn on_old_owners<F: Future<Output = Vec<Move>> + 'static>(
     }
     let mut answers = Vec::new();
     for (owner, moves) in by_owner {
-        answers.push(shard.post(owner, move |it: &Rc<Shard>| step(Rc::clone(it), moves)).await);
+        answers.push(broker.post(owner, move |it: &Rc<Broker>| step(Rc::clone(it), moves)).await);
     }
     let mut done = Vec::new();
     for answer in answers {

@@ -1,6 +1,7 @@
 //! The task that places partitions. It runs on the shard that publishes the images.
 
 use super::moves;
+use crate::broker::Broker;
 use flowstone_base::life::Stage;
 use flowstone_config::ShardPlacement;
 use flowstone_placement::{Move, PartitionLoad, Planner, ShardLoad, Shards};
@@ -21,26 +22,26 @@ const RANDOM_PAUSE_MS_MAX: u64 = 400;
 const PLANNED_HERE_MAX: usize = 2000;
 
 /// Starts the task, if partitions can move. The shards run on so many CPUs.
-pub fn start(shard: &Rc<Shard>, cpus: usize) {
-    let node = &shard.node;
+pub fn start(broker: &Rc<Broker>, cpus: usize) {
+    let node = &broker.node;
     if !node.config.roles.broker || node.data_shards.len() == 1 {
         return;
     }
     let offset = node.id.0.unsigned_abs() as usize;
     let shards = Shards { all: node.data_shards.clone(), cpus, offset };
     match node.config.settings.shard_placement {
-        ShardPlacement::Load => spawn(follow_load(Rc::clone(shard), shards)),
-        ShardPlacement::Random => spawn(move_at_random(Rc::clone(shard))),
+        ShardPlacement::Load => spawn(follow_load(Rc::clone(broker), shards)),
+        ShardPlacement::Random => spawn(move_at_random(Rc::clone(broker))),
         ShardPlacement::Fixed => {}
     }
 }
 
-async fn follow_load(shard: Rc<Shard>, shards: Shards) {
-    let mut busy: Vec<Duration> = collect(&shard).await.iter().map(|load| load.busy).collect();
+async fn follow_load(broker: Rc<Broker>, shards: Shards) {
+    let mut busy: Vec<Duration> = collect(&broker).await.iter().map(|load| load.busy).collect();
     let (mut told, mut planner) = (shards.all.len(), Planner::new(shards, now()));
-    while shard.life.stage() < Stage::Stopping {
+    while broker.life.stage() < Stage::Stopping {
         sleep(LOOK).await;
-        let mut loads = collect(&shard).await;
+        let mut loads = collect(&broker).await;
         for (load, before) in loads.iter_mut().zip(&mut busy) {
             load.busy = load.busy.saturating_sub(std::mem::replace(before, load.busy));
         }
@@ -48,7 +49,7 @@ async fn follow_load(shard: Rc<Shard>, shards: Shards) {
         let plan = move || (planner.plan(&loads, at), planner);
         let wanted;
         (wanted, planner) = if is_large { offload(plan).await } else { plan() };
-        let moved = moves::perform(&shard, &wanted).await;
+        let moved = moves::perform(&broker, &wanted).await;
         planner.moved(&moved);
         if !moved.is_empty() && planner.width() != told {
             told = planner.width();
@@ -63,18 +64,18 @@ async fn follow_load(shard: Rc<Shard>, shards: Shards) {
     }
 }
 
-async fn move_at_random(shard: Rc<Shard>) {
-    let shards = &shard.node.data_shards;
-    while shard.life.stage() < Stage::Stopping {
+async fn move_at_random(broker: Rc<Broker>) {
+    let shards = &broker.node.data_shards;
+    while broker.life.stage() < Stage::Stopping {
         sleep(Duration::from_millis(random_u64() % RANDOM_PAUSE_MS_MAX)).await;
         let mut wanted = Vec::new();
-        for (from, load) in collect(&shard).await.into_iter().enumerate() {
+        for (from, load) in collect(&broker).await.into_iter().enumerate() {
             for PartitionLoad { id, .. } in load.partitions {
                 let to = shards.start + random_u64() as usize % shards.len();
                 wanted.extend((to != from).then_some(Move { id, from, to }));
             }
         }
-        moves::perform(&shard, &wanted).await;
+        moves::perform(&broker, &wanted).await;
     }
 }
 

@@ -2,7 +2,11 @@
 //!
 //! Records wait as ranges of offsets. They count as in flight, so a slow dead-letter topic slows its group down.
 
+use super::dead_letter_writes::WRITING_BYTES_MAX;
+use super::partitions::Led;
 use super::read;
+use super::settings::GroupSettings;
+use crate::broker::Broker;
 use crate::cluster::auto_create;
 use crate::cluster::own_produce::produce;
 use bytes::Bytes;
@@ -12,9 +16,6 @@ use flowstone_batch::{batches, window_bytes};
 use flowstone_metadata::ConfigResource;
 use flowstone_runtime::{local, now, offload, sleep, spawn, wall_clock};
 use flowstone_shard::shard::Shard;
-use flowstone_shard::share::dead_letters::WRITING_BYTES_MAX;
-use flowstone_shard::share::partitions::Led;
-use flowstone_shard::share::settings::GroupSettings;
 use flowstone_share::{
     DEAD_LETTER_BATCH_BYTES, DeadLetterBatch, DeadLetterRetries, DeadLetterSource,
     DeadLetterTopicRules, DeadLetters, Key, Text,
@@ -46,7 +47,7 @@ struct Settled {
 }
 
 /// Runs until the share partition ends.
-pub async fn run(shard: &Rc<Shard>, led: &Rc<Led>) -> Result<Infallible, Refusal> {
+pub async fn run(broker: &Rc<Broker>, led: &Rc<Led>) -> Result<Infallible, Refusal> {
     loop {
         let limits = led.delivery.get().limits;
         let found = led.with(|core| (core.dead_letters(&limits), core.version()))?;
@@ -58,15 +59,15 @@ pub async fn run(shard: &Rc<Shard>, led: &Rc<Led>) -> Result<Infallible, Refusal
         // Until then, another leader may deliver these records again.
         led.until_stored(version).await?;
         // In a task of its own, so that no request is abandoned on a connection that other share partitions use.
-        let (shard, led, (sender, ended)) = (Rc::clone(shard), Rc::clone(led), local::oneshot());
-        spawn(async move { drop(sender.send(write_all(&shard, &led, waiting).await)) });
+        let (broker, led, (sender, ended)) = (Rc::clone(broker), Rc::clone(led), local::oneshot());
+        spawn(async move { drop(sender.send(write_all(&broker, &led, waiting).await)) });
         ended.await.expect("a task runs to its end")?;
     }
 }
 
 /// Archives all records of `waiting`, unless the share partition ends.
 async fn write_all(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     led: &Led,
     mut waiting: Vec<DeadLetters>,
 ) -> Result<(), Refusal> {
@@ -74,7 +75,7 @@ async fn write_all(
     while let Some(first_offset) = waiting.first().map(|it| it.offsets.start) {
         led.with(|_| ())?;
         led.check_leader()?;
-        let Settled { end, result } = match write_batch(shard, led, &waiting, &retries).await {
+        let Settled { end, result } = match write_batch(broker, led, &waiting, &retries).await {
             Ok(settled) => settled,
             Err(why) => {
                 if let Some(pause) = retries.failed(now()) {
@@ -90,7 +91,7 @@ async fn write_all(
         let records =
             led.with(|core| core.archive_dead_letters(&mut waiting, end))?.unwrap_or(0) as u64;
         led.changed.notify_all();
-        let writes = &shard.shares.dead_letters;
+        let writes = &broker.shares().dead_letters;
         let Err(why) = result else {
             writes.count(group, |counts| counts.written += records);
             continue;
@@ -118,28 +119,28 @@ async fn write_all(
 
 /// One attempt to write the first dead letters of `waiting`. An error may pass.
 async fn write_batch(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     led: &Led,
     waiting: &[DeadLetters],
     retries: &DeadLetterRetries,
 ) -> Result<Settled, Refusal> {
-    let to = match destination(shard, &led.key).await {
+    let to = match destination(broker, &led.key).await {
         Err(why) if is_lasting(&why) => return Ok(Settled { end: i64::MAX, result: Err(why) }),
         found => found?,
     };
-    let writes = &shard.shares.dead_letters;
+    let writes = &broker.shares().dead_letters;
     let mut memory = writes.memory.take((to.bytes_max as u64).min(WRITING_BYTES_MAX / 2)).await;
     let DeadLetterBatch { bytes, end, not_copied } =
-        build(shard, led, waiting, &to, retries).await?;
+        build(broker, led, waiting, &to, retries).await?;
     memory.set(bytes.len() as u64);
     led.check_leader()?;
     writes.count(&led.key.group, |counts| counts.requests += 1);
-    match produce(shard, &shard.cluster.to_dead_letter_topics, (&to.topic, to.id), bytes).await {
+    match produce(broker, &writes.links, (&to.topic, to.id), bytes).await {
         Err(why) if is_lasting(&why) => return Ok(Settled { end, result: Err(why) }),
         produced => produced?,
     }
     if to.copies_records && not_copied > 0 {
-        shard.peer_log.line(|left_out| {
+        broker.peer_log.line(|left_out| {
             warn!(
                 group = ?kept(&led.key.group),
                 topic = to.topic,
@@ -166,8 +167,8 @@ fn is_lasting(why: &Refusal) -> bool {
 }
 
 /// Checks the dead-letter topic of a group, and creates it if that is allowed.
-async fn destination(shard: &Rc<Shard>, key: &Key) -> Result<Destination, Refusal> {
-    let (config, image) = (shard.view.config(), shard.view.image());
+async fn destination(broker: &Rc<Broker>, key: &Key) -> Result<Destination, Refusal> {
+    let (config, image) = (broker.view.config(), broker.view.image());
     let group = GroupSettings::of(&config, &image, &key.group);
     let name = group.dead_letter_topic();
     let topic = image.topics.named(name);
@@ -182,7 +183,7 @@ async fn destination(shard: &Rc<Shard>, key: &Key) -> Result<Destination, Refusa
     })?;
     let Some(topic) = topic.filter(|topic| topic.partition_count() > 0) else {
         auto_create::ensure(
-            shard,
+            broker,
             name,
             &[(ENABLED_KEY, "true"), ("message.timestamp.type", "CreateTime")],
         )
@@ -190,7 +191,7 @@ async fn destination(shard: &Rc<Shard>, key: &Key) -> Result<Destination, Refusa
         // The next attempt checks the topic, which someone else may have created first.
         return Err(ErrorCode::UnknownTopicOrPartition.into());
     };
-    let limits = shard.view.settings(topic.id)?.rules(true);
+    let limits = broker.view.settings(topic.id)?.rules(true);
     Ok(Destination {
         topic: name.to_owned(),
         id: PartitionId {

@@ -5,6 +5,8 @@
 
 use super::leader::enter;
 use super::read::{self, Budget, READ_BYTES_MAX, Records};
+use super::settings::Delivery;
+use crate::broker::Broker;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::fetch::memory::{Allowance, memory_for};
@@ -12,7 +14,6 @@ use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, sleep, yield_now};
 use flowstone_shard::shard::Shard;
-use flowstone_shard::share::settings::Delivery;
 use flowstone_share::{Key, Text};
 use flowstone_types::{Instant, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
@@ -56,23 +57,23 @@ struct Round {
 /// Acquires records of `partitions`, in their order as far as the shards allow. The returned memory must live as long as the
 /// records.
 pub async fn acquire(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     fetch: &Fetch,
     partitions: &[PartitionId],
     connection: &FetchWait,
 ) -> (Found, Held) {
     let (mut by_owner, mut routed_in) = (Vec::new(), None);
     let (holder, woken) = (fetch.budget.ask.holder, Rc::new(Notify::new()));
-    shard.shares.waiting.borrow_mut().insert(holder, Rc::clone(&woken));
-    let budgets = shard.connections.memory.for_responses(false);
+    broker.shares().waiting.borrow_mut().insert(holder, Rc::clone(&woken));
+    let budgets = broker.connections.memory.for_responses(false);
     let (mut memory, mut has_enough) = (budgets.response(), fetch.min_bytes <= 1);
     let found = loop {
         let next_wake = woken.notified();
         if connection.is_over() {
             break Vec::new();
         }
-        if routed_in != Some(shard.owners.generation()) {
-            (by_owner, routed_in) = (route(shard, partitions), Some(shard.owners.generation()));
+        if routed_in != Some(broker.owners.generation()) {
+            (by_owner, routed_in) = (route(broker, partitions), Some(broker.owners.generation()));
         }
         let is_last = now() >= fetch.until;
         let surveyed = (!has_enough && !is_last).then_some(0);
@@ -85,12 +86,12 @@ pub async fn acquire(
                 break;
             }
             let most = memory_for(round.budget.bytes.min(READ_BYTES_MAX * ids.len()));
-            let (allowed, home) = (memory.allow(most), shard.index);
+            let (allowed, home) = (memory.allow(most), broker.index);
             let (fetch, ids) = (fetch.clone(), ids.clone());
             let visit =
-                move |owner: &Rc<Shard>| visit(Rc::clone(owner), fetch, ids, home, round, allowed);
+                move |owner: &Rc<Broker>| visit(Rc::clone(owner), fetch, ids, home, round, allowed);
             let rest;
-            (round, rest) = shard.call(*owner, visit).await;
+            (round, rest) = broker.call(*owner, visit).await;
             memory.give_back(rest);
             served += usize::from(round.budget.lack.is_none());
         }
@@ -118,7 +119,7 @@ pub async fn acquire(
             _ => _ = deadline(fetch.until, or(next_wake, connection.over())).await,
         }
     };
-    shard.shares.waiting.borrow_mut().remove(&holder);
+    broker.shares().waiting.borrow_mut().remove(&holder);
     (found, memory.held)
 }
 
@@ -145,7 +146,7 @@ impl Round {
 
 /// Goes on with a round, on the shard that owns `ids`. Also returns the memory that is left.
 async fn visit(
-    shard: Rc<Shard>,
+    broker: Rc<Broker>,
     fetch: Fetch,
     ids: Vec<PartitionId>,
     home: usize,
@@ -158,13 +159,13 @@ async fn visit(
         if round.is_full() {
             break;
         }
-        if !shard.owners.is_here(id) {
+        if !broker.owners.is_here(id) {
             round.has_missed = true;
             continue;
         }
         key.partition = id;
         let result = async {
-            let led = enter(&shard, &key, holder, fetch.delivery)?;
+            let led = enter(&broker, &key, holder, fetch.delivery)?;
             let records = if let Some(bytes) = &mut round.surveyed {
                 let next = led.next_offset()?;
                 let has = next.map_or(0, |next| led.partition.log.bytes_from(Offset(next)).max(1));

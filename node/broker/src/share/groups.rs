@@ -1,6 +1,8 @@
 //! Asks the coordinator of a share group, and has the share coordinators initialize or delete the state of its partitions.
 
 use super::state_calls::ask_all;
+use super::state_messages::Outcome;
+use crate::broker::Broker;
 use crate::coordinator::group_calls::ask_group_as;
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
@@ -9,8 +11,6 @@ use flowstone_coordinators::{
     wire_code,
 };
 use flowstone_metadata::features::SHARE_VERSION;
-use flowstone_shard::shard::Shard;
-use flowstone_shard::share::state_messages::Outcome;
 use flowstone_share::Operation;
 use flowstone_state_memory::Sender;
 use flowstone_types::{PartitionId, Uuid};
@@ -31,22 +31,22 @@ pub fn check_enabled(view: &ClusterView) -> Result<(), Refusal> {
 
 /// Asks the coordinator of `group`.
 pub async fn ask(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     group: &Text,
     operation: ShareOperation,
 ) -> Result<ShareAnswer, Refusal> {
-    ask_as(shard, Sender::BROKER, group, operation).await
+    ask_as(broker, Sender::BROKER, group, operation).await
 }
 
 /// The same for an operation that may enlarge the group. The memory counts for `sender`.
 pub async fn ask_as(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     sender: Sender,
     group: &Text,
     operation: ShareOperation,
 ) -> Result<ShareAnswer, Refusal> {
     let request = Request::Share(Box::new(ShareRequest { group: Text::clone(group), operation }));
-    let Answer::Share(result) = ask_group_as(shard, sender, group, request).await else {
+    let Answer::Share(result) = ask_group_as(broker, sender, group, request).await else {
         unreachable!("the answer of a share group")
     };
     result.map_err(|Failure { error, message }| {
@@ -57,11 +57,11 @@ pub async fn ask_as(
 
 /// The same for an operation whose answer is a list of partitions.
 pub async fn ask_for_partitions(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     group: &Text,
     operation: ShareOperation,
 ) -> Result<Vec<PartitionId>, Refusal> {
-    let ShareAnswer::Partitions(partitions) = ask(shard, group, operation).await? else {
+    let ShareAnswer::Partitions(partitions) = ask(broker, group, operation).await? else {
         unreachable!("a list of partitions")
     };
     Ok(partitions)
@@ -69,33 +69,33 @@ pub async fn ask_for_partitions(
 
 /// Initializes the state of partitions, and tells their group.
 pub async fn initialize(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     group: &Text,
     initialize: Initialize,
 ) -> Result<BTreeMap<PartitionId, Outcome>, Refusal> {
     let (state_epoch, operations) = (initialize.state_epoch, initialize.start_offsets.iter());
     let operations = operations
         .map(|&(id, start_offset)| (id, Operation::Initialize { state_epoch, start_offset }));
-    let outcomes: BTreeMap<_, _> = ask_all(shard, group, operations).await.into_iter().collect();
+    let outcomes: BTreeMap<_, _> = ask_all(broker, group, operations).await.into_iter().collect();
     if let Some(why) = outcomes.values().find_map(|outcome| outcome.as_ref().err()) {
-        shard.peer_log.line(|left_out| {
+        broker.peer_log.line(|left_out| {
             warn!(group = ?flowstone_audit::kept(group), left_out, "cannot initialize a partition of a share group: {why}");
         });
     }
-    ask(shard, group, initialize.end(|id| outcomes[&id].is_ok())).await?;
+    ask(broker, group, initialize.end(|id| outcomes[&id].is_ok())).await?;
     Ok(outcomes)
 }
 
 /// Deletes the state of these topics, or of all, and tells their group. Returns the result of each topic that had state.
 pub async fn delete(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     group: &Text,
     only: Option<BTreeSet<Uuid>>,
 ) -> Result<BTreeMap<Uuid, Result<(), Refusal>>, Refusal> {
-    let partitions = ask_for_partitions(shard, group, ShareOperation::BeginDelete(only)).await?;
+    let partitions = ask_for_partitions(broker, group, ShareOperation::BeginDelete(only)).await?;
     let operations = partitions.into_iter().map(|id| (id, Operation::Delete));
     let mut results = BTreeMap::new();
-    for (id, outcome) in ask_all(shard, group, operations).await {
+    for (id, outcome) in ask_all(broker, group, operations).await {
         let of_topic = results.entry(id.topic).or_insert(Ok(()));
         if let Err(why) = outcome {
             *of_topic = Err(why);
@@ -103,7 +103,7 @@ pub async fn delete(
     }
     if !results.is_empty() {
         let deleted = results.iter().filter(|(_, result)| result.is_ok()).map(|(id, _)| *id);
-        ask(shard, group, ShareOperation::EndDelete(deleted.collect())).await?;
+        ask(broker, group, ShareOperation::EndDelete(deleted.collect())).await?;
     }
     Ok(results)
 }

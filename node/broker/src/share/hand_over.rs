@@ -1,9 +1,9 @@
 //! Share partitions follow their partition to another shard, with their locks and their sessions.
 
 use super::leader;
+use super::partitions::{DetachedShare, Led};
+use crate::broker::Broker;
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_shard::shard::Shard;
-use flowstone_shard::share::partitions::{DetachedShare, Led};
 use flowstone_share::Key;
 use flowstone_types::{Instant, PartitionId};
 use std::collections::BTreeSet;
@@ -16,17 +16,17 @@ const LOOK: Duration = Duration::from_millis(1);
 /// Takes out the share partitions of held partitions, as far as their changes are stored by `until`. One that remains keeps its
 /// partition on this shard.
 pub async fn detach(
-    shard: &Shard,
+    broker: &Broker,
     ids: BTreeSet<PartitionId>,
     until: Instant,
 ) -> Vec<DetachedShare> {
-    let all = &shard.shares.led;
+    let all = &broker.shares().led;
     let mut left: Vec<Key> =
         all.borrow().keys().filter(|key| ids.contains(&key.partition)).cloned().collect();
     let mut detached = Vec::new();
     loop {
         left.retain(|key| {
-            let Ok(Some(led)) = leader::find(shard, key) else { return false };
+            let Ok(Some(led)) = leader::find(broker, key) else { return false };
             let Some(share) = led.detach() else { return true };
             all.borrow_mut().remove(key);
             detached.push(share);
@@ -40,11 +40,11 @@ pub async fn detach(
 }
 
 /// Has share partitions go on here, where their partitions are.
-pub fn attach(shard: &Rc<Shard>, shares: Vec<DetachedShare>) {
+pub fn attach(broker: &Rc<Broker>, shares: Vec<DetachedShare>) {
     for share in shares {
-        let partition = shard.replicas.find(share.key.partition);
+        let partition = broker.replicas.find(share.key.partition);
         let led = Rc::new(Led::attach(share, partition.expect("no image closes a held partition")));
-        shard.shares.led.borrow_mut().insert(led.key.clone(), Rc::clone(&led));
-        spawn(leader::run(Rc::clone(shard), led));
+        broker.shares().led.borrow_mut().insert(led.key.clone(), Rc::clone(&led));
+        spawn(leader::run(Rc::clone(broker), led));
     }
 }

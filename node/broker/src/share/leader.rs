@@ -1,7 +1,10 @@
 //! The task of a share partition: loads its state, stores its changes, expires its locks, and wakes its fetches.
 
 use super::dead_letters;
+use super::partitions::{InUse, Led, SHARE_PARTITIONS_MAX};
+use super::settings::{Delivery, GroupSettings, Reset};
 use super::state_calls::{self, may_pass};
+use crate::broker::Broker;
 use crate::cluster::quorum_task::wait_for_metadata;
 use flowstone_base::life::Stage;
 use flowstone_base::refusal::Refusal;
@@ -10,9 +13,6 @@ use flowstone_replicas::fetch::tiered::{ConsumerId, offset_for_timestamp};
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::Wake;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
-use flowstone_shard::shard::Shard;
-use flowstone_shard::share::partitions::{InUse, Led, SHARE_PARTITIONS_MAX};
-use flowstone_shard::share::settings::{Delivery, GroupSettings, Reset};
 use flowstone_share::{Exhausted, Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
 use flowstone_types::{Instant, Offset, Timestamp};
 use flowstone_wire::ErrorCode;
@@ -30,46 +30,46 @@ const RESET_PAUSE: Duration = Duration::from_millis(50);
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The share partition with this key, if this shard leads the partition and has it.
-pub fn find(shard: &Shard, key: &Key) -> Result<Option<Rc<Led>>, Refusal> {
-    let partition = shard.replicas.get(key.partition)?;
+pub fn find(broker: &Broker, key: &Key) -> Result<Option<Rc<Led>>, Refusal> {
+    let partition = broker.replicas.get(key.partition)?;
     partition.check_epoch(None, true)?;
-    let led = shard.shares.led.borrow().get(key).cloned();
+    let led = broker.shares().led.borrow().get(key).cloned();
     Ok(led.filter(|led| Rc::ptr_eq(&led.partition, &partition) && led.check_leader().is_ok()))
 }
 
 /// The same, for a session that fetches it. A missing one begins to load.
 pub fn enter(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     key: &Key,
     holder: Holder,
     delivery: Delivery,
 ) -> Result<InUse, Refusal> {
-    if let Some(led) = find(shard, key)? {
+    if let Some(led) = find(broker, key)? {
         led.delivery.set(delivery);
         led.enter(holder);
         return Ok(InUse::new(led));
     }
-    if shard.shares.led.borrow().len() >= SHARE_PARTITIONS_MAX {
+    if broker.shares().led.borrow().len() >= SHARE_PARTITIONS_MAX {
         let message =
             format!("This shard has reached its limit of {SHARE_PARTITIONS_MAX} share partitions.");
         return Err(Refusal::new(ErrorCode::UnknownServerError, message));
     }
-    let led = Rc::new(Led::new(key.clone(), shard.replicas.get(key.partition)?, delivery));
-    if let Some(outdated) = shard.shares.led.borrow_mut().insert(key.clone(), Rc::clone(&led)) {
+    let led = Rc::new(Led::new(key.clone(), broker.replicas.get(key.partition)?, delivery));
+    if let Some(outdated) = broker.shares().led.borrow_mut().insert(key.clone(), Rc::clone(&led)) {
         outdated.changed.notify_all();
     }
     led.enter(holder);
-    spawn(run(Rc::clone(shard), Rc::clone(&led)));
+    spawn(run(Rc::clone(broker), Rc::clone(&led)));
     Ok(InUse::new(led))
 }
 
 /// The task of a share partition.
-pub async fn run(shard: Rc<Shard>, led: Rc<Led>) {
-    match load(&shard, &led).await {
+pub async fn run(broker: Rc<Broker>, led: Rc<Led>) {
+    match load(&broker, &led).await {
         Ok(state_epoch) => {
             let Err(why) = or(
-                watch(&shard, &led),
-                or(store(&shard, &led, state_epoch), dead_letters::run(&shard, &led)),
+                watch(&broker, &led),
+                or(store(&broker, &led, state_epoch), dead_letters::run(&broker, &led)),
             )
             .await;
             led.end(why);
@@ -82,15 +82,15 @@ pub async fn run(shard: Rc<Shard>, led: Rc<Led>) {
             }
         }
     }
-    wake_fetches(&shard, &led);
-    let mut all = shard.shares.led.borrow_mut();
+    wake_fetches(&broker, &led);
+    let mut all = broker.shares().led.borrow_mut();
     if all.get(&led.key).is_some_and(|current| Rc::ptr_eq(current, &led)) {
         all.remove(&led.key);
     }
 }
 
 /// Reads the state. Returns its epoch.
-async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
+async fn load(broker: &Rc<Broker>, led: &Led) -> Result<i32, Refusal> {
     if let Some(epoch) = led.state_epoch.get() {
         return Ok(epoch); // It comes from another shard.
     }
@@ -99,12 +99,12 @@ async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
         if led.users.borrow().is_empty() {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
-        if let Some(stored) = ask(shard, led, &read).await? {
+        if let Some(stored) = ask(broker, led, &read).await? {
             break stored;
         }
     };
     led.serve(match stored.start_offset {
-        NO_OFFSET => SharePartition::begin(first_offset(shard, led).await?.0),
+        NO_OFFSET => SharePartition::begin(first_offset(broker, led).await?.0),
         start => SharePartition::load(start, &stored.batches),
     });
     led.state_epoch.set(Some(stored.state_epoch));
@@ -112,7 +112,7 @@ async fn load(shard: &Rc<Shard>, led: &Led) -> Result<i32, Refusal> {
 }
 
 /// The offset that `share.auto.offset.reset` stands for.
-async fn first_offset(shard: &Rc<Shard>, led: &Led) -> Result<Offset, Refusal> {
+async fn first_offset(broker: &Rc<Broker>, led: &Led) -> Result<Offset, Refusal> {
     let log = &led.partition.log;
     let end = loop {
         led.check_leader()?;
@@ -123,10 +123,10 @@ async fn first_offset(shard: &Rc<Shard>, led: &Led) -> Result<Offset, Refusal> {
     };
     let began = wall_clock();
     let reset =
-        || GroupSettings::of(&shard.view.config(), &shard.view.image(), &led.key.group).reset();
+        || GroupSettings::of(&broker.view.config(), &broker.view.image(), &led.key.group).reset();
     // An application may have set the config just before it subscribed. Skipped records are never delivered.
     if end > log.log_start() && !matches!(reset(), Reset::Earliest) {
-        confirm_group_configs(shard, &led.key).await;
+        confirm_group_configs(broker, &led.key).await;
         led.check_leader()?;
     }
     Ok(match reset() {
@@ -143,9 +143,9 @@ async fn first_offset(shard: &Rc<Shard>, led: &Led) -> Result<Offset, Refusal> {
 }
 
 /// Waits for changes of the group's configs that this broker has not seen yet.
-async fn confirm_group_configs(shard: &Rc<Shard>, key: &Key) {
-    if !wait_for_metadata(shard, now().after(METADATA_WAIT_MAX)).await {
-        shard.peer_log.line(|left_out| {
+async fn confirm_group_configs(broker: &Rc<Broker>, key: &Key) {
+    if !wait_for_metadata(broker, now().after(METADATA_WAIT_MAX)).await {
+        broker.peer_log.line(|left_out| {
             warn!(
                 group = ?flowstone_audit::kept(&key.group),
                 left_out,
@@ -158,20 +158,20 @@ async fn confirm_group_configs(shard: &Rc<Shard>, key: &Key) {
 
 /// Asks the share coordinator. `None` if it is not available now. An error is one for consumers.
 async fn ask(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     led: &Led,
     operation: &Operation,
 ) -> Result<Option<Stored>, Refusal> {
     led.check_leader()?;
-    let why = match state_calls::ask(shard, &led.key, operation).await {
+    let why = match state_calls::ask(broker, &led.key, operation).await {
         Ok(stored) => return Ok(Some(stored)),
         Err(why) => why,
     };
     let is_fenced = matches!(why.code, ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch);
-    if is_fenced || shard.life.stage() >= Stage::Stopping {
+    if is_fenced || broker.life.stage() >= Stage::Stopping {
         return Err(ErrorCode::NotLeaderOrFollower.into());
     }
-    shard.peer_log.line(|left_out| {
+    broker.peer_log.line(|left_out| {
         warn!(
             group = ?flowstone_audit::kept(&led.key.group),
             topic = &*led.partition.topic,
@@ -189,7 +189,7 @@ async fn ask(
 }
 
 /// Sends all changes to the share coordinator, one update at a time.
-async fn store(shard: &Rc<Shard>, led: &Led, state_epoch: i32) -> Result<Infallible, Refusal> {
+async fn store(broker: &Rc<Broker>, led: &Led, state_epoch: i32) -> Result<Infallible, Refusal> {
     loop {
         let changed = led.changed.notified();
         let Some((version, update)) = led.with(SharePartition::take_update)?.flatten() else {
@@ -199,13 +199,13 @@ async fn store(shard: &Rc<Shard>, led: &Led, state_epoch: i32) -> Result<Infalli
         let exhausted = led.with(SharePartition::take_exhausted)?.flatten();
         let write =
             Operation::Write { state_epoch, leader_epoch: led.leader_epoch.get().0, update };
-        while ask(shard, led, &write).await?.is_none() {
+        while ask(broker, led, &write).await?.is_none() {
             // Consumers would process records whose acknowledgements cannot be confirmed.
             led.blocked_until.set(led.blocked_until.get().max(version));
         }
         if let Some(Exhausted { records, first_offset, last_offset }) = exhausted {
-            add(&shard.shares.exhausted, records as u64);
-            shard.shares.exhausted_log.line(|left_out| {
+            add(&broker.shares().exhausted, records as u64);
+            broker.shares().exhausted_log.line(|left_out| {
                 warn!(
                     group = ?flowstone_audit::kept(&led.key.group),
                     topic = &*led.partition.topic,
@@ -225,17 +225,17 @@ async fn store(shard: &Rc<Shard>, led: &Led, state_epoch: i32) -> Result<Infalli
 }
 
 /// Expires locks and wakes fetches, until the share partition is unused or has another leader.
-async fn watch(shard: &Rc<Shard>, led: &Led) -> Result<Infallible, Refusal> {
+async fn watch(broker: &Rc<Broker>, led: &Led) -> Result<Infallible, Refusal> {
     loop {
         led.check_leader()?;
         let limits = led.delivery.get().limits;
         let expired = led.with(|core| core.expire(now(), &limits))?.unwrap_or(0);
         if expired > 0 {
-            add(&shard.shares.expired, expired as u64);
+            add(&broker.shares().expired, expired as u64);
             led.changed.notify_all();
         }
         if led.next_offset()?.is_some() && !led.awaits_store.get() {
-            wake_fetches(shard, led);
+            wake_fetches(broker, led);
         }
         let state = led.with(|core| (core.next_expiry(), core.version()))?;
         let (expiry, version) = state.expect("it was loaded");
@@ -265,18 +265,18 @@ impl Drop for Forget<'_> {
     }
 }
 
-fn wake_fetches(shard: &Rc<Shard>, led: &Led) {
+fn wake_fetches(broker: &Rc<Broker>, led: &Led) {
     for (holder, home) in led.users.borrow_mut().iter_mut() {
         let (holder, Some(home)) = (*holder, home.take()) else { continue };
-        let wake = move |home: &Rc<Shard>| {
-            if let Some(waiting) = home.shares.waiting.borrow().get(&holder) {
+        let wake = move |home: &Rc<Broker>| {
+            if let Some(waiting) = home.shares().waiting.borrow().get(&holder) {
                 waiting.notify_all();
             }
         };
-        if home == shard.index {
-            wake(shard);
+        if home == broker.index {
+            wake(broker);
         } else {
-            shard.dispatch(home, Box::new(wake));
+            broker.dispatch(home, wake);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Reads one share partition, on the shard that leads it, and acquires records of the read.
 
+use super::partitions::Led;
 use bytes::Bytes;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
@@ -15,7 +16,6 @@ use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::fetch::tiered::{ConsumerId, wake_later};
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::{local, now};
-use flowstone_shard::share::partitions::Led;
 use flowstone_share::{Acquired, Ask, LogBatch};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;

@@ -1,12 +1,12 @@
 //! Opens and closes the share sessions of a connection, and takes their acknowledgements to the partitions.
 
 use super::leader::find;
+use super::partitions::InUse;
+use super::settings::Delivery;
+use crate::broker::Broker;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::{deadline, now};
-use flowstone_shard::shard::Shard;
-use flowstone_shard::share::partitions::InUse;
-use flowstone_shard::share::settings::Delivery;
 use flowstone_share::{
     AckError, Acknowledgements, Holder, Key, Session, SessionKey, Sessions, Text, Version,
 };
@@ -23,22 +23,22 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Adds a session, unless the connection has it.
 pub async fn open(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     sessions: &mut Sessions,
     key: &SessionKey,
 ) -> Result<(), Refusal> {
     if sessions.contains(key) {
         return Ok(());
     }
-    let admit = |counter: &Rc<Shard>| {
-        let (shares, most) = (&counter.shares, counter.node.config.settings.share_sessions_max);
+    let admit = |counter: &Rc<Broker>| {
+        let (shares, most) = (counter.shares(), counter.node.config.settings.share_sessions_max);
         ready((shares.sessions.get() < most as usize).then(|| {
             shares.sessions.set(shares.sessions.get() + 1);
             add(&shares.opened, 1);
             Holder(shares.opened.get())
         }))
     };
-    let holder = shard.call(COUNTING_SHARD, admit).await.ok_or_else(|| {
+    let holder = broker.call(COUNTING_SHARD, admit).await.ok_or_else(|| {
         let message = "This broker has reached group.share.max.share.sessions.";
         Refusal::new(ErrorCode::ShareSessionLimitReached, message)
     })?;
@@ -47,32 +47,32 @@ pub async fn open(
 }
 
 /// Ends a session. Its records are available again.
-pub async fn close(shard: &Rc<Shard>, group: &Text, mut session: Session) {
-    let count = |counter: &Rc<Shard>| {
-        counter.shares.sessions.set(counter.shares.sessions.get() - 1);
+pub async fn close(broker: &Rc<Broker>, group: &Text, mut session: Session) {
+    let count = |counter: &Rc<Broker>| {
+        counter.shares().sessions.set(counter.shares().sessions.get() - 1);
         ready(())
     };
-    shard.call(COUNTING_SHARD, count).await;
-    leave(shard, group, session.holder, session.rotated(), true).await;
+    broker.call(COUNTING_SHARD, count).await;
+    leave(broker, group, session.holder, session.rotated(), true).await;
 }
 
 /// Ends all sessions of a connection.
-pub async fn close_all(shard: &Rc<Shard>, sessions: &mut Sessions) {
+pub async fn close_all(broker: &Rc<Broker>, sessions: &mut Sessions) {
     while let Some((key, session)) = sessions.pop() {
-        close(shard, &key.group, session).await;
+        close(broker, &key.group, session).await;
     }
 }
 
 /// Tells share partitions that a session no longer fetches them. Unless it `releases` its records, it may still acknowledge them.
 pub async fn leave(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     group: &Text,
     holder: Holder,
     partitions: Vec<PartitionId>,
     releases: bool,
 ) {
-    let leave = move |owner: &Rc<Shard>, partition, group| {
-        if let Some(led) = owner.shares.led.borrow().get(&Key { group, partition }) {
+    let leave = move |owner: &Rc<Broker>, partition, group| {
+        if let Some(led) = owner.shares().led.borrow().get(&Key { group, partition }) {
             led.users.borrow_mut().remove(&holder);
             if releases {
                 // One that is not loaded has no locks.
@@ -82,21 +82,21 @@ pub async fn leave(
         }
         ready(())
     };
-    shard
+    broker
         .on_owners(partitions.into_iter().map(|id| (id, Text::clone(group))).collect(), leave)
         .await;
 }
 
 /// Applies acknowledgements, and waits until they are stored. The results have the same order.
 pub async fn acknowledge(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     group: &Text,
     holder: Holder,
     delivery: Delivery,
     partitions: Vec<(PartitionId, Acknowledgements)>,
 ) -> Vec<Result<(), Refusal>> {
     let until = now().after(STORE_TIME_MAX);
-    let apply = move |owner: &Rc<Shard>, partition, (group, acknowledgements)| {
+    let apply = move |owner: &Rc<Broker>, partition, (group, acknowledgements)| {
         let applied = apply(owner, &Key { group, partition }, holder, delivery, &acknowledgements);
         async move {
             let (led, version) = applied?;
@@ -105,23 +105,23 @@ pub async fn acknowledge(
         }
     };
     let items = partitions.into_iter().map(|(id, it)| (id, (Text::clone(group), it)));
-    shard.on_owners(items.collect(), apply).await
+    broker.on_owners(items.collect(), apply).await
 }
 
 fn apply(
-    shard: &Shard,
+    broker: &Broker,
     key: &Key,
     holder: Holder,
     delivery: Delivery,
     acknowledgements: &Acknowledgements,
 ) -> Result<(InUse, Version), Refusal> {
-    let led = find(shard, key)?.ok_or_else(|| refusal_of(AckError::NotAcquired))?;
+    let led = find(broker, key)?.ok_or_else(|| refusal_of(AckError::NotAcquired))?;
     let applied = led.with(|core| {
         let before = core.start_offset();
         core.acknowledge(holder, acknowledgements, &delivery.limits, now())?;
         for (offsets, kind) in acknowledgements.runs() {
             let count = offsets.end - offsets.start.max(before);
-            add(&shard.shares.acknowledged[*kind as usize], count.max(0) as u64);
+            add(&broker.shares().acknowledged[*kind as usize], count.max(0) as u64);
         }
         Ok(core.version())
     });

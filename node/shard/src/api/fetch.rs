@@ -4,8 +4,8 @@
 //! out. `fetch/mod.rs` reads and waits.
 
 use super::call::{Answering, Call, Fetching, Response, without_successes};
-use crate::cluster::leader_hints::LeaderHints;
 use crate::fetch::{self, FetchLimits, Reads};
+use crate::leader_hints::LeaderHints;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;

@@ -8,12 +8,13 @@
 use super::call::{Answering, Call};
 use super::produce_errors::counted;
 use super::{produce_mirror, produce_room};
-use crate::cluster::leader_hints::LeaderHints;
+use crate::leader_hints::LeaderHints;
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
+use crate::services::Writer;
 use crate::shard::Shard;
-use crate::transactions::verification::{Unverified, Writer, verify};
+use crate::verification::{Unverified, verify};
 use bytes::Bytes;
 use flowstone_audit::kept;
 use flowstone_base::refusal::Refusal;
@@ -195,7 +196,7 @@ async fn begin(
         begun.response.responses.push(answer);
     }
     // The next request of this connection is not read during these waits, so batches keep their order.
-    if shard.cluster.new_logs.has_any() {
+    if shard.new_logs.has_any() {
         Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
         begun.until = begun.until.max(now().after(PATIENCE_MIN));
     }

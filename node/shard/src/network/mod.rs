@@ -4,6 +4,7 @@ pub mod client;
 pub mod client_memory;
 pub mod connection_counts;
 pub mod frames;
+pub mod lost_coordinators;
 pub mod open_connections;
 pub mod partial_frames;
 pub mod replies;

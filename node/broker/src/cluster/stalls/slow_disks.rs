@@ -2,10 +2,10 @@
 
 use super::slow_replicas::{self, Speeds};
 use super::timing::next_check;
+use crate::broker::Broker;
 use flowstone_base::life::Stage;
 use flowstone_partition::stalls::{Check, DiskSample, DiskSpeed, DiskWatch, Lateness, TestWrite};
 use flowstone_runtime::{now, spawn};
-use flowstone_shard::shard::Shard;
 use flowstone_store::LogDir;
 use flowstone_types::Instant;
 use flowstone_wire::symptoms::Kind;
@@ -24,19 +24,19 @@ struct Disk {
 }
 
 /// Checks the directories until the node stops.
-pub async fn watch(shard: Rc<Shard>) {
+pub async fn watch(broker: Rc<Broker>) {
     let speeds = Rc::new(Speeds::default());
-    spawn(slow_replicas::report(Rc::clone(&shard), Rc::clone(&speeds)));
-    let mut disks: Vec<_> = shard.node.dirs.iter().map(|dir| (dir, Disk::default())).collect();
+    spawn(slow_replicas::report(Rc::clone(&broker), Rc::clone(&speeds)));
+    let mut disks: Vec<_> = broker.node.dirs.iter().map(|dir| (dir, Disk::default())).collect();
     let mut lateness = Lateness::default();
     loop {
-        let check = next_check(&shard.view, &mut lateness).await;
-        if shard.life.stage() >= Stage::Stopping {
+        let check = next_check(&broker.view, &mut lateness).await;
+        if broker.life.stage() >= Stage::Stopping {
             return;
         }
         for (dir, disk) in &mut disks {
             match check {
-                Some(check) => disk.check(&shard, dir, check),
+                Some(check) => disk.check(&broker, dir, check),
                 None => disk.watch = DiskWatch::default(),
             }
             let is_slow = disk.watch.speed() >= DiskSpeed::Recovering;
@@ -50,7 +50,7 @@ pub async fn watch(shard: Rc<Shard>) {
 }
 
 impl Disk {
-    fn check(&mut self, shard: &Shard, dir: &LogDir, check: Check) {
+    fn check(&mut self, broker: &Broker, dir: &LogDir, check: Check) {
         let ended = self.test_took.take().inspect(|_| self.test_began = None).map(TestWrite::Took);
         let test = ended.or(self.test_began.map(|at| TestWrite::Running(check.now.since(at))));
         let commits = dir.take_commits();
@@ -66,8 +66,8 @@ impl Disk {
             },
         );
         if let (DiskSpeed::Slow, Some(test)) = (speed, test) {
-            let subject = format!("broker {} {}", shard.node.id, dir.path().display());
-            shard.metrics.symptoms.borrow_mut().note(
+            let subject = format!("broker {} {}", broker.node.id, dir.path().display());
+            broker.metrics.symptoms.borrow_mut().note(
                 check.now,
                 Kind::SlowReplicas,
                 subject,
@@ -77,7 +77,7 @@ impl Disk {
         if speed != DiskSpeed::Quick && self.test_began.is_none() {
             self.test_began = Some(check.now);
             let (dir, took, direct_io) =
-                (dir.clone(), Rc::clone(&self.test_took), shard.node.direct_io);
+                (dir.clone(), Rc::clone(&self.test_took), broker.node.direct_io);
             spawn(async move {
                 let began = now();
                 dir.test_write(direct_io).await;

@@ -5,6 +5,7 @@
 
 use super::probe::Probe;
 use super::timing::in_force;
+use crate::broker::Broker;
 use crate::cluster::controller_link;
 use flowstone_base::life::Stage;
 use flowstone_controller::LOST_DIRECTORY;
@@ -101,18 +102,18 @@ pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
 }
 
 /// Tells the controller of slow disks until the node stops.
-pub(super) async fn report(shard: Rc<Shard>, speeds: Rc<Speeds>) {
+pub(super) async fn report(broker: Rc<Broker>, speeds: Rc<Speeds>) {
     // Leaders whose request got no answer. They ask again even if the disk is quick by now: only a new epoch ends their step down.
     let mut unanswered = Vec::new();
     let mut peers = Peers::default();
-    while shard.life.stage() < Stage::Stopping {
+    while broker.life.stage() < Stage::Stopping {
         let worsened = speeds.worsened.notified();
-        unanswered = leave(&shard, &peers, unanswered).await;
+        unanswered = leave(&broker, &peers, unanswered).await;
         let has_doubts = !speeds.at_least(DiskSpeed::Doubtful).is_empty();
-        if has_doubts && shard.view.image().metadata_version().has_directories() {
-            let granted = ask_who_may_leave(&shard, &mut peers, &speeds).await;
+        if has_doubts && broker.view.image().metadata_version().has_directories() {
+            let granted = ask_who_may_leave(&broker, &mut peers, &speeds).await;
             if unanswered.is_empty() {
-                unanswered = leave(&shard, &peers, granted).await;
+                unanswered = leave(&broker, &peers, granted).await;
             }
         }
         let is_over = !has_doubts && unanswered.is_empty();
@@ -121,24 +122,27 @@ pub(super) async fn report(shard: Rc<Shard>, speeds: Rc<Speeds>) {
 }
 
 async fn ask_who_may_leave(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     peers: &mut Peers,
     speeds: &Speeds,
 ) -> Vec<SlowReplica> {
     let (slow, mut replicas) = (speeds.at_least(DiskSpeed::Slow), Vec::new());
-    if let Some(timing) = in_force(&shard.view).filter(|_| !slow.is_empty()) {
+    if let Some(timing) = in_force(&broker.view).filter(|_| !slow.is_empty()) {
         let slow = slow.clone();
-        replicas =
-            shard.on_all(move |shard: Rc<Shard>| ready(in_sync_on(&shard, &slow))).await.concat();
-        peers.probe(shard, &replicas, timing).await;
+        replicas = broker
+            .on_all(move |broker: Rc<Broker>| ready(in_sync_on(&broker, &slow)))
+            .await
+            .concat();
+        peers.probe(broker, &replicas, timing).await;
     }
     let request = AssignReplicasToDirsRequest {
         slow_directories: speeds.at_least(DiskSpeed::Doubtful),
         may_leave: replicas.clone(),
         ..AssignReplicasToDirsRequest::default()
     };
-    let (asked, interval) = (now(), in_force(&shard.view).map_or(Duration::ZERO, Timing::interval));
-    let results = ask(shard, peers, request).await;
+    let (asked, interval) =
+        (now(), in_force(&broker.view).map_or(Duration::ZERO, Timing::interval));
+    let results = ask(broker, peers, request).await;
     // A controller on the same storage answers when the stall is over. The next test write shows that.
     if now().since(asked) > interval && results.contains(&true) {
         sleep(3 * interval).await;
@@ -192,10 +196,10 @@ fn in_sync_on(shard: &Shard, directories: &[Uuid]) -> Vec<SlowReplica> {
 }
 
 /// Has replicas leave their ISRs. Returns the leaders for which the outcome is unknown.
-async fn leave(shard: &Rc<Shard>, peers: &Peers, replicas: Vec<SlowReplica>) -> Vec<SlowReplica> {
+async fn leave(broker: &Rc<Broker>, peers: &Peers, replicas: Vec<SlowReplica>) -> Vec<SlowReplica> {
     let leads = |replica: &SlowReplica| replica.leader_epoch != LeaderEpoch::NONE.0;
-    let until = now().after(in_force(&shard.view).map_or(Duration::ZERO, Timing::interval));
-    let prepare = move |owner: &Rc<Shard>, id, replica: SlowReplica| {
+    let until = now().after(in_force(&broker.view).map_or(Duration::ZERO, Timing::interval));
+    let prepare = move |owner: &Rc<Broker>, id, replica: SlowReplica| {
         let (partition, epoch) = (owner.replicas.find(id), LeaderEpoch(replica.leader_epoch));
         async move {
             (!leads(&replica) || partition?.prepare_to_step_down(epoch, until).await)
@@ -203,7 +207,7 @@ async fn leave(shard: &Rc<Shard>, peers: &Peers, replicas: Vec<SlowReplica>) -> 
         }
     };
     let prepared =
-        shard.on_owners(replicas.into_iter().map(|it| (it.id(), it)).collect(), prepare).await;
+        broker.on_owners(replicas.into_iter().map(|it| (it.id(), it)).collect(), prepare).await;
     let prepared: Vec<SlowReplica> = prepared.into_iter().flatten().collect();
     if prepared.is_empty() {
         return prepared;
@@ -212,7 +216,7 @@ async fn leave(shard: &Rc<Shard>, peers: &Peers, replicas: Vec<SlowReplica>) -> 
         leave: prepared.clone(),
         ..AssignReplicasToDirsRequest::default()
     };
-    let results = ask(shard, peers, request).await;
+    let results = ask(broker, peers, request).await;
     if results.is_empty() {
         return prepared.into_iter().filter(leads).collect();
     }
@@ -223,30 +227,30 @@ async fn leave(shard: &Rc<Shard>, peers: &Peers, replicas: Vec<SlowReplica>) -> 
         .map(|it| (it.id(), LeaderEpoch(it.leader_epoch)))
         .collect();
     if !left.is_empty() {
-        add(&shard.replicas.work.stalls.slow_removals, left.len() as u64);
+        add(&broker.replicas.work.stalls.slow_removals, left.len() as u64);
         warn!(
             replicas = left.len(),
             leaders = leaders.len(),
             "replicas have left their ISRs, because their disk is slow (flowstone.silence.ms)"
         );
     }
-    let step_down = |owner: &Rc<Shard>, id, epoch| {
+    let step_down = |owner: &Rc<Broker>, id, epoch| {
         if let Some(partition) = owner.replicas.find(id) {
             partition.stepped_down(epoch);
         }
         ready(())
     };
-    shard.on_owners(leaders, step_down).await;
+    broker.on_owners(leaders, step_down).await;
     Vec::new()
 }
 
 /// There are no results if the request has failed.
 async fn ask(
-    shard: &Rc<Shard>,
+    broker: &Rc<Broker>,
     peers: &Peers,
     mut request: AssignReplicasToDirsRequest,
 ) -> Vec<bool> {
-    (request.broker_id, request.broker_epoch) = (shard.node.id.0, shard.node.broker_epoch());
+    (request.broker_id, request.broker_epoch) = (broker.node.id.0, broker.node.broker_epoch());
     request.answering_brokers.clone_from(&peers.answering);
-    controller_link::ask(shard, request).await.map(|response| response.granted).unwrap_or_default()
+    controller_link::ask(broker, request).await.map(|response| response.granted).unwrap_or_default()
 }

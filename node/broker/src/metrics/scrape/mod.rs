@@ -3,8 +3,9 @@
 mod series;
 
 use super::process::{self, Process};
-use super::shares::OfShares;
 use super::transactions::OfTransactions;
+use crate::broker::Broker;
+use crate::share::figures::OfShares;
 use crate::{disk_encryption, tiered_status};
 use flowstone_base::life::Stage;
 use flowstone_base::node::{LISTENER_SHARD, Node};
@@ -21,7 +22,6 @@ use flowstone_runtime::{
 };
 use flowstone_security::policy::decisions;
 use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
-use flowstone_shard::shard::Shard;
 use flowstone_store::{CleaningUsage, Usage};
 use flowstone_types::{Offset, Timestamp, Uuid};
 use flowstone_wire::tiered::TieredStatus;
@@ -224,10 +224,10 @@ pub struct Cluster {
 }
 
 impl OfShard {
-    async fn look(shard: &Shard) -> Self {
-        let groups = shard.coordinators.groups.figures().await;
-        let transactions = OfTransactions::look(shard).await;
-        let partitions = shard.replicas.all();
+    async fn look(broker: &Broker) -> Self {
+        let groups = broker.coordinators().groups.figures().await;
+        let transactions = OfTransactions::look(broker).await;
+        let partitions = broker.replicas.all();
         let partitions = partitions.iter().map(|partition| OfPartition {
             topic: Arc::clone(&partition.topic),
             index: partition.id.index,
@@ -240,90 +240,90 @@ impl OfShard {
             segments: partition.log.segment_count(),
             lag: partition.lag(),
         });
-        let exists = |topic: &str| shard.view.image().topics.named(topic).is_some();
-        let remote = shard.replicas.tier.as_ref().map(|tier| tier.counters.by_topic(exists));
-        let changes = &shard.replicas.work.isrs;
-        let certificates_end = if shard.index == LISTENER_SHARD {
-            shard.security.tls.certificates_end()
+        let exists = |topic: &str| broker.view.image().topics.named(topic).is_some();
+        let remote = broker.replicas.tier.as_ref().map(|tier| tier.counters.by_topic(exists));
+        let changes = &broker.replicas.work.isrs;
+        let certificates_end = if broker.index == LISTENER_SHARD {
+            broker.security.tls.certificates_end()
         } else {
             Vec::new()
         };
         let mut connections = BTreeMap::new();
-        shard.connections.for_each(|connection| {
+        broker.connections.for_each(|connection| {
             *connections.entry(connection.listener).or_default() += 1;
         });
         Self {
             busy_nanos: busy_nanos(),
-            messages: shard.mail.messages(),
-            partitions_moved: shard.metrics.partitions_moved.get(),
-            mailbox_jobs: shard.mail.queue_depths().nth(shard.index).unwrap_or(0),
+            messages: broker.mail.messages(),
+            partitions_moved: broker.metrics.partitions_moved.get(),
+            mailbox_jobs: broker.mail.queue_depths().nth(broker.index).unwrap_or(0),
             connections,
-            logins: shard.metrics.logins(),
+            logins: broker.metrics.logins(),
             certificates_end,
-            peer_faults: shard.peer_log.count(),
-            refused_versions: shard.metrics.refused_versions.borrow().clone(),
-            denials: shard.security.denials.rate.total(),
-            denials_per_minute: shard.security.denials.rate.rate(now()),
-            policy: shard
+            peer_faults: broker.peer_log.count(),
+            refused_versions: broker.metrics.refused_versions.borrow().clone(),
+            denials: broker.security.denials.rate.total(),
+            denials_per_minute: broker.security.denials.rate.rate(now()),
+            policy: broker
                 .security
                 .policy
                 .get()
                 .map(decisions::Decisions::counts)
                 .unwrap_or_default(),
-            quotas: shard.quotas.paces.borrow().figures(now()),
-            store: shard.store.usage(),
-            cleaning: shard.store.cleaning(guarded_clock()),
-            arriving_bytes: shard.connections.memory.arriving.used(),
-            request_bytes: shard.connections.memory.requests.used(),
-            response_bytes: shard.connections.memory.response_bytes(),
+            quotas: broker.quotas.paces.borrow().figures(now()),
+            store: broker.store.usage(),
+            cleaning: broker.store.cleaning(guarded_clock()),
+            arriving_bytes: broker.connections.memory.arriving.used(),
+            request_bytes: broker.connections.memory.requests.used(),
+            response_bytes: broker.connections.memory.response_bytes(),
             pinned_bytes: pinned_bytes(),
-            catalogue_bytes: shard.replicas.tier.as_ref().map_or(0, |tier| tier.catalogue_bytes()),
-            fetched: shard.connections.fetched.get(),
-            idle_share: shard.metrics.idle_share(),
+            catalogue_bytes: broker.replicas.tier.as_ref().map_or(0, |tier| tier.catalogue_bytes()),
+            fetched: broker.connections.fetched.get(),
+            idle_share: broker.metrics.idle_share(),
             groups,
             remote: remote.unwrap_or_default(),
             transactions,
-            shares: OfShares::look(&shard.shares),
+            shares: OfShares::look(broker.shares()),
             isr_shrinks: changes.shrinks.get(),
             isr_expands: changes.expands.get(),
             isr_refused: changes.refused.get(),
-            silent_removals: shard.replicas.work.stalls.silent_removals.get(),
-            slow_removals: shard.replicas.work.stalls.slow_removals.get(),
-            cut_off: shard.replicas.work.stalls.cut_off.get().unwrap_or(0),
+            silent_removals: broker.replicas.work.stalls.silent_removals.get(),
+            slow_removals: broker.replicas.work.stalls.slow_removals.get(),
+            cut_off: broker.replicas.work.stalls.cut_off.get().unwrap_or(0),
             partitions: partitions.collect(),
-            apart: shard.metrics.apart(),
-            refused: shard.metrics.refused(),
-            requests: shard.metrics.requests(),
+            apart: broker.metrics.apart(),
+            refused: broker.metrics.refused(),
+            requests: broker.metrics.requests(),
         }
     }
 }
 
 impl Scrape {
     /// Collects the figures of every shard. Runs on the shard that has the controller and the listeners.
-    pub async fn gather(shard: &Rc<Shard>) -> Self {
+    pub async fn gather(broker: &Rc<Broker>) -> Self {
         let shards =
-            shard.survey(|shard: Rc<Shard>| async move { OfShard::look(&shard).await }).await;
+            broker.survey(|broker: Rc<Broker>| async move { OfShard::look(&broker).await }).await;
         let mut dirs = Vec::new();
-        for (dir, volume) in shard.node.dirs.iter().zip(&shard.node.volumes) {
+        for (dir, volume) in broker.node.dirs.iter().zip(&broker.node.volumes) {
             let (path, space) = (dir.path().display().to_string(), volume.space().await);
             let is_encrypted = disk_encryption::is_encrypted(dir).await;
             dirs.push(OfDir { path, is_offline: dir.failure().is_some(), space, is_encrypted });
         }
-        let tiered = tiered_status::gather(shard).await;
-        let (image, image_offset) = shard.view.image_at();
-        let quorum = shard.cluster.quorum.replica();
+        let tiered = tiered_status::gather(broker).await;
+        let (image, image_offset) = broker.view.image_at();
+        let quorum = broker.quorum().replica();
         Self {
-            node: Arc::clone(&shard.node),
+            node: Arc::clone(&broker.node),
             image,
             image_offset,
             quorum: quorum.and_then(MetadataQuorum::describe),
             raft: quorum.map(MetadataQuorum::figures),
             committed: quorum.map_or(Offset::ZERO, MetadataQuorum::committed_end),
-            metadata_problems: shard.metrics.metadata_problems.get(),
+            metadata_problems: broker.metrics.metadata_problems.get(),
             shards,
-            accepts_failed: shard.metrics.accepts_failed.get(),
-            audit: shard.security.audit.counts().map(|counts| OfAudit {
-                topic: shard.node.config.settings.audit_topic.is_some().then(|| {
+            accepts_failed: broker.metrics.accepts_failed.get(),
+            audit: broker.security.audit.counts().map(|counts| OfAudit {
+                topic: broker.node.config.settings.audit_topic.is_some().then(|| {
                     let waiting =
                         counts.last.load(Relaxed).saturating_sub(counts.copied.load(Relaxed));
                     (waiting, counts.not_copied.load(Relaxed))
@@ -336,15 +336,15 @@ impl Scrape {
             process: offload(process::look).await,
             dirs,
             tiered,
-            stage: shard.life.stage(),
-            min_isr: shard.view.config().topic(None).min_insync_replicas,
-            config: Box::new((*shard.view.config()).clone()),
+            stage: broker.life.stage(),
+            min_isr: broker.view.config().topic(None).min_insync_replicas,
+            config: Box::new((*broker.view.config()).clone()),
             cluster: OnceCell::new(),
             by_topic: OnceCell::new(),
             ends_elsewhere: ReadableEnds::new(),
             readable_ends: OnceCell::new(),
             lag_seconds: Vec::new(),
-            coordinator_memory: shard.coordinators.memory.usage(),
+            coordinator_memory: broker.coordinators().memory.usage(),
             requests: OnceCell::new(),
         }
     }

@@ -2,9 +2,10 @@
 
 use super::{Cluster, OfPartition, OfShard, Scrape};
 use crate::cluster::node_apis;
-use crate::metrics::shares::OfShares;
 use crate::metrics::text::Series;
 use crate::metrics::transactions::OfTransactions;
+use crate::share::dead_letter_writes::DeadLetterCounts;
+use crate::share::figures::OfShares;
 use flowstone_base::life::Stage;
 use flowstone_base::settings;
 use flowstone_metadata::floor::leaves_one_rack;
@@ -15,7 +16,6 @@ use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::Space;
 use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
-use flowstone_shard::share::dead_letters::DeadLetterCounts;
 use flowstone_types::NodeId;
 use flowstone_wire::{Api, ErrorCode};
 use std::collections::BTreeMap;

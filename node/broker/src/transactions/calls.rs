@@ -1,7 +1,7 @@
 //! Sends requests to transaction coordinators on any shard of this broker.
 
+use crate::broker::Broker;
 use crate::coordinator::runtime::Coordinators;
-use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_metadata::{Image, features};
 use flowstone_transactions::{
@@ -19,21 +19,21 @@ pub fn partition_of(image: &Image, transactional_id: &str) -> Option<PartitionId
 }
 
 /// Asks the coordinator of a transactional id.
-pub async fn ask(shard: &Rc<Shard>, id: &str, operation: Operation) -> Result<Reply, ErrorCode> {
-    let partition = partition_of(&shard.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
+pub async fn ask(broker: &Rc<Broker>, id: &str, operation: Operation) -> Result<Reply, ErrorCode> {
+    let partition = partition_of(&broker.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
     let request = Request { transactional_id: Text::from(id), operation };
-    let ask = move |shard: &Rc<Shard>| shard.coordinators.transactions.ask(partition, request);
-    let answer = shard.call(shard.owners.of(partition), ask).await;
+    let ask = move |broker: &Rc<Broker>| broker.coordinators().transactions.ask(partition, request);
+    let answer = broker.call(broker.owners.of(partition), ask).await;
     // These responses have no room for a message.
     let why = match answer {
-        Err(Error::NotEnabled) => check_enabled(&shard.view.image()).err().map(|why| why.text()),
+        Err(Error::NotEnabled) => check_enabled(&broker.view.image()).err().map(|why| why.text()),
         Err(Error::Full) => Some(FULL.to_owned()),
         Err(Error::TooManyPartitions) => Some(TOO_MANY_PARTITIONS.to_owned()),
         _ => None,
     };
     if let Some(why) = why {
         let id = flowstone_audit::kept(id);
-        shard.peer_log.line(|left_out| {
+        broker.peer_log.line(|left_out| {
             warn!(transactional_id = ?id, left_out, "refused a transactional producer: {why}");
         });
     }
@@ -57,12 +57,13 @@ pub fn result_of(
 }
 
 /// The state of a transactional id.
-pub async fn describe(shard: &Rc<Shard>, id: &str) -> Result<Transaction, ErrorCode> {
-    let partition = partition_of(&shard.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
+pub async fn describe(broker: &Rc<Broker>, id: &str) -> Result<Transaction, ErrorCode> {
+    let partition = partition_of(&broker.view.image(), id).ok_or(ErrorCode::NotCoordinator)?;
     let id = Text::from(id);
-    let describe =
-        move |shard: &Rc<Shard>| ready(shard.coordinators.transactions.describe(partition, &id));
-    let found = shard.call(shard.owners.of(partition), describe).await;
+    let describe = move |broker: &Rc<Broker>| {
+        ready(broker.coordinators().transactions.describe(partition, &id))
+    };
+    let found = broker.call(broker.owners.of(partition), describe).await;
     found.map_err(code_of)?.ok_or(ErrorCode::TransactionalIdNotFound)
 }
 

@@ -20,7 +20,7 @@ pub struct PendingTopics {
     /// The errors of recent creations, each with its time. At most [`AT_ONCE_MAX`].
     failures: RefCell<BTreeMap<String, (ErrorCode, Instant)>>,
     /// Tells when the controller has refused a topic, or this shard's image has a new one.
-    pub changed: Notify,
+    pub(super) changed: Notify,
 }
 
 impl PendingTopics {

@@ -16,7 +16,7 @@ pub struct ProducerIds {
     /// The current block, and perhaps the next one. None of them is empty.
     blocks: RefCell<VecDeque<Range<i64>>>,
     /// Held while a block is fetched.
-    pub fetching: Semaphore,
+    pub(super) fetching: Semaphore,
 }
 
 impl Default for ProducerIds {

@@ -6,7 +6,7 @@ use flowstone_links::{Address, Links, Security};
 use flowstone_metadata::MetadataRecord;
 use flowstone_quorum::{MetadataQuorum, Settings};
 use flowstone_raft::{ReplicaKey, Role, Timers};
-use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_types::Instant;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -19,26 +19,26 @@ pub type ImageWatcher = Box<dyn Fn(&flowstone_quorum::Published)>;
 /// The part of a shard that takes part in the metadata quorum.
 pub struct Quorum {
     /// This node's replica of the metadata log, once it is open.
-    pub replica: OnceCell<MetadataQuorum>,
+    pub(super) replica: OnceCell<MetadataQuorum>,
     /// For requests of this broker to the active controller.
-    pub links: Links,
+    pub(super) links: Links,
     /// For its registration and heartbeats, which must not wait behind other requests.
-    pub heartbeats: Links,
+    pub(super) heartbeats: Links,
     /// For requests of clients that are forwarded to it. They may take long.
-    pub forwards: Links,
+    pub(super) forwards: Links,
     /// Held while the shards take over an image.
-    pub turn: Semaphore,
+    turn: Semaphore,
     /// Whether new images open logs. Before the broker is registered, it does not know what it holds.
-    pub opens_logs: Cell<bool>,
+    pub(super) opens_logs: Cell<bool>,
     /// Whether the cluster's ACLs are known. Before, only super users may do anything.
-    pub knows_acls: Cell<bool>,
+    pub(super) knows_acls: Cell<bool>,
     /// Tells when they are.
-    pub acls_known: Notify,
+    pub(super) acls_known: Notify,
     /// When the refused registration of each broker was last logged. A refused broker asks five times a second.
-    pub refusals_logged: RefCell<BTreeMap<i32, Instant>>,
+    pub(super) refusals_logged: RefCell<BTreeMap<i32, Instant>>,
     /// The simulator's watcher.
     #[cfg(feature = "sim")]
-    pub image_watcher: OnceCell<ImageWatcher>,
+    pub(super) image_watcher: OnceCell<ImageWatcher>,
 }
 
 impl Quorum {
@@ -62,6 +62,17 @@ impl Quorum {
     /// This node's replica of the metadata log. `None` on other shards, and before it is open.
     pub fn replica(&self) -> Option<&MetadataQuorum> {
         self.replica.get()
+    }
+
+    /// Waits until no image is being published. None is published until the result is dropped.
+    pub async fn pause_images(&self) -> Permit {
+        self.turn.acquire().await
+    }
+
+    /// Shows each image to the simulator from now on.
+    #[cfg(feature = "sim")]
+    pub fn watch_images(&self, watcher: ImageWatcher) {
+        assert!(self.image_watcher.set(watcher).is_ok(), "it has one watcher");
     }
 
     /// A connection to a listener for controllers has ended. `is_lost` tells whether this node did not close it.

@@ -1,13 +1,15 @@
 //! Verifications and markers as calls to other brokers.
 
-use crate::cluster::peers::{CALL_TIMEOUT, Call, Exchanged};
-use flowstone_links::Link;
+use crate::cluster::peers::{CALL_TIMEOUT, Call, Exchanged, Peers};
+use flowstone_links::{Address, Link, Security};
+use flowstone_types::NodeId;
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTransaction;
 use flowstone_wire::messages::write_txn_markers_request::WritableTxnMarker;
 use flowstone_wire::messages::{AddPartitionsToTxnRequest, WriteTxnMarkersRequest};
 use flowstone_wire::{ErrorCode, TopicName};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 /// Connections of one shard to one broker, for each kind of request. A slow transaction delays only its own request.
 const CONNECTIONS: usize = 4;
@@ -15,6 +17,40 @@ const CONNECTIONS: usize = 4;
 const PARTITIONS_MAX: usize = 10_000;
 /// The versions of AddPartitionsToTxn for brokers.
 const ADD_VERSIONS: RangeInclusive<i16> = 4..=5;
+
+/// The calls of one shard for transactions.
+pub struct TransactionPeers {
+    verifications: Rc<Peers<AddPartitionsToTxnTransaction>>,
+    markers: Rc<Peers<WritableTxnMarker>>,
+}
+
+impl TransactionPeers {
+    /// No connections yet, on broker `me`.
+    pub fn new(me: NodeId, to_brokers: &Security) -> Self {
+        Self {
+            verifications: Peers::new(&format!("broker-{me}-verify"), to_brokers),
+            markers: Peers::new(&format!("broker-{me}-markers"), to_brokers),
+        }
+    }
+
+    /// Asks a transaction coordinator to verify a write.
+    pub fn verify(
+        &self,
+        coordinator: Address,
+        transaction: AddPartitionsToTxnTransaction,
+    ) -> impl Future<Output = Outcome> + use<> {
+        self.verifications.send(coordinator, transaction)
+    }
+
+    /// Sends a marker to the leader of its partitions.
+    pub fn write_marker(
+        &self,
+        leader: Address,
+        marker: WritableTxnMarker,
+    ) -> impl Future<Output = Outcome> + use<> {
+        self.markers.send(leader, marker)
+    }
+}
 
 /// The error codes of one transaction by topic and partition, or why there are none.
 pub type Outcome = Result<BTreeMap<String, BTreeMap<i32, i16>>, ErrorCode>;

@@ -1,8 +1,10 @@
-//! The memory and the counters for the dead letters of a shard.
+//! The memory, the connections and the counters for the dead letters of a shard.
 
 use flowstone_base::budget::Budget;
 use flowstone_base::peer_log::PeerLog;
+use flowstone_links::{Links, Security};
 use flowstone_share::Text;
+use flowstone_types::NodeId;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,11 +19,13 @@ const COUNTED_ID_BYTES_MAX: usize = 1_000;
 /// What the share partitions of a shard have in common for their dead letters.
 pub struct DeadLetterWrites {
     /// Holds [`WRITING_BYTES_MAX`].
-    pub memory: Rc<Budget>,
+    pub(super) memory: Rc<Budget>,
     /// By group.
-    pub counts: RefCell<BTreeMap<Text, DeadLetterCounts>>,
+    pub(super) counts: RefCell<BTreeMap<Text, DeadLetterCounts>>,
     /// Limits the log lines about dropped dead letters.
-    pub dropped_log: PeerLog,
+    pub(super) dropped_log: PeerLog,
+    /// The connections to the leaders of dead-letter topics.
+    pub(super) links: Links,
 }
 
 /// The counters of one group.
@@ -37,17 +41,17 @@ pub struct DeadLetterCounts {
     pub failures: u64,
 }
 
-impl Default for DeadLetterWrites {
-    fn default() -> Self {
+impl DeadLetterWrites {
+    /// No write yet, on broker `me`.
+    pub fn new(me: NodeId, to_brokers: &Security) -> Self {
         Self {
             memory: Budget::new(WRITING_BYTES_MAX),
             counts: RefCell::default(),
             dropped_log: PeerLog::default(),
+            links: Links::new(format!("broker-{me}-dead-letters"), to_brokers),
         }
     }
-}
 
-impl DeadLetterWrites {
     /// Changes the counters of a group.
     pub fn count(&self, group: &Text, change: impl FnOnce(&mut DeadLetterCounts)) {
         let mut all = self.counts.borrow_mut();

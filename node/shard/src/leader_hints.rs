@@ -1,6 +1,6 @@
 //! Tells a client which broker leads a partition, in the answer of one that does not (KIP-951).
 
-use super::brokers::{self, Reachable};
+use crate::brokers::{self, Reachable};
 use flowstone_base::node::Node;
 use flowstone_metadata::Image;
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId};

@@ -9,33 +9,33 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub struct Membership {
     /// Its logs are open, so it may lead.
-    pub is_ready: Cell<bool>,
+    pub(super) is_ready: Cell<bool>,
     /// It wants to shut down.
-    pub leaves: Cell<bool>,
+    pub(super) leaves: Cell<bool>,
     /// It may shut down.
-    pub may_stop: Cell<bool>,
+    pub(super) may_stop: Cell<bool>,
     /// Another process has registered with this node id.
-    pub is_replaced: Cell<bool>,
+    pub(super) is_replaced: Cell<bool>,
     /// Heartbeats are being sent.
-    pub beats: Cell<bool>,
+    pub(super) beats: Cell<bool>,
     /// When the controller has last answered one.
-    pub answered: Cell<Instant>,
+    pub(super) answered: Cell<Instant>,
     /// One of these has changed, or a heartbeat is due for another reason.
-    pub changed: Notify,
+    pub(super) changed: Notify,
     /// The brokers that it watches, and whether the connection to each is lost.
-    pub neighbours: RefCell<BTreeMap<NodeId, bool>>,
+    pub(super) neighbours: RefCell<BTreeMap<NodeId, bool>>,
     /// The connection for heartbeats has ended, or the answer to a heartbeat is late.
-    pub lost_controller: Cell<bool>,
+    pub(super) lost_controller: Cell<bool>,
     /// One of these two has changed, or the controlled shutdown has begun.
-    pub connections_changed: Notify,
+    pub(super) connections_changed: Notify,
     /// The operator has allowed this start to drop flushed records.
-    pub may_lack_records: Cell<bool>,
+    pub(super) may_lack_records: Cell<bool>,
     /// A new image has changed brokers.
-    pub brokers_changed: Notify,
+    pub(super) brokers_changed: Notify,
     /// What the last process has left in `flowstone-flushed`.
-    pub last_run: RefCell<Option<FlushedRun>>,
+    pub(super) last_run: RefCell<Option<FlushedRun>>,
     /// What this process has written there.
-    pub this_run: RefCell<Option<FlushedRun>>,
+    pub(super) this_run: RefCell<Option<FlushedRun>>,
 }
 
 /// A run of this broker in which every record was flushed before it counted as replicated.
@@ -48,6 +48,13 @@ pub struct FlushedRun {
 }
 
 impl Membership {
+    /// Waits until another process has registered with this node id.
+    pub async fn replaced(&self) {
+        while !self.is_replaced.get() {
+            self.changed.notified().await;
+        }
+    }
+
     /// The neighbours to which this broker has no connection.
     pub fn unreachable(&self) -> Vec<i32> {
         self.neighbours

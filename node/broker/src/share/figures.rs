@@ -1,7 +1,7 @@
 //! The share partitions of a shard, and the share sessions of the broker.
 
-use flowstone_shard::share::dead_letters::DeadLetterCounts;
-use flowstone_shard::share::partitions::Shares;
+use super::dead_letter_writes::DeadLetterCounts;
+use super::partitions::Shares;
 use flowstone_share::{AckType, Text};
 use std::cell::Cell;
 use std::collections::BTreeMap;

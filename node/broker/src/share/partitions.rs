@@ -3,14 +3,17 @@
 //! A share partition exists while a share session uses it, or until its dead letters and its last change are stored. So the number of sessions
 //! limits them, and an empty group has none that a reset of its offsets could outdate.
 
-use super::dead_letters::DeadLetterWrites;
+use super::dead_letter_writes::DeadLetterWrites;
+use super::peers::StateCall;
 use super::settings::Delivery;
+use crate::cluster::peers::Peers;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::refusal::Refusal;
+use flowstone_links::Security;
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_share::{AckType, Holder, Key, SharePartition, Version};
-use flowstone_types::LeaderEpoch;
+use flowstone_types::{LeaderEpoch, NodeId};
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -25,57 +28,81 @@ const RECORD_BYTES_ASSUMED: usize = 2 << 10;
 pub const SHARE_PARTITIONS_MAX: usize = 100_000;
 
 /// A shard's part of share groups.
-#[derive(Default)]
 pub struct Shares {
     /// The share partitions of the partitions that it leads.
-    pub led: RefCell<BTreeMap<Key, Rc<Led>>>,
+    pub(super) led: RefCell<BTreeMap<Key, Rc<Led>>>,
     /// The fetches of its connections that wait.
-    pub waiting: RefCell<BTreeMap<Holder, Rc<Notify>>>,
+    pub(super) waiting: RefCell<BTreeMap<Holder, Rc<Notify>>>,
     /// The open sessions of the whole broker. One shard counts them.
-    pub sessions: Cell<usize>,
+    pub(super) sessions: Cell<usize>,
     /// The sessions that were ever opened. The same shard counts them.
-    pub opened: Cell<u64>,
+    pub(super) opened: Cell<u64>,
     /// Acknowledged records, by the number of the type.
-    pub acknowledged: [Cell<u64>; AckType::ALL.len()],
+    pub(super) acknowledged: [Cell<u64>; AckType::ALL.len()],
     /// Records whose lock has expired.
-    pub expired: Cell<u64>,
+    pub(super) expired: Cell<u64>,
     /// Records that were archived at their delivery limit.
-    pub exhausted: Cell<u64>,
+    pub(super) exhausted: Cell<u64>,
     /// Limits the log lines about them.
-    pub exhausted_log: PeerLog,
+    pub(super) exhausted_log: PeerLog,
     /// The writes to dead-letter topics.
-    pub dead_letters: DeadLetterWrites,
+    pub(super) dead_letters: DeadLetterWrites,
+    /// The calls to share coordinators on other brokers.
+    pub(super) coordinators: Rc<Peers<StateCall>>,
+}
+
+impl Shares {
+    /// No share partition yet, on broker `me`.
+    pub fn new(me: NodeId, to_brokers: &Security) -> Self {
+        Self {
+            led: RefCell::default(),
+            waiting: RefCell::default(),
+            sessions: Cell::default(),
+            opened: Cell::default(),
+            acknowledged: Default::default(),
+            expired: Cell::default(),
+            exhausted: Cell::default(),
+            exhausted_log: PeerLog::default(),
+            dead_letters: DeadLetterWrites::new(me, to_brokers),
+            coordinators: Peers::new(&format!("broker-{me}-share"), to_brokers),
+        }
+    }
+
+    /// The bytes of the dead letters that are being written.
+    pub fn dead_letter_bytes(&self) -> u64 {
+        self.dead_letters.memory.used()
+    }
 }
 
 /// One share partition, for as long as no other broker has led its partition.
 pub struct Led {
     /// Its group and partition.
-    pub key: Key,
+    pub(super) key: Key,
     /// The partition.
-    pub partition: Rc<Partition>,
+    pub(super) partition: Rc<Partition>,
     /// The epoch in which it is led.
-    pub leader_epoch: Cell<LeaderEpoch>,
+    pub(super) leader_epoch: Cell<LeaderEpoch>,
     /// The epoch of its state at the share coordinator, once the state is loaded.
-    pub state_epoch: Cell<Option<i32>>,
+    pub(super) state_epoch: Cell<Option<i32>>,
     /// The group's configs at the last request.
-    pub delivery: Cell<Delivery>,
+    pub(super) delivery: Cell<Delivery>,
     state: RefCell<State>,
     /// The sessions that use it. One whose fetch waits for records has the shard of that fetch.
-    pub users: RefCell<BTreeMap<Holder, Option<usize>>>,
+    pub(super) users: RefCell<BTreeMap<Holder, Option<usize>>>,
     /// The last version that the share coordinator has.
-    pub stored: Cell<Version>,
+    pub(super) stored: Cell<Version>,
     /// No records are handed out until this version is stored.
-    pub blocked_until: Cell<Version>,
+    pub(super) blocked_until: Cell<Version>,
     /// Tells its task that the state, the users or the partition have changed.
-    pub changed: Rc<Notify>,
+    pub(super) changed: Rc<Notify>,
     /// Tells acknowledgements that a version is stored, or never will be.
-    pub settled: Notify,
+    pub(super) settled: Notify,
     /// Held during a read. Two reads at once would find the same records.
-    pub reading: Semaphore,
+    pub(super) reading: Semaphore,
     /// Whether its next records are on their way from tiered storage.
-    pub awaits_store: Cell<bool>,
+    pub(super) awaits_store: Cell<bool>,
     /// The average size of a record in the last read.
-    pub record_bytes: Cell<usize>,
+    pub(super) record_bytes: Cell<usize>,
     /// The number of its [`InUse`] values.
     requests: Cell<usize>,
 }

@@ -3,20 +3,15 @@
 //! With transaction version 1 the coordinator only confirms that the producer has added the partition. With version 2 it
 //! adds the partition.
 
-use super::{calls, peers};
+use crate::services::Writer;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::TransactionalWrite;
-use flowstone_replicas::replication::broker_address::address;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::sleep;
-use flowstone_transactions::{Operation, Partitions, Producer, Text, Version, is_valid_id};
-use flowstone_types::{LeaderEpoch, PartitionId};
-use flowstone_wire::messages::add_partitions_to_txn_request::{
-    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
-};
-use flowstone_wire::messages::{ProducerId, TransactionalId};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_transactions::{Producer, Version};
+use flowstone_types::PartitionId;
+use flowstone_wire::ErrorCode;
 use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,18 +20,6 @@ use std::time::Duration;
 const ROUNDS_MAX: usize = 5;
 /// The pause after CONCURRENT_TRANSACTIONS. Apache Kafka's coordinator gives that answer at once, and does not wait.
 const BACKOFF: Duration = Duration::from_millis(20);
-
-/// The transaction that a request writes in.
-pub struct Writer<'a> {
-    /// The `transactional.id`. The client may write with it.
-    pub transactional_id: &'a str,
-    /// The producer.
-    pub producer: Producer,
-    /// Its protocol.
-    pub version: Version,
-    /// Whether the client knows TRANSACTION_ABORTABLE.
-    pub knows_abortable: bool,
-}
 
 /// Why a write is not verified.
 #[derive(Clone)]
@@ -73,8 +56,8 @@ pub async fn verify(
         }
         let epoch_min = tickets.iter().map(|(_, ticket)| ticket.coordinator_epoch()).max();
         let Some(epoch_min) = epoch_min else { break };
-        let ids = tickets.iter().map(|(at, _)| writes[*at].0);
-        let answers = ask(shard, writer, epoch_min, ids).await;
+        let ids = tickets.iter().map(|(at, _)| writes[*at].0).collect();
+        let answers = shard.services().verify(writer, epoch_min, ids).await;
         let (mut places, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, ticket), answer) in tickets.into_iter().zip(answers) {
             match answer {
@@ -121,70 +104,6 @@ pub async fn verify(
         }
     }
     results
-}
-
-/// Asks the coordinator about each partition. A coordinator below `epoch_min` was replaced, but may not know that. It would
-/// verify a write for a transaction that its successor has ended.
-async fn ask(
-    shard: &Rc<Shard>,
-    writer: &Writer<'_>,
-    epoch_min: LeaderEpoch,
-    ids: impl Iterator<Item = PartitionId>,
-) -> Vec<Result<(), ErrorCode>> {
-    let named: Vec<(Option<Text>, i32)> =
-        ids.map(|id| (shard.view.topic_name(id.topic), id.index)).collect();
-    let mut partitions = Partitions::new();
-    for (name, index) in &named {
-        if let Some(name) = name {
-            partitions.entry(name.clone()).or_default().insert(*index);
-        }
-    }
-    let each = |result: &dyn Fn(&str, i32) -> Result<(), ErrorCode>| {
-        let one = |(name, index): &(Option<Text>, i32)| {
-            result(name.as_ref().ok_or(ErrorCode::UnknownTopicOrPartition)?, *index)
-        };
-        named.iter().map(one).collect()
-    };
-    let Writer { transactional_id, producer, version, .. } = *writer;
-    if !is_valid_id(transactional_id) {
-        // Another broker may refuse the whole request for it, with the transactions of other producers.
-        return each(&|_, _| Err(ErrorCode::InvalidRequest));
-    }
-    let image = shard.view.image();
-    let told =
-        calls::partition_of(&image, transactional_id).and_then(|id| image.topics.partition(id));
-    let Some(leader) = told.filter(|it| it.leader_epoch >= epoch_min).map(|it| it.leader) else {
-        // No coordinator has ever given out a transactional id, or this broker's metadata is behind.
-        return each(&|_, _| Err(ErrorCode::CoordinatorNotAvailable));
-    };
-    if leader == shard.node.id {
-        let operation = match version {
-            Version::V1 => Operation::Verify { producer, partitions },
-            Version::V2 => Operation::Add { producer, partitions, version },
-        };
-        let answer = calls::ask(shard, transactional_id, operation).await;
-        return each(&|name, index| calls::result_of(&answer, name, index));
-    }
-    let Some(to) = address(&image, leader, &shard.node.config.inter_broker_listener) else {
-        return each(&|_, _| Err(ErrorCode::CoordinatorNotAvailable));
-    };
-    let topics = partitions.iter().map(|(name, indexes)| {
-        AddPartitionsToTxnTopic::default()
-            .with_name(topic_name(name))
-            .with_partitions(indexes.iter().copied().collect())
-    });
-    let transaction = AddPartitionsToTxnTransaction::default()
-        .with_transactional_id(TransactionalId(string(transactional_id)))
-        .with_producer_id(ProducerId(producer.id.0))
-        .with_producer_epoch(producer.epoch)
-        .with_verify_only(version == Version::V1)
-        .with_topics(topics.collect());
-    let outcome = shard.cluster.verifications.send(to, transaction).await;
-    if let Err(code) = &outcome {
-        let by = format_args!("broker {leader}");
-        shard.own_rights.note(*code as i16, by, "ClusterAction on the cluster");
-    }
-    each(&|name, index| peers::result_of(&outcome, name, index))
 }
 
 /// What an error of the coordinator means for the write.
