@@ -5,20 +5,17 @@
 //!
 //! Invariants:
 //! - No journal of this shard has records of the partition. The next owner could not keep a replay from undoing its truncations.
-//! - No task of this shard refers to the log. Its reference count proves that.
+//! - No task of this shard refers to the log. The move waits for the end of the log's activities, and then takes the log out of
+//!   its last reference. A log that is still in use stays.
 
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use flowstone_log::{Activity, Log as Core};
+use flowstone_log::Activity;
 use flowstone_runtime::{deadline, now};
 use flowstone_types::{Instant, Offset, PartitionId};
 
-use crate::cleaning::Cleaning;
-use crate::ends::Ends;
 use crate::gather::gather;
-use crate::log::{Health, Inner, Log, Pending, State, Unflushed, Watcher, Writer};
+use crate::log::{Health, Inner, Log, Pending, Portable, State, Watcher};
 use crate::opening::Identity;
 use crate::store::Store;
 use crate::tail::{Tail, Waiting};
@@ -43,23 +40,12 @@ pub(crate) enum Departure {
 
 /// A log between two shards.
 pub struct DetachedLog {
-    dir: usize,
-    path: PathBuf,
-    topic: Arc<str>,
-    id: PartitionId,
-    stored_high_watermark: Offset,
-    traffic: LogTraffic,
-    core: Core,
+    identity: Identity,
+    portable: Portable,
     waiting: Vec<Waiting>,
     tail: Tail,
-    writer: Writer,
-    is_home_durable: bool,
-    ends: Ends,
-    high_watermark: Option<Offset>,
-    cleaning: Cleaning,
-    unretired: Vec<Offset>,
-    unflushed: Unflushed,
-    touched: bool,
+    stored_high_watermark: Offset,
+    traffic: LogTraffic,
 }
 
 impl Store {
@@ -76,24 +62,27 @@ impl Store {
         gather(logs, |Log(log)| pause(log, until)).await;
     }
 
+    /// Waits until the paused ones of these logs have no task any more, such as a read from disk, or until `until`.
+    pub async fn wait_for_tasks(&self, logs: Vec<Log>, until: Instant) {
+        let paused = |log: &Log| matches!(log.0.state.borrow().departure, Departure::Paused { .. });
+        for log in logs.into_iter().filter(paused) {
+            let tasks = &log.0.tasks;
+            deadline(until, tasks.until(|| tasks.has_only(Activity::Suspend))).await;
+        }
+    }
+
     /// Takes over a log of another shard. It does nothing until [`Log::stay`].
     pub fn attach(&self, log: DetachedLog, watcher: Rc<dyn Watcher>) -> Log {
-        let room_waiting = log.waiting.iter().map(|batch| batch.bytes.len()).sum();
+        let DetachedLog { identity, portable, waiting, tail, stored_high_watermark, traffic } = log;
+        let room_waiting = waiting.iter().map(|batch| batch.bytes.len()).sum();
         let state = State {
-            pending: log.waiting.into_iter().map(Pending::Batch).collect(),
-            tail: log.tail.copy_newest(TAIL_BYTES_MAX),
-            is_home_durable: log.is_home_durable,
-            ends: log.ends,
-            high_watermark: log.high_watermark,
-            cleaning: log.cleaning,
-            unretired: log.unretired,
-            unflushed: log.unflushed,
+            pending: waiting.into_iter().map(Pending::Batch).collect(),
+            tail: tail.copy_newest(TAIL_BYTES_MAX),
             room_waiting,
-            ..State::new(log.core, log.writer, Vec::new(), !log.touched)
+            ..State::of(portable)
         };
-        let (memory, traffic) = (state.tail.memory(), log.traffic);
-        let identity = Identity { dir: log.dir, path: log.path, topic: log.topic, id: log.id };
-        let log = self.new_log(identity, state, log.stored_high_watermark, watcher, false);
+        let memory = state.tail.memory();
+        let log = self.new_log(identity, state, stored_high_watermark, watcher, false);
         self.0.logs.borrow_mut().insert(log.0.id, log.clone());
         log.0.disk().room.take(room_waiting);
         log.0.follow_cleanup_policy();
@@ -130,32 +119,41 @@ impl Log {
         shard.logs.borrow_mut().remove(&self.0.id);
         shard.forget_log(self.0.id);
         let log = Rc::into_inner(self.0).expect("nothing else refers to it");
-        let (dir, path) = (log.dir(), log.path().to_path_buf());
-        let state = log.state.into_inner();
-        shard.disks[dir].room.give(state.room_waiting + state.room_in_flight);
-        shard.active_indexes.set(shard.active_indexes.get() - state.index_bytes);
+        let identity = Identity {
+            dir: log.dir(),
+            path: log.path().to_path_buf(),
+            topic: log.topic,
+            id: log.partition,
+        };
+        // Without `..`, so that a new field does not compile until it moves, or is at rest here.
+        let State {
+            portable,
+            pending,
+            tail,
+            room_waiting,
+            room_in_flight,
+            index_bytes,
+            health: _,
+            sealing: _,
+            truncations: _,
+            moving: _,
+            departure: _,
+            group: _,
+            write_back: _,
+        } = log.state.into_inner();
+        shard.disks[identity.dir].room.give(room_waiting + room_in_flight);
+        shard.active_indexes.set(shard.active_indexes.get() - index_bytes);
         let batch = |pending| match pending {
             Pending::Batch(batch) => batch,
             Pending::Seal(_) | Pending::Move(_) => unreachable!("only batches wait"),
         };
         DetachedLog {
-            dir,
-            path,
-            topic: log.topic,
-            id: log.partition,
+            identity,
+            portable,
+            waiting: pending.into_iter().map(batch).collect(),
+            tail,
             stored_high_watermark: log.stored_high_watermark,
             traffic: log.traffic.get(),
-            core: state.core,
-            waiting: state.pending.into_iter().map(batch).collect(),
-            tail: state.tail,
-            writer: state.writer,
-            is_home_durable: state.is_home_durable,
-            ends: state.ends,
-            high_watermark: state.high_watermark,
-            cleaning: state.cleaning,
-            unretired: state.unretired,
-            unflushed: state.unflushed,
-            touched: state.touched,
         }
     }
 }

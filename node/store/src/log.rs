@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -163,34 +164,39 @@ pub(crate) struct Unflushed {
     pub is_due: bool,
 }
 
-/// A field that must outlast a change of the shard also belongs in [`crate::DetachedLog`].
-pub(crate) struct State {
+/// The state of a log that moves with it to another shard, unchanged.
+pub(crate) struct Portable {
     pub core: Core,
-    pub health: Health,
-    pub pending: VecDeque<Pending>,
-    pub tail: Tail,
     pub writer: Writer,
     /// The topic's id and the directory's name are on stable storage: they were before anything was acknowledged.
     pub is_home_durable: bool,
-    /// Segments that ended and are not stored yet, by base offset.
-    pub sealing: BTreeMap<Offset, Rc<Sealed>>,
     /// How far it is written and durable.
     pub ends: Ends,
     /// What is committed, where somebody tells it.
     pub high_watermark: Option<Offset>,
-    pub truncations: Truncations,
     pub cleaning: Cleaning,
+    /// Expired segments whose files retention has yet to remove, oldest first.
+    pub unretired: Vec<Offset>,
+    pub unflushed: Unflushed,
+    /// The active segment is not stored as a clean shutdown stores it.
+    pub touched: bool,
+}
+
+/// The state of a log on one shard. The fields of its [`Portable`] read as its own.
+pub(crate) struct State {
+    pub portable: Portable,
+    pub health: Health,
+    pub pending: VecDeque<Pending>,
+    pub tail: Tail,
+    /// Segments that ended and are not stored yet, by base offset.
+    pub sealing: BTreeMap<Offset, Rc<Sealed>>,
+    pub truncations: Truncations,
     /// Its move to another log directory.
     pub moving: Option<Box<Moving>>,
     /// Its move to another shard.
     pub departure: Departure,
-    /// Expired segments whose files retention has yet to remove, oldest first.
-    pub unretired: Vec<Offset>,
-    pub unflushed: Unflushed,
     pub group: GroupPart,
     pub write_back: WriteBackQueues,
-    /// The active segment is not stored as a clean shutdown stores it.
-    pub touched: bool,
     /// Bytes that count in the disk's room and wait for a write.
     pub room_waiting: usize,
     /// Bytes that count in the disk's room and are being written.
@@ -199,28 +205,50 @@ pub(crate) struct State {
     pub index_bytes: usize,
 }
 
+impl Deref for State {
+    type Target = Portable;
+
+    fn deref(&self) -> &Portable {
+        &self.portable
+    }
+}
+
+impl DerefMut for State {
+    fn deref_mut(&mut self) -> &mut Portable {
+        &mut self.portable
+    }
+}
+
 impl State {
     pub fn new(core: Core, writer: Writer, unstored: Vec<Sealed>, is_stored: bool) -> Self {
-        let end = core.end();
-        Self {
+        let portable = Portable {
+            ends: Ends::at(core.end()),
             core,
+            is_home_durable: writer.created,
+            writer,
+            high_watermark: None,
+            cleaning: Cleaning::default(),
+            unretired: Vec::new(),
+            unflushed: Unflushed::default(),
+            touched: !is_stored,
+        };
+        let sealing = unstored.into_iter().map(|s| (s.segment.base, Rc::new(s))).collect();
+        Self { sealing, ..Self::of(portable) }
+    }
+
+    /// The state on a shard that has done nothing with the log yet.
+    pub fn of(portable: Portable) -> Self {
+        Self {
+            portable,
             health: Health::Online,
             pending: VecDeque::new(),
             tail: Tail::default(),
-            is_home_durable: writer.created,
-            writer,
-            sealing: unstored.into_iter().map(|s| (s.segment.base, Rc::new(s))).collect(),
-            ends: Ends::at(end),
-            high_watermark: None,
+            sealing: BTreeMap::new(),
             truncations: Truncations::default(),
-            cleaning: Cleaning::default(),
             moving: None,
             departure: Departure::Stays,
-            unretired: Vec::new(),
-            unflushed: Unflushed::default(),
             group: GroupPart::default(),
             write_back: WriteBackQueues::default(),
-            touched: !is_stored,
             room_waiting: 0,
             room_in_flight: 0,
             index_bytes: 0,

@@ -179,7 +179,8 @@ impl Store {
         let mut core = Core::new(config, random_u64(), opened);
         core.lead(leader_epoch);
         let cleaning = Cleaning::new(cleaned, tombstones);
-        let state = State { cleaning, ..State::new(core, writer, unstored, is_stored) };
+        let mut state = State::new(core, writer, unstored, is_stored);
+        state.cleaning = cleaning;
         let identity = Identity { dir: at, path, topic, id };
         let log = self.new_log(identity, state, stored_high_watermark, watcher, is_apart);
         // The high watermark as it was stored: whoever knows more tells it from now on.

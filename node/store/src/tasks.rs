@@ -62,6 +62,13 @@ impl Tasks {
         self.activities.borrow().has(activity)
     }
 
+    /// Whether one task runs this activity, and no other task runs or waits for any.
+    pub fn has_only(&self, activity: Activity) -> bool {
+        let mut only = Activities::default();
+        only.begin(activity);
+        *self.activities.borrow() == only
+    }
+
     /// Returns once `reached`. It is checked when an activity ends, and after [`Tasks::notify`].
     pub async fn until(&self, reached: impl Fn() -> bool) {
         while !reached() {

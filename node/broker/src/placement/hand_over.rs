@@ -9,7 +9,7 @@ use flowstone_replicas::partition::hand_over::DetachedPartition;
 use flowstone_replicas::partition::shell::Ack;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::oneshot;
-use flowstone_runtime::{now, sleep, spawn};
+use flowstone_runtime::{now, spawn, yield_now};
 use flowstone_shard::shard::Shard;
 use flowstone_store::Log;
 use std::collections::BTreeMap;
@@ -26,8 +26,6 @@ const SHARES_WAIT_MAX: Duration = Duration::from_millis(100);
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long they then wait for other tasks, such as reads from disk.
 const TASKS_WAIT_MAX: Duration = Duration::from_millis(50);
-/// How often they check that.
-const LOOK: Duration = Duration::from_millis(1);
 
 /// What the new owner tells the old one of a produce that has waited.
 type Outcome = Option<Result<(), NotCommitted>>;
@@ -66,23 +64,19 @@ pub async fn give(broker: Rc<Broker>, mut left: Vec<Move>) -> Vec<Move> {
     let until = now().after(SHARES_WAIT_MAX);
     let mut of_groups = shares::detach(&broker, left.iter().map(|it| it.id).collect(), until).await;
     broker.store.pause_to_detach(logs(&broker, &left), now().after(COMMIT_WAIT_MAX)).await;
-    let (mut parcels, mut moved) = (BTreeMap::<usize, Parcel>::new(), Vec::new());
-    let until = now().after(TASKS_WAIT_MAX);
-    loop {
-        left.retain(|it| {
-            let detached = broker.replicas.detach(it.id, |ack| await_outcome(&broker, ack));
-            let Some(partition) = detached else { return true };
-            let parcel = parcels.entry(it.to).or_default();
-            parcel.partitions.push(partition);
-            parcel.shares.extend(of_groups.extract_if(.., |share| share.key.partition == it.id));
-            moved.push(*it);
-            false
-        });
-        if left.is_empty() || now() >= until {
-            break;
-        }
-        sleep(LOOK).await;
-    }
+    broker.store.wait_for_tasks(logs(&broker, &left), now().after(TASKS_WAIT_MAX)).await;
+    yield_now().await; // The requests that those tasks have woken let go of their partitions.
+    let mut parcels = BTreeMap::<usize, Parcel>::new();
+    let mut moved = Vec::new();
+    left.retain(|it| {
+        let detached = broker.replicas.detach(it.id, |ack| await_outcome(&broker, ack));
+        let Some(partition) = detached else { return true };
+        let parcel = parcels.entry(it.to).or_default();
+        parcel.partitions.push(partition);
+        parcel.shares.extend(of_groups.extract_if(.., |share| share.key.partition == it.id));
+        moved.push(*it);
+        false
+    });
     cancel(&broker, &left);
     shares::attach(&broker, of_groups);
     let (from, mut answers) = (broker.index, Vec::new());

@@ -3,15 +3,11 @@
 use super::leader;
 use super::partitions::{DetachedShare, Led};
 use crate::broker::Broker;
-use flowstone_runtime::{now, sleep, spawn};
+use flowstone_runtime::{deadline, spawn};
 use flowstone_share::Key;
 use flowstone_types::{Instant, PartitionId};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
-
-/// How often a share partition is checked that is still in use.
-const LOOK: Duration = Duration::from_millis(1);
 
 /// Takes out the share partitions of held partitions, as far as their changes are stored by `until`. One that remains keeps its
 /// partition on this shard.
@@ -21,22 +17,22 @@ pub async fn detach(
     until: Instant,
 ) -> Vec<DetachedShare> {
     let all = &broker.shares().led;
-    let mut left: Vec<Key> =
+    let keys: Vec<Key> =
         all.borrow().keys().filter(|key| ids.contains(&key.partition)).cloned().collect();
     let mut detached = Vec::new();
-    loop {
-        left.retain(|key| {
-            let Ok(Some(led)) = leader::find(broker, key) else { return false };
-            let Some(share) = led.detach() else { return true };
-            all.borrow_mut().remove(key);
-            detached.push(share);
-            false
-        });
-        if left.is_empty() || now() >= until {
-            return detached;
+    for key in keys {
+        while let Ok(Some(led)) = leader::find(broker, &key) {
+            if let Some(share) = led.detach() {
+                all.borrow_mut().remove(&key);
+                detached.push(share);
+                break;
+            }
+            if deadline(until, led.progress()).await.is_none() {
+                break;
+            }
         }
-        sleep(LOOK).await;
     }
+    detached
 }
 
 /// Has share partitions go on here, where their partitions are.

@@ -15,6 +15,7 @@ use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_share::{AckType, Holder, Key, SharePartition, Version};
 use flowstone_types::{LeaderEpoch, NodeId};
 use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -105,6 +106,8 @@ pub struct Led {
     pub(super) record_bytes: Cell<usize>,
     /// The number of its [`InUse`] values.
     requests: Cell<usize>,
+    /// Tells when the last of them is dropped.
+    unused: Notify,
 }
 
 /// A share partition that a request works on. It stays on its shard meanwhile.
@@ -129,6 +132,9 @@ impl Deref for InUse {
 impl Drop for InUse {
     fn drop(&mut self) {
         self.0.requests.update(|count| count - 1);
+        if self.0.requests.get() == 0 {
+            self.0.unused.notify_all();
+        }
     }
 }
 
@@ -168,6 +174,7 @@ impl Led {
             awaits_store: Cell::new(false),
             record_bytes: Cell::new(RECORD_BYTES_ASSUMED),
             requests: Cell::new(0),
+            unused: Notify::new(),
         }
     }
 
@@ -191,6 +198,11 @@ impl Led {
             core,
             users: self.users.take(),
         })
+    }
+
+    /// Waits until [`Led::detach`] may succeed where it has just failed.
+    pub async fn progress(&self) {
+        or(self.settled.notified(), self.unused.notified()).await;
     }
 
     /// A share partition that goes on where it was detached.

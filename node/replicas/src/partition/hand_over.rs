@@ -1,6 +1,6 @@
 //! Gives a partition to another shard, with its log, its replica, and the produces and fetches that wait for it.
 //!
-//! Invariant: no task of the old shard refers to the partition. Its reference count proves that.
+//! Invariant: no task of the old shard refers to the partition. A partition that is still in use stays.
 
 use super::Partition;
 use super::shell::{Ack, Shell};
@@ -36,7 +36,8 @@ impl Partition {
 
     /// Ends its life on this shard. [`Partition::may_detach`] must allow it.
     pub(crate) fn detach(self: Rc<Self>, number: impl FnMut(Ack) -> u64) -> DetachedPartition {
-        let Self { id, log, traffic, shell, throttled, .. } =
+        // Without `..`, so that a new field does not compile until it moves, or is named as one that begins anew.
+        let Self { id, log, traffic, shell, throttled, topic: _, refused: _ } =
             Rc::into_inner(self).expect("nothing else refers to it");
         let (watches, mut replica) = (shell.watches.take(), None);
         shell.end(|it, _| replica = Some(it.take().map_acks(number)));
