@@ -5,22 +5,42 @@
 use bytes::Bytes;
 use flowstone_client::Socket;
 use flowstone_runtime::local::{self, Notify, Queue};
-use flowstone_runtime::{Buffer, spawn};
+use flowstone_runtime::{Buffer, now, spawn, turn_began};
 use flowstone_transport::Stream;
-use std::cell::RefCell;
+use flowstone_types::Instant;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::ready;
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 /// Maximum number of requests that wait for a response. Callers are a few tasks with one or two requests each.
-const IN_FLIGHT_MAX: usize = 64;
+pub const IN_FLIGHT_MAX: usize = 64;
 /// Maximum size of a response: records of `replica.fetch.response.max.bytes`, with one batch of any size.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+/// Maximum size of the first response, which is that to ApiVersions. The bytes `HTTP` are a larger length.
+const FIRST_RESPONSE_BYTES_MAX: usize = 1 << 30;
+/// A larger request is sent in parts of this size, so that its progress is known.
+const SEND_BYTES: usize = 64 << 10;
 /// The first buffer of a response has at most this size. It grows as the bytes arrive.
 const RECEIVE_BYTES: usize = 1 << 20;
 /// A buffer that was filled is replaced by one that is larger by this factor.
 const GROWTH: usize = 4;
+
+/// Why a connection has ended that the peer has closed. A listener with TLS or SASL does this to a client without them.
+pub const CLOSED: &str = "it closed the connection";
+/// Why a connection has ended whose response is too long, or had no request.
+pub const NOT_KAFKA: &str = "its answer is not Kafka's protocol (a TLS or HTTP port?)";
+
+/// Why a connection has failed.
+pub fn describe(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => CLOSED.to_owned(),
+        _ => error.to_string(),
+    }
+}
 
 type Answer = local::Sender<Bytes>;
 
@@ -30,6 +50,18 @@ pub struct Open {
     outgoing: Queue<Bytes>,
     waiting: Rc<RefCell<VecDeque<Answer>>>,
     ended: Rc<Ended>,
+    progress: Rc<Progress>,
+}
+
+/// How far the two tasks are.
+#[derive(Default)]
+struct Progress {
+    /// Frames that the kernel does not have yet.
+    unsent: Cell<usize>,
+    /// Tells when the kernel has all frames.
+    all_sent: Notify,
+    /// When a response has last begun to arrive, or the kernel has last taken a part of a large request.
+    at: Cell<Instant>,
 }
 
 /// The end of a connection.
@@ -54,11 +86,23 @@ impl Open {
             outgoing: Queue::new(IN_FLIGHT_MAX),
             waiting: Rc::default(),
             ended: Rc::default(),
+            progress: Rc::default(),
         };
         // The tasks do not hold `open`: it ends with its last caller.
-        spawn(send(open.socket.clone(), open.outgoing.clone(), Rc::clone(&open.ended)));
+        spawn(send(
+            open.socket.clone(),
+            open.outgoing.clone(),
+            Rc::clone(&open.ended),
+            Rc::clone(&open.progress),
+        ));
         let (waiting, ended) = (Rc::clone(&open.waiting), Rc::clone(&open.ended));
-        spawn(receive(open.socket.clone(), open.outgoing.clone(), waiting, ended));
+        spawn(receive(
+            open.socket.clone(),
+            open.outgoing.clone(),
+            waiting,
+            ended,
+            Rc::clone(&open.progress),
+        ));
         open
     }
 
@@ -67,7 +111,28 @@ impl Open {
         if let Some(why) = self.ended() {
             return Err(why);
         }
-        self.outgoing.push(frame).map_err(|_| "too many requests in flight".to_owned())
+        self.outgoing.push(frame).map_err(|_| "too many requests in flight".to_owned())?;
+        self.progress.unsent.update(|count| count + 1);
+        Ok(())
+    }
+
+    /// Waits until the kernel has all frames so far.
+    pub async fn flush(&self) -> Result<(), String> {
+        while self.progress.unsent.get() > 0 {
+            self.ended().map_or(Ok(()), Err)?;
+            self.progress.all_sent.notified().await;
+        }
+        Ok(())
+    }
+
+    /// When bytes have last arrived, or a large request has last made progress. This is a system call.
+    pub fn last_progress(&self) -> Instant {
+        self.progress.at.get().max(now().before(self.socket.traffic().received))
+    }
+
+    /// The peer's address.
+    pub fn peer(&self) -> SocketAddr {
+        self.socket.peer()
     }
 
     /// Why it has ended, if it has.
@@ -89,6 +154,7 @@ impl Open {
     pub fn close(&self, why: &str) {
         self.ended.set(|| why.to_owned());
         self.outgoing.close();
+        self.progress.all_sent.notify_all();
         self.socket.shutdown();
     }
 }
@@ -112,14 +178,26 @@ impl Drop for Open {
     }
 }
 
-async fn send(socket: Stream, outgoing: Queue<Bytes>, ended: Rc<Ended>) {
+async fn send(socket: Stream, outgoing: Queue<Bytes>, ended: Rc<Ended>, progress: Rc<Progress>) {
     while let Some(frame) = outgoing.pop().await {
-        if let Err(error) = socket.send(vec![frame]).await {
-            ended.set(|| error.to_string());
+        if let Err(error) = send_frame(&socket, frame, &progress).await {
+            ended.set(|| describe(&error));
             socket.shutdown(); // The receiver ends the rest.
             return;
         }
+        progress.unsent.update(|count| count - 1);
+        if progress.unsent.get() == 0 {
+            progress.all_sent.notify_all();
+        }
     }
+}
+
+async fn send_frame(socket: &Stream, mut frame: Bytes, progress: &Progress) -> io::Result<()> {
+    while frame.len() > SEND_BYTES {
+        socket.send(vec![frame.split_to(SEND_BYTES)]).await?;
+        progress.at.set(turn_began());
+    }
+    socket.send(vec![frame]).await
 }
 
 async fn receive(
@@ -127,31 +205,36 @@ async fn receive(
     outgoing: Queue<Bytes>,
     waiting: Rc<RefCell<VecDeque<Answer>>>,
     ended: Rc<Ended>,
+    progress: Rc<Progress>,
 ) {
+    let mut bytes_max = FIRST_RESPONSE_BYTES_MAX;
     let why = loop {
-        match frame(&socket).await {
+        match frame(&socket, std::mem::replace(&mut bytes_max, RESPONSE_BYTES_MAX), &progress).await
+        {
             Ok(frame) => match waiting.borrow_mut().pop_front() {
                 // The caller may have given up.
                 Some(answer) => drop(answer.send(frame)),
-                None => break "a response without a request".to_owned(),
+                None => break NOT_KAFKA.to_owned(),
             },
-            Err(error) => break error.to_string(),
+            Err(error) => break describe(&error),
         }
     };
     ended.set(|| why);
     outgoing.close();
+    progress.all_sent.notify_all();
     socket.shutdown();
     waiting.borrow_mut().clear();
 }
 
 /// Receives one frame, without its length prefix.
-async fn frame(socket: &Stream) -> io::Result<Bytes> {
+async fn frame(socket: &Stream, bytes_max: usize, progress: &Progress) -> io::Result<Bytes> {
     const PREFIX: usize = 4;
     let (received, prefix) = socket.recv_exact(Buffer::with_capacity(PREFIX), PREFIX).await;
     received?;
+    progress.at.set(turn_began());
     let length = i32::from_be_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]);
-    let wanted = usize::try_from(length).ok().filter(|bytes| *bytes <= RESPONSE_BYTES_MAX);
-    let wanted = wanted.ok_or(io::ErrorKind::InvalidData)?;
+    let wanted = usize::try_from(length).ok().filter(|bytes| *bytes <= bytes_max);
+    let wanted = wanted.ok_or_else(|| io::Error::other(NOT_KAFKA))?;
     let mut room = wanted.min(RECEIVE_BYTES);
     let mut buffer = Buffer::with_capacity(room);
     loop {

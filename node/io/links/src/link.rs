@@ -2,11 +2,12 @@
 
 use crate::connection::Open;
 use crate::lookup::Lookup;
-use crate::{Address, CallError, Security};
-use flowstone_client::Error;
+use crate::{Address, CallError, LoginError, Security};
+use flowstone_client::{Error, SaslError};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{connect, deadline, now, spawn};
 use flowstone_schema::Request;
+use flowstone_tls::credentials::Credentials;
 use flowstone_types::Instant;
 use flowstone_wire::client;
 use std::cell::{Cell, RefCell};
@@ -15,8 +16,8 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-mod login;
-
+/// A new connection replaces one whose login is about to expire: after this many tenths of the session.
+const SESSION_TENTHS: u32 = 8;
 /// The client software name in ApiVersions.
 const SOFTWARE: &str = "flowstone";
 
@@ -215,7 +216,8 @@ impl Inner {
         self.is_refused.set(socket.as_ref().is_err_and(is_refused));
         let socket = socket.map_err(|error| error.to_string())?;
         self.lookup.worked(address);
-        let open = Open::new(self.security.secure(socket, &self.to.host).await?);
+        let stream = self.security.secure(socket, &self.to.host).await;
+        let open = Open::new(stream.map_err(|error| error.to_string())?);
         let open = Connection::new(open, &self.to.to_string(), &self.client_id, SOFTWARE).await;
         let open = open.map_err(|error| CallError::new(&self.to, error).to_string())?;
         let until = match self.security.account() {
@@ -223,6 +225,27 @@ impl Inner {
             None => Instant::NEVER,
         };
         Ok((open, until))
+    }
+
+    /// Logs in on a new connection. Returns when another one is needed. An error says why the login failed.
+    async fn log_in(&self, open: &Connection, account: &Credentials) -> Result<Instant, String> {
+        let why = match self.security.log_in(open, account, &self.to.host).await {
+            Ok(None) => return Ok(Instant::NEVER),
+            Ok(Some(session)) => return Ok(now().after(session / 10 * SESSION_TENTHS)),
+            Err(LoginError::CannotBegin(why) | LoginError::Sasl(SaslError::Mechanism(why))) => why,
+            Err(LoginError::Sasl(SaslError::Call(error))) => {
+                CallError::new(&self.to, error).to_string()
+            }
+            Err(LoginError::Sasl(SaslError::Handshake { enabled, .. })) => {
+                format!("the peer takes {} only", enabled.join(", "))
+            }
+            Err(LoginError::Sasl(SaslError::Refused { code, message })) => {
+                let why = message.unwrap_or_else(|| format!("error {code}"));
+                self.security.tokens().refused(&why);
+                why
+            }
+        };
+        Err(format!("authentication of {account} failed: {why}"))
     }
 
     fn close(&self, why: &str) {

@@ -4,8 +4,9 @@ use crate::tokens::Tokens;
 use flowstone_runtime::Connection;
 use flowstone_tls::ClientTls;
 use flowstone_tls::credentials::Credentials;
-use flowstone_transport::{Stream, Turns};
+use flowstone_transport::{HandshakeError, Stream, Turns};
 use std::cell::RefCell;
+use std::io;
 use std::rc::Rc;
 
 /// How the connections of a shard to other brokers, or to the controllers, are secured. Clones are the same. A change is
@@ -44,13 +45,17 @@ impl Security {
         &self.0.tokens
     }
 
-    /// Secures a connection that was just opened to `host`. An error says why that is impossible.
-    pub(crate) async fn secure(&self, socket: Connection, host: &str) -> Result<Stream, String> {
+    /// Secures a connection that was just opened to `host`. If one side has refused the other, the error holds a `Refusal`.
+    pub async fn secure(&self, socket: Connection, host: &str) -> io::Result<Stream> {
         let tls = self.0.tls.borrow().clone();
         let Some(tls) = tls else { return Ok(Stream::plain(socket)) };
-        let session = tls?.connect(host).map_err(|refusal| refusal.to_string())?;
+        let session = tls.map_err(io::Error::other)?.connect(host).map_err(io::Error::other)?;
         let stream = Stream::secured(socket, session);
-        stream.handshake(&self.0.turns).await.map_err(|error| error.to_string())?;
+        stream.handshake(&self.0.turns).await.map_err(|error| match error {
+            HandshakeError::Refused(refusal) => io::Error::other(refusal),
+            HandshakeError::Lost(ref lost) => io::Error::new(lost.kind(), error),
+            HandshakeError::TimedOut => io::Error::new(io::ErrorKind::TimedOut, error),
+        })?;
         Ok(stream)
     }
 }

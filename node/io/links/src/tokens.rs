@@ -1,4 +1,4 @@
-//! The OAuth token with which this node logs in to others.
+//! The OAuth token with which a node or a command logs in.
 
 use crate::http::{Endpoint, Limits, Url};
 use flowstone_runtime::local::Semaphore;
@@ -13,7 +13,7 @@ const LIMITS: Limits = Limits { body_bytes: DOCUMENT_BYTES_MAX, time: Duration::
 /// The pause after an attempt that has failed.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The token of one shard's links.
+/// The current token of one shard's connections.
 pub struct Tokens {
     /// One link asks for a token, and the others wait for it.
     turn: Semaphore,
@@ -53,8 +53,13 @@ impl Tokens {
         kept.filter(|token| wall_clock() < token.ends).ok_or(why)
     }
 
+    /// The next call gets a new token.
+    pub fn forget(&self) {
+        self.kept.take();
+    }
+
     /// A peer has refused the token. The next login has a new one.
-    pub fn refused(&self, why: &str) {
+    pub(crate) fn refused(&self, why: &str) {
         if self.kept.take().is_some() {
             self.failure.replace(Some((now(), why.to_owned())));
         }

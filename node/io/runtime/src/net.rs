@@ -145,6 +145,11 @@ enum Inner {
 }
 
 impl Connection {
+    /// Takes over a connection that a thread has accepted by itself. It gets TCP_NODELAY and SO_KEEPALIVE.
+    pub fn adopt(stream: std::net::TcpStream) -> io::Result<Self> {
+        Ok(Self(Inner::Ring(ring::Connection::new(stream.into())?)))
+    }
+
     /// Receives once into the free part of the buffer, which must not be empty. On `Ok(n)`, the buffer has
     /// grown by `n` bytes. `n` is 0 at the end of the stream.
     pub async fn recv(&self, buffer: Buffer) -> (io::Result<usize>, Buffer) {

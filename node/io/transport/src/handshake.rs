@@ -71,7 +71,7 @@ async fn talk(socket: &Connection, tls: &Secured, turns: &Turns) -> Result<(), H
     let mut patience = Patience { socket, left: HANDSHAKE_MAX };
     let mut is_beginning = true;
     loop {
-        patience.wait(send(socket, &mut session)).await??;
+        let has_sent = patience.wait(send(socket, &mut session)).await??;
         if !session.is_handshaking() {
             tls.put_session(session, &decrypted);
             return Ok(());
@@ -84,8 +84,8 @@ async fn talk(socket: &Connection, tls: &Secured, turns: &Turns) -> Result<(), H
         }
         let first = if is_beginning { Some(turns.beginning.acquire().await) } else { None };
         let turn = turns.all.acquire().await;
-        // Later, a peer that has left may have said why.
-        if is_beginning && socket.traffic().peer_closed {
+        // A peer that has left after a message of ours may have said why.
+        if is_beginning && !has_sent && socket.traffic().peer_closed {
             return Err(HandshakeError::Lost(io::ErrorKind::ConnectionAborted.into()));
         }
         is_beginning = false;
@@ -120,10 +120,11 @@ impl Patience<'_> {
     }
 }
 
-async fn send(socket: &Connection, session: &mut Session) -> io::Result<()> {
+/// Returns whether the session had anything to send.
+async fn send(socket: &Connection, session: &mut Session) -> io::Result<bool> {
     let mut bytes = Vec::new();
     session.take_outgoing(&mut bytes);
-    if bytes.is_empty() { Ok(()) } else { socket.send(vec![bytes.into()]).await }
+    if bytes.is_empty() { Ok(false) } else { socket.send(vec![bytes.into()]).await.map(|()| true) }
 }
 
 /// Reads until the peer closes the connection.

@@ -1,7 +1,7 @@
 //! The Kafka client: API versions, authentication, metadata, retries, an idempotent producer and a fetcher.
 //!
-//! It does no I/O and reads no clock. A [`Connection`] needs a [`Socket`]: the command `flowstone` provides one
-//! on its event loop, and `flowstone-links` provides one on the daemon's runtime. A [`Cluster`] opens its own connections
+//! It does no I/O and reads no clock. A [`Connection`] needs a [`Socket`]: `flowstone-links` provides one
+//! to the daemon and to the command. A [`Cluster`] opens its own connections
 //! and waits between attempts, so it needs a [`Network`] too.
 
 mod admin;

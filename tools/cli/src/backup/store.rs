@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::io::{self, Write, stderr};
-use std::sync::{Once, mpsc};
+use std::sync::Once;
 use std::time::Duration;
 
 use flowstone_backup::{
@@ -10,14 +10,12 @@ use flowstone_backup::{
 };
 use flowstone_objects::{Limits, Location, ObjectError, ObjectStore};
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{Mailbox, Mailer, mailbox, spawn};
-
-use crate::client::Events;
+use flowstone_runtime::{Mailbox, Mailer, block_on, mailbox, spawn};
 
 struct Job {
     name: String,
     action: Action,
-    reply: Box<dyn FnOnce(Result<Outcome, StoreError>) + Send>,
+    reply: Mailer<Result<Outcome, StoreError>>,
 }
 
 /// The thread ends with the process.
@@ -37,26 +35,19 @@ impl Store for Objects {
             Ok(jobs) => jobs,
             Err(error) => return Box::pin(ready(Err(error.clone()))),
         };
-        let (reply, outcome) = Events::of_thread().reply();
-        let sent = jobs.send(Job { name: name.to_owned(), action, reply: Box::new(reply) });
+        let (reply, mut outcome) = mailbox(1);
+        let sent = jobs.send(Job { name: name.to_owned(), action, reply });
         assert!(sent.is_ok(), "the mailbox takes every job");
-        Box::pin(outcome)
+        Box::pin(async move { outcome.recv().await })
     }
 }
 
 fn start(location: Location) -> io::Result<Mailer<Job>> {
-    let (report, started) = mpsc::channel();
-    let thread = std::thread::Builder::new().spawn(move || {
-        flowstone_objects::run(location, async move |store: ObjectStore| {
-            // The backup limits the actions that wait.
-            let (mailer, jobs) = mailbox(usize::MAX);
-            drop(report.send(mailer));
-            serve(store, jobs).await;
-        })
-    })?;
-    started
-        .recv()
-        .map_err(|_| thread.join().expect("it does not panic").expect_err("it serves without end"))
+    // The backup limits the actions that wait.
+    let (mailer, jobs) = mailbox(usize::MAX);
+    let serve = async move || serve(ObjectStore::new(&location), jobs).await;
+    std::thread::Builder::new().spawn(move || block_on(serve()))?;
+    Ok(mailer)
 }
 
 async fn serve(store: ObjectStore, mut jobs: Mailbox<Job>) {
@@ -72,7 +63,8 @@ async fn serve(store: ObjectStore, mut jobs: Mailbox<Job>) {
                 let text = "the S3 server does not support If-None-Match, so a second backup process for this location may be noticed late";
                 WARNED.call_once(|| drop(writeln!(stderr(), "flowstone: {text}")));
             }
-            reply(outcome.map_err(|why| StoreError(why.to_string())));
+            let sent = reply.send(outcome.map_err(|why| StoreError(why.to_string())));
+            assert!(sent.is_ok(), "one outcome fits");
         });
     }
 }

@@ -1,23 +1,27 @@
 //! The cluster of `flowstone_client` with blocking calls: a command asks one thing at a time.
 
 use std::collections::BTreeMap;
+use std::net::TcpStream;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use flowstone_client::{Error, IsolationLevel, Topic};
+use flowstone_runtime::block_on;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
 use flowstone_wire::{Api, RunsOn};
 
-use super::connection::{Connection, NO_ANSWER, Polled};
-use super::{Security, block_on};
+use super::blocking::{Blocking, connect};
+use super::connection::{Connection, Sockets, describe};
+use super::security::Security;
+use super::timed::NO_ANSWER;
 use crate::failure::{Failure, check};
 
 /// `endpoint_type` of controllers in DescribeCluster (KIP-919).
 pub const CONTROLLERS: i8 = 2;
 
 /// The cluster behind some bootstrap addresses. [`flowstone_client::Cluster`] describes its calls.
-pub struct Cluster(flowstone_client::Cluster<Polled>);
+pub struct Cluster(flowstone_client::Cluster<Sockets>);
 
 /// The registered controllers.
 pub struct Controllers {
@@ -50,11 +54,11 @@ impl Cluster {
 
     /// The same, but the first call connects.
     pub fn new(bootstrap: &str, timeout: Duration, security: Security) -> Result<Self, Failure> {
-        Ok(Self(flowstone_client::Cluster::new(Polled::of_thread(security), bootstrap, timeout)?))
+        Ok(Self(flowstone_client::Cluster::new(Sockets::of_command(security), bootstrap, timeout)?))
     }
 
     /// The client itself, whose calls run in [`block_on`].
-    pub fn into_inner(self) -> flowstone_client::Cluster<Polled> {
+    pub fn into_inner(self) -> flowstone_client::Cluster<Sockets> {
         self.0
     }
 
@@ -124,6 +128,20 @@ impl Cluster {
         Ok(block_on(self.0.open(address))?)
     }
 
+    /// The same as a socket on which this client has authenticated, for `bench`. Connections with TLS are refused.
+    pub fn open_plain(&self, address: &str) -> Result<TcpStream, Failure> {
+        let network = self.0.network();
+        if network.security.has_tls() {
+            let text = "flowstone bench measures plaintext listeners only";
+            return Err(Failure::Usage(text.to_owned()));
+        }
+        let stream = connect(address, self.timeout).map_err(|error| Failure::Unreachable {
+            address: address.to_owned(),
+            cause: describe(&error),
+        })?;
+        Ok(block_on(network.begin_on(Blocking(stream), address))?.into_socket().0)
+    }
+
     /// Whether the bootstrap address is a controller listener. It tells no brokers, so `call` does not work.
     pub fn is_controller_listener(&mut self) -> Result<bool, Failure> {
         Ok(!self.any()?.speaks::<MetadataRequest>())
@@ -155,7 +173,7 @@ pub fn address(host: &str, port: u16) -> String {
 }
 
 impl Deref for Cluster {
-    type Target = flowstone_client::Cluster<Polled>;
+    type Target = flowstone_client::Cluster<Sockets>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

@@ -1,74 +1,140 @@
-//! Opens connections to brokers: the `Network` of `flowstone_client`.
+//! Opens connections to brokers: the `Network` of `flowstone_client`, on the daemon's runtime and links.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
-use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use bytes::Bytes;
-use flowstone_client::{Error, Network, SaslError};
+use flowstone_client::{Error, Network, SaslError, Socket};
+use flowstone_links::LoginError;
+use flowstone_runtime::{now, offload_remote, sleep};
+use flowstone_transport::Stream;
 use flowstone_types::Instant;
 
-use super::pipeline::Pipeline;
-use super::socket::Socket;
-use super::wire::Wire;
-use super::{Events, Security, block_on};
+use super::Security;
+use super::timed::{NO_ANSWER, Role, Timed, in_time};
 
-/// Why a response is refused that is too long, or that nobody has asked for.
-pub const NOT_KAFKA: &str = "its answer is not Kafka's protocol (a TLS or HTTP port?)";
+/// A connection to a broker.
+pub type Connection = flowstone_client::Connection<Timed>;
 
-/// A connection to a broker. Its calls run in its [`Events`].
-pub type Connection = flowstone_client::Connection<Pipeline>;
+thread_local! {
+    /// See [`avoid`].
+    static AVOIDED: RefCell<BTreeMap<String, String>> = RefCell::default();
+}
+
+/// From now on, a connection of this thread's commands to one of these addresses fails at once with its cause, and is not retried.
+pub fn avoid(causes: BTreeMap<String, String>) {
+    AVOIDED.set(causes);
+}
 
 /// Opens connections to one cluster.
 #[derive(Clone)]
-pub struct Polled {
-    /// The thread's events.
-    pub events: Rc<Events>,
+pub struct Sockets {
+    role: Role,
     /// How the connections are secured.
     pub security: Security,
 }
 
-impl Polled {
-    /// The calls of its connections run in [`block_on`].
-    pub fn of_thread(security: Security) -> Self {
-        Self { events: Events::of_thread(), security }
+impl Sockets {
+    /// For a command, which waits for as long as `--timeout` says.
+    pub const fn of_command(security: Security) -> Self {
+        Self { role: Role::Command, security }
     }
 
-    /// Asks for the API versions and authenticates.
-    async fn begin(&self, wire: io::Result<Wire>, address: &str) -> Result<Connection, Error> {
-        let role = self.events.role;
-        let wire = wire.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => lost(address, role.no_answer().to_owned()),
-            _ => lost(address, describe(&error)),
-        })?;
-        let (socket, id) = (Pipeline::new(&self.events, wire), role.client_id());
-        let connection = Connection::new(socket, address, id, id).await?;
-        log_in(&connection, self).await?;
-        Ok(connection)
+    /// For a mirror, which gives up on a cut link early.
+    pub const fn of_mirror(security: Security) -> Self {
+        Self { role: Role::Mirror, security }
+    }
+
+    /// The first step of a connection: looks up the host, and connects to the first of its addresses that accepts.
+    pub async fn dial(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> io::Result<flowstone_runtime::Connection> {
+        let mut last = io::Error::other("the name has no address");
+        for candidate in look_up(address).await? {
+            match self.role.connect(candidate, timeout).await {
+                Ok(socket) => return Ok(socket),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// The second step: the TLS handshake, if the client has TLS.
+    pub async fn secure(
+        &self,
+        socket: flowstone_runtime::Connection,
+        address: &str,
+        timeout: Duration,
+    ) -> io::Result<Stream> {
+        in_time(timeout, self.security.links().secure(socket, host_of(address))).await
+    }
+
+    /// The last step: asks for the API versions, and authenticates.
+    pub async fn begin(
+        &self,
+        stream: Stream,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Connection, Error> {
+        self.begin_on(Timed::new(stream, self.role, timeout), address).await
+    }
+
+    /// The same on any socket.
+    pub async fn begin_on<S: Socket>(
+        &self,
+        socket: S,
+        address: &str,
+    ) -> Result<flowstone_client::Connection<S>, Error> {
+        let id = self.role.client_id();
+        let connection = flowstone_client::Connection::new(socket, address, id, id).await?;
+        let Some(account) = self.security.account() else { return Ok(connection) };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let Err(error) = self.security.links().log_in(&connection, account, host).await else {
+            return Ok(connection);
+        };
+        let what = format!("authentication of {account} at {address}");
+        Err(match error {
+            LoginError::CannotBegin(why) => Error::Invalid(format!("{what} cannot begin: {why}")),
+            LoginError::Sasl(SaslError::Call(error)) => error,
+            LoginError::Sasl(SaslError::Handshake { code, .. }) => {
+                Error::Refused { what, code, message: None }
+            }
+            LoginError::Sasl(SaslError::Refused { code, message }) => {
+                Error::Refused { what, code, message }
+            }
+            LoginError::Sasl(SaslError::Mechanism(why)) => lost(address, why),
+        })
     }
 }
 
-impl Network for Polled {
-    type Socket = Pipeline;
+impl Network for Sockets {
+    type Socket = Timed;
 
     async fn connect(&self, address: &str, timeout: Duration) -> Result<Connection, Error> {
-        if let Some(cause) = self.events.avoided.borrow().get(address) {
+        if self.role == Role::Command
+            && let Some(cause) = AVOIDED.with_borrow(|avoided| avoided.get(address).cloned())
+        {
             return Err(Error::Invalid(format!("the broker cannot be reached: {cause}")));
         }
-        let stream = self.events.connect(address, timeout).await;
-        let wire =
-            stream.and_then(|it| Wire::new(it, self.security.session(host_of(address))?, timeout));
-        Box::pin(self.begin(wire, address)).await
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::TimedOut => lost(address, self.role.no_answer().to_owned()),
+            _ => lost(address, describe(&error)),
+        };
+        let socket = self.dial(address, timeout).await.map_err(failed)?;
+        let stream = Box::pin(self.secure(socket, address, timeout)).await.map_err(failed)?;
+        Box::pin(self.begin(stream, address, timeout)).await
     }
 
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {
-        self.events.sleep(duration)
+    async fn sleep(&self, duration: Duration) {
+        sleep(duration).await;
     }
 
     fn now(&self) -> Instant {
-        self.events.now()
+        now()
     }
 }
 
@@ -77,38 +143,12 @@ pub fn wait_up_to(connection: &Connection, timeout: Duration) -> Result<(), Erro
     connection.socket().set_timeout(timeout).map_err(|cause| lost(connection.address(), cause))
 }
 
-/// The last step after [`connect`] and [`secure`], for a caller that tells their failures apart.
-pub fn begin(socket: Socket, address: &str, security: &Security) -> Result<Connection, Error> {
-    let (stream, session) = socket.into_parts();
-    let timeout = stream.read_timeout();
-    let wire = timeout.and_then(|it| Wire::new(stream, session, it.expect("`connect` has set it")));
-    block_on(Polled::of_thread(security.clone()).begin(wire, address))
-}
-
-/// Authenticates, if the client has an account. Each step has a thread, because it may wait for a token endpoint or a KDC.
-async fn log_in(
-    connection: &Connection,
-    Polled { events, security }: &Polled,
-) -> Result<(), Error> {
-    let Some(account) = security.account() else { return Ok(()) };
-    let address = connection.address();
-    let what = || format!("authentication of {account} at {address}");
-    let impossible = |why: String| Error::Invalid(format!("{} cannot begin: {why}", what()));
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let conversation = Arc::new(Mutex::new(security.converse(account, host)));
-    let answer = async |message: Bytes| {
-        let conversation = Arc::clone(&conversation);
-        let step = move || conversation.lock().expect("no step panics").answer(&message);
-        events.on_thread(step).await.map_err(|why| why.to_string())?
-    };
-    let first = answer(Bytes::new()).await.map_err(impossible)?.expect("the client begins");
-    let session = connection.authenticate(account.mechanism(), first, answer).await;
-    session.map(drop).map_err(|error| match error {
-        SaslError::Call(error) => error,
-        SaslError::Handshake { code, .. } => Error::Refused { what: what(), code, message: None },
-        SaslError::Refused { code, message } => Error::Refused { what: what(), code, message },
-        SaslError::Mechanism(why) => lost(address, why),
-    })
+/// Why a connection of a command has failed.
+pub fn describe(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => NO_ANSWER.to_owned(),
+        _ => flowstone_links::describe(error),
+    }
 }
 
 /// The error of a connection that cannot be used.
@@ -116,61 +156,35 @@ fn lost(address: &str, cause: String) -> Error {
     Error::Unreachable { address: address.to_owned(), cause }
 }
 
-/// Secures a connection to `address`, as far as its client has TLS.
-pub fn secure(stream: TcpStream, address: &str, security: &Security) -> io::Result<Socket> {
-    security.secure(stream, host_of(address))
-}
-
 /// The host of host:port, as certificates name it.
-pub fn host_of(address: &str) -> &str {
+fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Connects to host:port.
-pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
-    let mut last = io::Error::other("the name has no address");
-    for candidate in address.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&candidate, timeout) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(timeout))?;
-                stream.set_write_timeout(Some(timeout))?;
-                return Ok(stream);
-            }
-            Err(error) => last = error,
-        }
+async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
     }
-    Err(last)
-}
-
-/// Why there is no answer.
-pub const NO_ANSWER: &str = "no answer in time (--timeout)";
-
-/// A listener with TLS or SASL does this to a client without them.
-pub const CLOSED: &str = "it closed the connection";
-
-/// Why a connection failed.
-pub fn describe(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => CLOSED.to_owned(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => NO_ANSWER.to_owned(),
-        _ => error.to_string(),
-    }
+    let address = address.to_owned();
+    offload_remote(move || address.to_socket_addrs().map(Iterator::collect)).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::failure::Failure;
+    use flowstone_mirror::race;
+    use flowstone_runtime::{block_on, offload};
     use rustix::net::{self, AddressFamily, SocketType};
+    use std::future::pending;
     use std::io::{Read, Write};
-    use std::net::{SocketAddr, TcpListener};
+    use std::net::{TcpListener, TcpStream};
+    use std::path::Path;
 
     fn open(address: &str) -> Result<Connection, Failure> {
         Ok(block_on(
-            Polled::of_thread(Security::default()).connect(address, Duration::from_mins(2)),
+            Sockets::of_command(Security::default()).connect(address, Duration::from_mins(2)),
         )?)
     }
 
@@ -208,5 +222,57 @@ mod tests {
         assert!(
             failure.to_string().contains(&format!("{free} cannot be reached: connection refused"))
         );
+    }
+
+    const PACKAGE: &str = "org.apache.kafka.common.security.oauthbearer";
+
+    async fn accept(listener: &TcpListener) -> TcpStream {
+        listener.set_nonblocking(true).unwrap();
+        loop {
+            match listener.accept() {
+                Ok((stream, _)) => return stream,
+                Err(_) => sleep(Duration::from_millis(1)).await,
+            }
+        }
+    }
+
+    /// The token endpoint answers on the thread of the login, so a login that blocks this thread gets no answer.
+    #[test]
+    fn other_work_goes_on_while_a_login_waits_for_its_token() {
+        let [broker, issuer] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let module = format!("{PACKAGE}.OAuthBearerLoginModule required");
+        let keys = [
+            ("security.protocol", "SASL_PLAINTEXT".to_owned()),
+            ("sasl.mechanism", "OAUTHBEARER".to_owned()),
+            ("sasl.jaas.config", format!("{module} clientId=a clientSecret=b;")),
+            (
+                "sasl.login.callback.handler.class",
+                format!("{PACKAGE}.OAuthBearerLoginCallbackHandler"),
+            ),
+            (
+                "sasl.oauthbearer.token.endpoint.url",
+                format!("http://{}", issuer.local_addr().unwrap()),
+            ),
+        ];
+        let keys = keys.map(|(key, value)| (key.to_owned(), value)).into();
+        let network = Sockets::of_mirror(Security::of(&keys, Path::new("")).unwrap());
+        let address = broker.local_addr().unwrap().to_string();
+        let login =
+            async { network.connect(&address, Duration::from_mins(1)).await.err().unwrap() };
+        let servers = async {
+            let (mut of_broker, mut header) = (accept(&broker).await, [0; 12]);
+            let of_broker = offload(move || {
+                of_broker.read_exact(&mut header).unwrap();
+                let no_apis = [&[0, 0, 0, 12], &header[8..], &[0, 0, 1, 0, 0, 0, 0, 0]].concat();
+                of_broker.write_all(&no_apis).unwrap();
+                of_broker
+            });
+            let _open = of_broker.await;
+            let mut of_issuer = accept(&issuer).await;
+            of_issuer.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").unwrap();
+            pending().await
+        };
+        let failure = block_on(race(login, servers)).to_string();
+        assert!(failure.contains("the token endpoint answered with status 401"), "{failure}");
     }
 }

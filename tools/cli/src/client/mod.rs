@@ -1,32 +1,30 @@
 //! `flowstone_client` for the commands: sockets, client properties, and group membership.
 //!
-//! All connections to brokers run in [`Events`]. Most commands ask one thing at a time, with [`block_on`].
+//! Connections run on the daemon's runtime and links. Most commands ask one thing at a time, with [`block_on`].
 
+mod blocking;
 mod cluster;
 mod connection;
-mod events;
 mod group;
-pub mod http;
-mod pipeline;
 mod registry;
 mod registry_login;
 mod security;
-mod socket;
-mod tokens;
-mod wire;
+mod shim;
+mod timed;
 
+pub use blocking::connect;
 pub use cluster::{CONTROLLERS, Cluster, address};
-pub use connection::{
-    CLOSED, Connection, NO_ANSWER, NOT_KAFKA, Polled, begin, connect, describe, secure, wait_up_to,
-};
-pub use events::{Events, block_on};
+pub use connection::{Connection, Sockets, avoid, describe, wait_up_to};
 pub use flowstone_client::{
     Acks, Fetcher, Header, IsolationLevel, Outgoing, Partition, Producer, Topic, addresses,
 };
+pub use flowstone_links::{CLOSED, NOT_KAFKA};
+pub use flowstone_runtime::block_on;
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
 pub use registry::Registry;
 pub use security::{Security, clock, read_properties, server_tls};
-pub use socket::{Socket, read_http};
+pub use shim::{Events, Polled};
+pub use timed::NO_ANSWER;
 
 use std::time::{Duration, Instant};
 

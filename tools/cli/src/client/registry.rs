@@ -1,16 +1,18 @@
 //! Reads schemas from a schema registry with Confluent's REST API.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::time::Duration;
 
+use flowstone_client::http::escaped;
+use flowstone_links::http::{HttpError, Request, Response, Server, Url};
 use flowstone_protect::{SchemaId, SchemaText};
-use flowstone_tls::ClientTls;
+use flowstone_tls::{ClientTls, Settings, cas_of_host};
 use flowstone_wire::{Uuid, hyphenated};
 use serde_json::Value;
 
-use super::describe;
-use super::http::{Call, Endpoint, escaped};
 use super::registry_login::Login;
+use super::security::clock;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -24,7 +26,7 @@ const UNKNOWN_WAIT: Duration = Duration::from_mins(3);
 
 /// A schema registry.
 pub struct Registry {
-    servers: Vec<(Endpoint, Option<ClientTls>)>,
+    servers: Vec<Server>,
     login: Login,
     /// How long its servers may lag behind the producers.
     pub unknown_wait: Duration,
@@ -43,10 +45,9 @@ impl Registry {
         }
         let Some(urls) = settings.get("url") else { return Ok(None) };
         let server = |url: &str| {
-            let endpoint = Endpoint::parse(url.trim().trim_end_matches('/'));
-            let endpoint = endpoint.map_err(|why| format!("schema.registry.url: {why}"))?;
-            let tls = endpoint.tls(&|key| settings.get(key).cloned());
-            Ok((endpoint, tls.map_err(|why| format!("schema registry: {why}"))?))
+            let url: Url = url.parse().map_err(|why| format!("schema.registry.url: {why}"))?;
+            let tls = url.is_https().then(|| tls_of(settings)).transpose()?;
+            Ok(Server::new(url, tls, None, TIMEOUT, 0))
         };
         let servers = urls.split(',').map(server).collect::<Result<_, String>>()?;
         let wait = settings.get(UNKNOWN_WAIT_KEY).map(|ms| ms.parse().map(Duration::from_millis));
@@ -57,35 +58,35 @@ impl Registry {
     }
 
     /// A schema of a record of `topic`, with all that it refers to. `None` if no server has it.
-    pub fn fetch(&self, id: SchemaId, topic: &str) -> Result<Option<SchemaText>, String> {
+    pub async fn fetch(&self, id: SchemaId, topic: &str) -> Result<Option<SchemaText>, String> {
         // The subject selects the context of the id. With another strategy for subject names, there is no such subject.
-        let by_number = |id: u32, part: &str| {
+        let by_number = async |id: u32, part: &str| {
             let path = format!("/schemas/ids/{id}");
-            let found = self.get(&path, Some(&format!("{topic}-{part}")))?;
-            if found.is_some() { Ok(found) } else { self.get(&path, None) }
+            let found = self.get(&path, Some(&format!("{topic}-{part}"))).await?;
+            if found.is_some() { Ok(found) } else { self.get(&path, None).await }
         };
         let found = match id {
-            SchemaId::Number(id) => by_number(id, "value"),
-            SchemaId::OfKey(id) => by_number(id, "key"),
+            SchemaId::Number(id) => by_number(id, "value").await,
+            SchemaId::OfKey(id) => by_number(id, "key").await,
             SchemaId::Guid(guid) => {
-                self.get(&format!("/schemas/guids/{}", hyphenated(Uuid(guid))), None)
+                self.get(&format!("/schemas/guids/{}", hyphenated(Uuid(guid))), None).await
             }
         };
         let Some(schema) = found? else { return Ok(None) };
         let schema_type = schema["schemaType"].as_str().unwrap_or("AVRO").to_owned();
         let mut text = SchemaText { schema_type, texts: Vec::new(), names: Vec::new() };
-        self.collect(&schema, &mut BTreeSet::new(), &mut text)?;
+        self.collect(&schema, &mut BTreeSet::new(), &mut text).await?;
         Ok(Some(text))
     }
 
     /// The latest schema of the topic's values, if a server tells it.
-    pub fn latest(&self, topic: &str) -> Option<SchemaId> {
+    pub async fn latest(&self, topic: &str) -> Option<SchemaId> {
         let path = format!("/subjects/{}-value/versions/latest", escaped(topic));
-        Some(SchemaId::Number(self.get(&path, None).ok()??["id"].as_u64()?.try_into().ok()?))
+        Some(SchemaId::Number(self.get(&path, None).await.ok()??["id"].as_u64()?.try_into().ok()?))
     }
 
     /// Appends the texts of a schema's references, and then its own.
-    fn collect(
+    async fn collect(
         &self,
         schema: &Value,
         seen: &mut BTreeSet<(String, String)>,
@@ -106,8 +107,8 @@ impl Registry {
                 return Err(format!("a schema has more than {REFERENCES_MAX} references"));
             }
             if seen.insert((path.clone(), name.to_owned())) {
-                let referred = self.get(&path, None)?.ok_or(format!("{path} is missing"))?;
-                self.collect(&referred, seen, text)?;
+                let referred = self.get(&path, None).await?.ok_or(format!("{path} is missing"))?;
+                Box::pin(self.collect(&referred, seen, text)).await?;
                 text.names.push(name.to_owned());
             }
         }
@@ -117,26 +118,18 @@ impl Registry {
 
     /// Asks one server after the other. A follower may lag, so `None` needs the answers of all. An error has no id, since
     /// an id is content of a record.
-    fn get(&self, path: &str, subject: Option<&str>) -> Result<Option<Value>, String> {
-        let headers = self.login.headers()?;
+    async fn get(&self, path: &str, subject: Option<&str>) -> Result<Option<Value>, String> {
+        let headers = self.login.headers().await?;
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let query = subject.map(|it| format!("&subject={}", escaped(it))).unwrap_or_default();
         let (mut failure, mut lacks_subject) = (None, false);
-        for (endpoint, tls) in &self.servers {
-            let ask = |format: &str| {
-                let call = Call {
-                    method: "GET",
-                    target: &format!("{}{path}?{format}deleted=true{query}", endpoint.path),
-                    headers: &headers,
-                    body: &[],
-                    response_bytes_max: RESPONSE_BYTES_MAX,
-                    timeout: TIMEOUT,
-                };
-                endpoint.call(tls.as_ref(), &call)
+        for server in &self.servers {
+            let ask = async |format: &str| {
+                call(server, &format!("{path}?{format}deleted=true{query}"), &headers).await
             };
             // Karapace fails to serialize a Protobuf schema that has references, and gives its text.
-            let answer = match ask("format=serialized&") {
-                Ok(response) if response.status == 500 => ask(""),
+            let answer = match ask("format=serialized&").await {
+                Ok(response) if response.status == 500 => ask("").await,
                 answer => answer,
             };
             let why = match answer {
@@ -157,11 +150,34 @@ impl Registry {
                         }
                     }
                 }
-                Err(error) => describe(&error),
+                Err(error) => error.to_string(),
             };
-            failure =
-                Some(format!("{}: {why}. Check the keys schema.registry.*", endpoint.authority));
+            failure = Some(format!(
+                "{}: {why}. Check the keys schema.registry.*",
+                server.url().authority()
+            ));
         }
         failure.filter(|_| !lacks_subject).map_or(Ok(None), Err)
     }
+}
+
+/// The TLS settings of the keys `ssl.*`. Without a truststore, the host's CAs are trusted.
+fn tls_of(keys: &BTreeMap<String, String>) -> Result<ClientTls, String> {
+    let read = |path: &str| fs::read(path);
+    let value = |key: &str| keys.get(key).cloned();
+    let settings = Settings { value: &value, read: &read, revocation_lists: &[], clock };
+    let tls = ClientTls::new(&settings, &cas_of_host(read).unwrap_or_default());
+    tls.map_err(|why| format!("schema registry: {why}"))
+}
+
+/// A GET of `path` below the server's URL.
+async fn call(
+    server: &Server,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> Result<Response, HttpError> {
+    let target = format!("{}{path}", server.url().target().trim_end_matches('/'));
+    let (head, call) =
+        server.send(&Request { method: "GET", target: &target, headers }, None).await?;
+    Ok(Response { status: head.status, body: call.body(RESPONSE_BYTES_MAX).await? })
 }

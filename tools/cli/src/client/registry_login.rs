@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use base64::Engine;
+use flowstone_links::Tokens;
 use flowstone_tls::credentials::Credentials;
 use flowstone_tls::jaas::LoginModule;
 use flowstone_tls::oauth::{self, Source};
 use flowstone_tls::{Settings, cas_of_host};
 
 use super::clock;
-use super::tokens::LastToken;
 use crate::record_json::BASE64;
 
 const USER_INFO: &str = "basic.auth.user.info";
@@ -38,7 +38,7 @@ const HEADERS: [(&str, &str); 2] = [
 pub struct Login {
     fixed: Vec<(&'static str, String)>,
     source: Option<Source>,
-    token: LastToken,
+    token: Tokens,
 }
 
 impl Login {
@@ -69,14 +69,14 @@ impl Login {
         let fixed =
             HEADERS.into_iter().filter_map(|(key, name)| Some((name, settings.get(key)?.clone())));
         let fixed = fixed.chain(authorization.map(|value| ("Authorization", value))).collect();
-        Ok(Self { fixed, source, token: LastToken::default() })
+        Ok(Self { fixed, source, token: Tokens::default() })
     }
 
     /// The headers of a request. A stale token is renewed.
-    pub fn headers(&self) -> Result<Vec<(&'static str, String)>, String> {
+    pub async fn headers(&self) -> Result<Vec<(&'static str, String)>, String> {
         let mut headers = self.fixed.clone();
         if let Some(source) = &self.source {
-            let token = self.token.fresh(source).map_err(with_own_keys)?;
+            let token = self.token.get(source).await.map_err(with_own_keys)?;
             headers.push(("Authorization", token.authorization()));
         }
         Ok(headers)

@@ -1,9 +1,9 @@
 //! Kafka's client properties, as far as they say how connections are secured (`--command-config`).
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::fs;
 use std::io;
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Mutex;
@@ -14,21 +14,25 @@ use flowstone_config::{
     JaasFile, SaslMechanism, SecurityProtocol, hide, properties, resolve_references,
 };
 use flowstone_tls::account::{Account, Mechanism};
-use flowstone_tls::credentials::{self, Conversation, Credentials};
-use flowstone_tls::{ClientTls, ServerTls, Session, Settings, cas_of_host, jaas};
+use flowstone_tls::credentials::Credentials;
+use flowstone_tls::{ClientTls, ServerTls, Settings, cas_of_host, jaas};
 use flowstone_types::Timestamp;
 
-use super::socket::Socket;
-use super::tokens::LastToken;
 use crate::failure::Failure;
 use crate::outside::OUTSIDE;
 
 /// How connections are secured. Clones are the same.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Security {
-    tls: Option<Rc<ClientTls>>,
+    has_tls: bool,
     account: Option<Rc<Credentials>>,
-    token: LastToken,
+    links: flowstone_links::Security,
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Security").field("has_tls", &self.has_tls).finish_non_exhaustive()
+    }
 }
 
 impl Security {
@@ -86,12 +90,13 @@ impl Security {
         }
         let tls = ClientTls::new(settings, cas).map_err(|error| error.to_string())?;
         warn(path, &tls.warnings);
-        Ok(Self { tls: Some(Rc::new(tls)), ..plain })
+        plain.links.use_tls(Ok(tls));
+        Ok(Self { has_tls: true, ..plain })
     }
 
     /// Whether it is for listeners with this protocol.
     pub const fn is_for(&self, protocol: SecurityProtocol) -> bool {
-        protocol.has_tls() == self.tls.is_some() && protocol.has_sasl() == self.account.is_some()
+        protocol.has_tls() == self.has_tls && protocol.has_sasl() == self.account.is_some()
     }
 
     /// Who logs in on a new connection.
@@ -99,26 +104,14 @@ impl Security {
         self.account.as_deref()
     }
 
-    /// Begins a login of `account` at `host`.
-    pub fn converse(&self, account: &Credentials, host: &str) -> Box<dyn Conversation> {
-        match account {
-            Credentials::Password(account) => credentials::with_password(account),
-            Credentials::Token(client) => self.token.conversation(client),
-            Credentials::Kerberos(identity, service) => {
-                flowstone_gssapi::initiator(identity, service, host)
-            }
-        }
+    /// Whether connections have TLS.
+    pub const fn has_tls(&self) -> bool {
+        self.has_tls
     }
 
-    /// Secures a connection to `host`.
-    pub fn secure(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
-        let Some(session) = self.session(host)? else { return Ok(Socket::Plain(stream)) };
-        Socket::secured(stream, session)
-    }
-
-    /// A new TLS session with `host`, if connections have TLS.
-    pub fn session(&self, host: &str) -> io::Result<Option<Session>> {
-        self.tls.as_ref().map(|tls| tls.connect(host).map_err(io::Error::other)).transpose()
+    /// What performs the TLS handshakes and the logins.
+    pub(super) const fn links(&self) -> &flowstone_links::Security {
+        &self.links
     }
 }
 
@@ -238,18 +231,18 @@ mod tests {
 
     #[test]
     fn the_files_of_kafkas_tools_are_taken() {
-        assert!(read("plain", "client.id=me\nacks=all\n").unwrap().tls.is_none());
+        assert!(!read("plain", "client.id=me\nacks=all\n").unwrap().has_tls);
         let store = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/golden/stores/trust-jks");
         let text = format!(
             "security.protocol=ssl \r\nssl.truststore.location={store}\r\nssl.truststore.password=trust-secret\r\n"
         );
-        assert!(read("tls", &text).unwrap().tls.is_some());
+        assert!(read("tls", &text).unwrap().has_tls);
         let secrets = std::env::temp_dir().join(format!("store-{}", std::process::id()));
         fs::write(&secrets, "store=trust-secret\n").unwrap();
         let reference = format!("${{file:{}:store}}\nconfig.providers=file", secrets.display());
         let kept_elsewhere = read("elsewhere", &text.replace("trust-secret", &reference));
         fs::remove_file(&secrets).unwrap();
-        assert!(kept_elsewhere.unwrap().tls.is_some());
+        assert!(kept_elsewhere.unwrap().has_tls);
         let refused = read("late", &text.replace("trust-secret", &reference)).err().unwrap();
         assert!(refused.to_string().contains("ssl.truststore.password: cannot read"), "{refused}");
         let refused = read("wrong", &text.replace("-secret", "")).err().unwrap();

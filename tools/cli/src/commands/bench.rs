@@ -236,11 +236,9 @@ impl Shared {
             let (leader, partitions) = &leaders[at % leaders.len()];
             let (nth, among) = share(at, connections, leaders.len());
             let mine = partitions_of(partitions, nth, among);
-            cluster.node(*leader)?;
+            let load = load(cluster.node(*leader)?, &mine)?;
             let address = cluster.brokers[leader].address.clone();
-            let connection = cluster.open(&address)?;
-            let load = load(&connection, &mine)?;
-            lanes.push(Lane::new(connection.into_socket().into_stream()?, address, load)?);
+            lanes.push(Lane::new(cluster.open_plain(&address)?, address, load)?);
         }
         Ok(lanes)
     }

@@ -1,15 +1,13 @@
 //! The HTTP server of the console and of the metrics of a mirror: one GET or HEAD for each connection.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
+use std::io;
+use std::net::TcpStream;
 use std::time::Duration;
 
+use flowstone_runtime::{Buffer, Connection, block_on};
 use flowstone_tls::ServerTls;
-
-use crate::client::Socket;
+use flowstone_transport::{Stream, Turns};
 
 /// The size of a request's head. Browsers also send the cookies of other servers on the same host.
 const REQUEST_BYTES_MAX: usize = 32 << 10;
@@ -33,6 +31,9 @@ pub struct Request {
     pub login: Option<(String, String)>,
     is_head: bool,
 }
+
+/// The request, or the status that refuses it.
+type Parsed = Result<Request, &'static str>;
 
 /// A response.
 pub struct Response {
@@ -58,18 +59,11 @@ impl Response {
 
 /// Reads one request and sends its response. A peer that fails or is too slow gets none.
 pub fn exchange(
-    stream: &TcpStream,
+    accepted: TcpStream,
     tls: Option<&ServerTls>,
     respond: impl FnOnce(&Request) -> Response,
 ) {
-    let received = in_time(stream, || {
-        let mut socket = match tls {
-            Some(tls) => Socket::secured(stream.try_clone()?, tls.accept())?,
-            None => Socket::Plain(stream.try_clone()?),
-        };
-        Ok((read(&mut socket)?, socket))
-    });
-    let Ok((request, mut socket)) = received else { return };
+    let Ok((stream, request)) = block_on(receive(accepted, tls)) else { return };
     let is_head = request.as_ref().is_ok_and(|request| request.is_head);
     let Response { status, kind, body } =
         request.map_or_else(|status| Response::text(status, status), |request| respond(&request));
@@ -82,43 +76,50 @@ pub fn exchange(
     let text = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {kind}; charset=utf-8\r\nContent-Length: {length}\r\n{asks}{HEADERS}\r\n{body}"
     );
-    let _ = in_time(stream, || socket.write_all(text.as_bytes())); // Nobody is left to tell.
+    let send = async {
+        // After an error, nobody is left to tell.
+        if stream.send(vec![text.into()]).await.is_ok() {
+            stream.close().await;
+        }
+    };
+    block_on(stream.within(PEER_TIME_MAX, send));
 }
 
-/// Shuts the connection down if `work` takes too long. A timeout of the socket would let a peer send byte by byte.
-fn in_time<T>(stream: &TcpStream, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let (working, ended) = channel::<()>();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            if ended.recv_timeout(PEER_TIME_MAX) == Err(RecvTimeoutError::Timeout) {
-                let _ = stream.shutdown(Shutdown::Both); // The peer may have closed it.
-            }
-        });
-        let result = work();
-        drop(working);
-        result
-    })
+/// Performs the TLS handshake, and reads the request.
+async fn receive(accepted: TcpStream, tls: Option<&ServerTls>) -> io::Result<(Stream, Parsed)> {
+    let socket = Connection::adopt(accepted)?;
+    let stream = match tls {
+        Some(tls) => Stream::secured(socket, tls.accept()),
+        None => Stream::plain(socket),
+    };
+    let (request, _) = stream.within(PEER_TIME_MAX, read(&stream)).await;
+    Ok((stream, request?))
 }
 
-/// The request, or the status that refuses it.
-fn read(socket: &mut impl Read) -> io::Result<Result<Request, &'static str>> {
-    let (mut bytes, mut filled) = (vec![0; REQUEST_BYTES_MAX], 0);
+async fn read(stream: &Stream) -> io::Result<Parsed> {
+    stream.handshake(&Turns::default()).await.map_err(io::Error::other)?;
+    let mut buffer = Buffer::with_capacity(REQUEST_BYTES_MAX);
     loop {
-        filled += match socket.read(&mut bytes[filled..])? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            read => read,
-        };
-        if let Some(parsed) =
-            flowstone_http::Request::parse(&bytes[..filled], bytes.len()).transpose()
-        {
-            return Ok(parsed.map(|head| Request {
-                query: form_urlencoded::parse(head.query.as_bytes()).into_owned().collect(),
-                login: login(&head.login),
-                path: head.path,
-                is_head: head.is_head,
-            }));
+        let received;
+        (received, buffer) = stream.recv_upto(buffer, REQUEST_BYTES_MAX).await;
+        if received? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if let Some(parsed) = parse(&buffer) {
+            return Ok(parsed);
         }
     }
+}
+
+/// `None` while the request is incomplete.
+fn parse(bytes: &[u8]) -> Option<Parsed> {
+    let parsed = flowstone_http::Request::parse(bytes, REQUEST_BYTES_MAX).transpose()?;
+    Some(parsed.map(|head| Request {
+        query: form_urlencoded::parse(head.query.as_bytes()).into_owned().collect(),
+        login: login(&head.login),
+        path: head.path,
+        is_head: head.is_head,
+    }))
 }
 
 fn login(bytes: &[u8]) -> Option<(String, String)> {
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     fn request(text: &str) -> Result<Request, &'static str> {
-        read(&mut text.as_bytes()).unwrap()
+        parse(text.as_bytes()).unwrap()
     }
 
     #[test]
@@ -151,6 +152,6 @@ mod tests {
         {
             assert!(request(text).err().unwrap().starts_with(status), "{status}");
         }
-        assert!(read(&mut &b"GET / HTTP/1.1\r\n"[..]).is_err());
+        assert!(parse(b"GET / HTTP/1.1\r\n").is_none());
     }
 }

@@ -102,7 +102,7 @@ impl Site<'_> {
         loop {
             match listener.accept() {
                 Ok((stream, _)) => {
-                    http::exchange(&stream, self.access.tls(), |request| {
+                    http::exchange(stream, self.access.tls(), |request| {
                         self.respond(request, &mut security)
                     });
                 }

@@ -8,7 +8,7 @@ use flowstone_client::{Error, Network};
 use flowstone_mirror::join_all;
 
 use crate::Common;
-use crate::client::{Cluster, Polled, Security, addresses, block_on};
+use crate::client::{Cluster, Security, Sockets, addresses, avoid, block_on};
 use crate::failure::Failure;
 
 /// How long a broker may take to answer.
@@ -25,7 +25,7 @@ pub struct Brokers(Mutex<Vec<String>>);
 
 /// The addresses that were tried for one page.
 struct Probes {
-    network: Polled,
+    network: Sockets,
     timeout: Duration,
     answering: Vec<String>,
     /// With the cause for each.
@@ -40,12 +40,12 @@ impl Brokers {
         security: &Security,
     ) -> Result<(Cluster, Vec<i32>), Failure> {
         let mut probes = Probes {
-            network: Polled::of_thread(security.clone()),
+            network: Sockets::of_command(security.clone()),
             timeout: common.timeout.min(SHORT_TIME_MAX),
             answering: Vec::new(),
             silent: BTreeMap::new(),
         };
-        probes.network.events.avoid(BTreeMap::new());
+        avoid(BTreeMap::new());
         let (known, bootstrap) =
             (self.0.lock().expect("no panic").clone(), addresses(common.bootstrap())?);
         let long = common.timeout.min(ANSWER_TIME_MAX);
@@ -76,7 +76,7 @@ impl Brokers {
         *self.0.lock().expect("no panic") = all;
         let serving = cluster.brokers.values().filter(|it| probes.answering.contains(&it.address));
         let serving = serving.map(|it| it.id).collect();
-        probes.network.events.avoid(probes.silent);
+        avoid(probes.silent);
         Ok((cluster, serving))
     }
 }

@@ -1,15 +1,11 @@
 //! Whom to ask about the node of this host, by its configuration file.
 
-use std::io::Write;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use anyhow::anyhow;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use flowstone_client::http::Response;
 use flowstone_config::{Config, SecurityProtocol};
-
-use crate::client::read_http;
+use flowstone_links::http::{Limits, Response, Server};
+use flowstone_runtime::block_on;
 
 /// Most bytes of an answer: the metrics of some 100,000 partitions.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -69,15 +65,12 @@ fn local(host: Option<&String>, port: u16) -> String {
 /// Asks a node by HTTP, such as for `/metrics`. `login` is `user:password`. A node with `flowstone.metrics.tls` answers its own
 /// host without TLS, too.
 pub fn get(address: &str, path: &str, login: Option<&str>) -> anyhow::Result<Response> {
-    let resolved = address.to_socket_addrs()?.next().ok_or_else(|| anyhow!("no address"))?;
-    let mut stream = TcpStream::connect_timeout(&resolved, ANSWER_TIME_MAX)?;
-    stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
-    let login = login.map(|it| format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(it)));
-    let login = login.unwrap_or_default();
-    let request =
-        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{login}Connection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
-    Ok(read_http(stream, ANSWER_BYTES_MAX)?)
+    let server =
+        Server::new(format!("http://{address}{path}").parse()?, None, None, ANSWER_TIME_MAX, 0);
+    let login = login.map(|it| format!("Basic {}", BASE64_STANDARD.encode(it)));
+    let header = login.as_deref().map(|login| ("Authorization", login));
+    let limits = Limits { body_bytes: ANSWER_BYTES_MAX, time: Duration::MAX };
+    Ok(block_on(server.call("GET", header.as_slice(), None, limits))?)
 }
 
 /// Whether a controller is ready, or why not.

@@ -11,7 +11,7 @@ mod plan;
 pub use plan::{Ask, Credential, Plan};
 
 use crate::client::{
-    Cluster, Connection, NO_ANSWER, Security, addresses, begin, connect, describe, secure,
+    Cluster, Connection, NO_ANSWER, Security, Sockets, addresses, block_on, describe,
 };
 use crate::failure::Failure;
 use crate::finding::State;
@@ -113,12 +113,13 @@ fn reason(failure: &Failure) -> String {
 fn open(address: &str, security: &Security, timeout: Duration) -> Result<Connection, Seen> {
     let silent =
         |error: io::Error| Seen::Unknown(format!("cannot be reached: {}", describe(&error)));
-    let stream = connect(address, timeout).map_err(silent)?;
-    let socket = secure(stream, address, security).map_err(|error| {
+    let sockets = Sockets::of_command(security.clone());
+    let socket = block_on(sockets.dial(address, timeout)).map_err(silent)?;
+    let stream = block_on(sockets.secure(socket, address, timeout)).map_err(|error| {
         let why = describe(&error);
         if is_by_broker(&error) { Seen::No(why) } else { Seen::Unknown(why) }
     })?;
-    begin(socket, address, security).map_err(|error| refused(error.into()))
+    block_on(sockets.begin(stream, address, timeout)).map_err(|error| refused(error.into()))
 }
 
 /// What the failure of a request says.

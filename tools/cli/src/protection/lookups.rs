@@ -1,10 +1,13 @@
-//! Fetches schemas on other threads, and decides when a schema counts as unknown.
+//! Fetches schemas in the background, and decides when a schema counts as unknown.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, mpsc};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flowstone_protect::{Cause, SchemaId, SchemaText, Schemas};
+use flowstone_runtime::local::Notify;
+use flowstone_runtime::{block_on, deadline, now, spawn};
 
 use crate::client::Registry;
 
@@ -12,7 +15,7 @@ use crate::client::Registry;
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long the caller waits for all new lookups of a period. A healthy registry answers sooner.
 const LOOKUP_WAIT: Duration = Duration::from_millis(50);
-/// Lookups that are not answered, or whose answer nobody has taken yet. Each has a thread.
+/// Lookups that are not answered, or whose answer nobody has taken yet. Each has a connection.
 const LOOKUPS_MAX: usize = 16;
 /// The partition that began a lookup may have stopped, or may have got its schemas from another lookup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(15);
@@ -27,12 +30,38 @@ struct Answer {
     knows_topic: bool,
 }
 
-/// Schemas that a thread fetches.
+/// Schemas that a task fetches.
 struct Lookup {
-    answer: mpsc::Receiver<Result<Answer, String>>,
-    thread: std::thread::JoinHandle<()>,
+    reply: Rc<Reply>,
     /// When a batch last needed them.
     wanted: Instant,
+}
+
+#[derive(Default)]
+struct Reply {
+    answer: RefCell<Option<Result<Answer, String>>>,
+    arrived: Notify,
+}
+
+impl Lookup {
+    fn start(registry: Rc<Registry>, (topic, ids): Wanted) -> Self {
+        let reply = Rc::<Reply>::default();
+        let lookup = Self { reply: Rc::clone(&reply), wanted: Instant::now() };
+        let task = async move {
+            reply.answer.replace(Some(fetch(&registry, &topic, &ids).await));
+            reply.arrived.notify_all();
+        };
+        block_on(async { spawn(task) }); // Only a future may spawn on a command's thread.
+        lookup
+    }
+
+    /// Takes the answer, if it comes within `time`.
+    fn wait(&self, time: Duration) -> Option<Result<Answer, String>> {
+        if self.reply.answer.borrow().is_none() {
+            block_on(deadline(now().after(time), self.reply.arrived.notified()));
+        }
+        self.reply.answer.take()
+    }
 }
 
 /// Each context of a registry has its own ids, so topics do not share their schemas.
@@ -48,7 +77,7 @@ struct OfTopic {
 pub struct Lookups {
     /// Whether a record waits for a lagging registry before it is dropped. Only a process that copies drops records.
     pub is_patient: bool,
-    registry: Option<Arc<Registry>>,
+    registry: Option<Rc<Registry>>,
     topics: BTreeMap<String, OfTopic>,
     running: BTreeMap<Wanted, Lookup>,
     /// The start of this period.
@@ -61,7 +90,7 @@ impl Lookups {
     pub fn new(registry: Option<Registry>) -> Self {
         Self {
             is_patient: false,
-            registry: registry.map(Arc::new),
+            registry: registry.map(Rc::new),
             topics: BTreeMap::new(),
             running: BTreeMap::new(),
             period: Instant::now(),
@@ -89,7 +118,7 @@ impl Lookups {
         }
     }
 
-    /// Fetches schemas on this thread.
+    /// Fetches schemas, and waits for them.
     pub fn fetch_now(
         &mut self,
         topic: &str,
@@ -97,12 +126,12 @@ impl Lookups {
         drops: bool,
     ) -> Result<(), Cause> {
         let registry = self.registry.clone().ok_or_else(|| Cause::SchemasNeeded(ids.clone()))?;
-        let answer = fetch(&registry, topic, ids).map_err(Cause::Registry)?;
+        let answer = block_on(fetch(&registry, topic, ids)).map_err(Cause::Registry)?;
         let needs_evidence = drops && !registry.unknown_wait.is_zero();
         self.insert(topic, answer, needs_evidence.then_some(Duration::ZERO)).map(drop)
     }
 
-    /// Fetches schemas on another thread. Returns false if the caller must try again later. With `drops`, an unknown schema
+    /// Fetches schemas in the background. Returns false if the caller must try again later. With `drops`, an unknown schema
     /// costs a record.
     pub fn fetch_soon(
         &mut self,
@@ -152,28 +181,21 @@ impl Lookups {
         Ok(is_complete)
     }
 
-    /// Takes the answer for these schemas, or lets a thread fetch them and waits a moment.
+    /// Takes the answer for these schemas, or lets a task fetch them and waits a moment.
     fn look_up(
         &mut self,
-        registry: Arc<Registry>,
+        registry: Rc<Registry>,
         wanted: Wanted,
     ) -> Option<Result<Answer, String>> {
-        self.running
-            .retain(|_, it| !it.thread.is_finished() || it.wanted.elapsed() < ABANDONED_AFTER);
+        self.running.retain(|_, it| {
+            it.reply.answer.borrow().is_none() || it.wanted.elapsed() < ABANDONED_AFTER
+        });
         let (mut lookup, wait) = match self.running.remove(&wanted) {
             Some(lookup) => (lookup, Duration::ZERO),
             None if self.running.len() >= LOOKUPS_MAX => return None,
-            None => {
-                let ((sender, answer), (topic, ids)) = (mpsc::channel(), wanted.clone());
-                let work = move || drop(sender.send(fetch(&registry, &topic, &ids)));
-                let thread = match std::thread::Builder::new().spawn(work) {
-                    Ok(thread) => thread,
-                    Err(error) => return Some(Err(format!("no thread: {error}"))),
-                };
-                (Lookup { answer, thread, wanted: Instant::now() }, self.wait_left)
-            }
+            None => (Lookup::start(registry, wanted.clone()), self.wait_left),
         };
-        let answer = lookup.answer.recv_timeout(wait).ok();
+        let answer = lookup.wait(wait);
         if answer.is_none() {
             lookup.wanted = Instant::now();
             self.running.insert(wanted, lookup);
@@ -182,10 +204,16 @@ impl Lookups {
     }
 }
 
-fn fetch(registry: &Registry, topic: &str, ids: &BTreeSet<SchemaId>) -> Result<Answer, String> {
-    let schemas = ids.iter().map(|id| Ok((*id, registry.fetch(*id, topic)?)));
-    let schemas: Vec<_> = schemas.collect::<Result<_, String>>()?;
+async fn fetch(
+    registry: &Registry,
+    topic: &str,
+    ids: &BTreeSet<SchemaId>,
+) -> Result<Answer, String> {
+    let mut schemas = Vec::with_capacity(ids.len());
+    for id in ids {
+        schemas.push((*id, registry.fetch(*id, topic).await?));
+    }
     let knows_topic =
-        schemas.iter().any(|(_, text)| text.is_some()) || registry.latest(topic).is_some();
+        schemas.iter().any(|(_, text)| text.is_some()) || registry.latest(topic).await.is_some();
     Ok(Answer { schemas, knows_topic })
 }

@@ -9,7 +9,7 @@ use flowstone_protect::{
     Cause, Comparison, Coverage, Keys, Protected, Refusal, Rules, Schemas, decrypt,
 };
 
-use crate::client::Registry;
+use crate::client::{Registry, block_on};
 use crate::failure::Failure;
 use lookups::Lookups;
 
@@ -93,7 +93,8 @@ impl Protection {
     /// The same in the latest schema of the subject `TOPIC-value`, if the registry has that subject.
     pub fn search_latest_schema(&mut self, topic: &str, coverage: &mut Coverage) {
         if let Some(rule) = self.rules.for_topic(topic).filter(|rule| rule.needs_schemas())
-            && let Some(id) = self.lookups.registry().and_then(|registry| registry.latest(topic))
+            && let Some(id) =
+                self.lookups.registry().and_then(|registry| block_on(registry.latest(topic)))
             && self.lookups.fetch_now(topic, &[id].into(), false).is_ok()
         {
             coverage.add_schema(rule, id, &[0], self.lookups.schemas(topic));

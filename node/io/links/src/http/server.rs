@@ -63,7 +63,8 @@ impl Server {
         Self { url, tls, proxy, silence, turns, large_receives, lookup, failures, idle, idle_max }
     }
 
-    pub(super) fn url(&self) -> &Url {
+    /// Its URL.
+    pub fn url(&self) -> &Url {
         &self.url
     }
 

@@ -51,7 +51,8 @@ impl Executor {
             if self.has_stopped() {
                 return;
             }
-            let slot = self.runnable.borrow_mut().pop_front().expect("it was counted");
+            // A task that has called `block_on` has run the others meanwhile.
+            let Some(slot) = self.runnable.borrow_mut().pop_front() else { return };
             self.run(slot);
         }
     }

@@ -4,6 +4,7 @@
 //! Read `shard.rs` first: it has the main loop.
 
 pub(crate) mod bell;
+mod block_on;
 mod call;
 mod disks;
 mod epoll;
@@ -25,6 +26,7 @@ mod timer;
 mod unlink;
 mod uring;
 
+pub use block_on::block_on;
 pub use disks::set_disks;
 pub(crate) use file::File;
 pub(crate) use host_name::host_name;

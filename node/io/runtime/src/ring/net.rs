@@ -201,7 +201,7 @@ struct Socket {
 }
 
 impl Connection {
-    fn new(fd: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn new(fd: OwnedFd) -> io::Result<Self> {
         sockopt::set_tcp_nodelay(&fd, true)?;
         sockopt::set_socket_keepalive(&fd, true)?;
         // This fails if the peer has already disconnected.

@@ -169,23 +169,7 @@ impl Opened {
                  raise what forbids it (ulimit -v, vm.overcommit_memory=2)"
             ))
         })?;
-        let shard = Box::leak(Box::new(Shard {
-            index,
-            count,
-            driver: RefCell::new(Some(driver)),
-            has_uring,
-            executor: Executor::new(index),
-            ops: RefCell::default(),
-            timers: Timers::default(),
-            letterboxes: Letterboxes::default(),
-            bell,
-            terminated: Notify::new(),
-            hears_signals: Cell::new(false),
-            turn_began: Cell::new(now()),
-            keeps_core_until: Cell::new(now()),
-            no_worker_said: Cell::new(None),
-        }));
-        Ok(Self { shard })
+        Ok(Self { shard: Shard::new(index, count, driver, has_uring, bell) })
     }
 
     /// Runs `main` on this thread until it returns. Tasks that still exist then are abandoned. Their kernel
@@ -207,6 +191,39 @@ impl Opened {
 }
 
 impl Shard {
+    fn new(
+        index: usize,
+        count: usize,
+        driver: Box<dyn Driver>,
+        has_uring: bool,
+        bell: Arc<Bell>,
+    ) -> &'static Self {
+        Box::leak(Box::new(Self {
+            index,
+            count,
+            driver: RefCell::new(Some(driver)),
+            has_uring,
+            executor: Executor::new(index),
+            ops: RefCell::default(),
+            timers: Timers::default(),
+            letterboxes: Letterboxes::default(),
+            bell,
+            terminated: Notify::new(),
+            hears_signals: Cell::new(false),
+            turn_began: Cell::new(now()),
+            keeps_core_until: Cell::new(now()),
+            no_worker_said: Cell::new(None),
+        }))
+    }
+
+    /// Makes this thread a shard with epoll, for `block_on`. Its buffers come from the allocator.
+    pub(super) fn on_this_thread() -> io::Result<&'static Self> {
+        let bell = Arc::new(Bell::new()?);
+        let shard = Self::new(0, 1, Box::new(Epoll::new(&bell)?), false, bell);
+        SHARD.set(Some(shard));
+        Ok(shard)
+    }
+
     fn serve(&self) {
         let mut completions = Vec::new();
         let mut entered = self.read_clock();
@@ -229,14 +246,14 @@ impl Shard {
         RefMut::map(self.driver.borrow_mut(), |driver| driver.as_mut().expect("the shard runs"))
     }
 
-    fn read_clock(&self) -> Instant {
+    pub(super) fn read_clock(&self) -> Instant {
         self.turn_began.set(now());
         self.turn_began.get()
     }
 
     /// Submits queued entries, takes completions, and wakes the tasks concerned. If `idle`, sleeps until there
     /// is something to do.
-    fn turn(&self, idle: bool, completions: &mut Vec<Completion>) {
+    pub(super) fn turn(&self, idle: bool, completions: &mut Vec<Completion>) {
         let due = self.timers.next_at();
         if idle && self.bell.fall_asleep() {
             // No task has run since the clock was read.

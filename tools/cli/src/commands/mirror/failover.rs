@@ -185,7 +185,7 @@ impl Promote {
             if !std::mem::replace(&mut told, true) {
                 eprintln!("flowstone: waiting for the topic {}", new.name);
             }
-            target.network().events.sleep(CHECK_EVERY).await;
+            flowstone_runtime::sleep(CHECK_EVERY).await;
         };
         for topic in others {
             let name = topic.source.name;

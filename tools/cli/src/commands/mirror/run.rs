@@ -96,7 +96,7 @@ impl Run {
         let watch = async {
             loop {
                 for _ in 0..TICKS_PER_UPDATE {
-                    events.sleep(TICK).await;
+                    flowstone_runtime::sleep(TICK).await;
                     if stop.load(Ordering::Relaxed) {
                         flows.iter().for_each(Flow::stop);
                     }
@@ -118,7 +118,7 @@ fn serve(address: &str, page: &Arc<Mutex<String>>) -> io::Result<()> {
         std::thread::Builder::new().spawn(move || {
             for stream in listener.incoming() {
                 match stream {
-                    Ok(stream) => exchange(&stream, None, |request| answer(request, &page)),
+                    Ok(stream) => exchange(stream, None, |request| answer(request, &page)),
                     Err(_) => std::thread::sleep(TICK),
                 }
             }

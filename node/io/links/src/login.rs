@@ -1,44 +1,49 @@
 //! Logs in to a peer whose listener has SASL (KIP-43, KIP-152).
 
-use super::{Connection, Inner};
-use crate::CallError;
+use crate::Security;
 use bytes::Bytes;
-use flowstone_client::SaslError;
+use flowstone_client::{Connection, SaslError, Socket};
 use flowstone_runtime::{now, offload, sleep};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
-use flowstone_types::Instant;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// A new connection replaces one whose login is about to expire: after this many tenths of the session.
-const SESSION_TENTHS: u32 = 8;
 /// Most threads of the process that wait for a KDC. The other threads of `offload` stay free while it is away.
 const KDC_CALLS_MAX: usize = 2;
-/// How often a link looks whether it may ask the KDC.
-const KDC_LOOK: Duration = Duration::from_millis(10);
-/// How long it looks.
+/// How often a login checks whether it may ask the KDC.
+const KDC_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a login waits for that.
 const KDC_WAIT_MAX: Duration = Duration::from_secs(5);
 
-impl Inner {
-    /// Logs in on a new connection. Returns when another one is needed. An error says why the login failed.
-    pub(super) async fn log_in(
+/// Why a login has failed.
+#[derive(Debug)]
+pub enum LoginError {
+    /// There is no token or no Kerberos ticket, for this reason. Nothing was sent.
+    CannotBegin(String),
+    /// The exchange with the peer has failed.
+    Sasl(SaslError),
+}
+
+impl Security {
+    /// Logs in on a new connection to `host`. Returns the lifetime of the session, if it has a limit.
+    pub async fn log_in(
         &self,
-        open: &Connection,
+        open: &Connection<impl Socket>,
         account: &Credentials,
-    ) -> Result<Instant, String> {
-        let failed = |why: &str| format!("authentication of {account} failed: {why}");
+        host: &str,
+    ) -> Result<Option<Duration>, LoginError> {
         let conversation = match account {
             Credentials::Password(account) => credentials::with_password(account),
             Credentials::Token(client) => {
-                let token = self.security.tokens().get(&client.source).await;
-                client.conversation(&token.map_err(|why| failed(&why))?)
+                let token = self.tokens().get(&client.source).await;
+                client.conversation(&token.map_err(LoginError::CannotBegin)?)
             }
             Credentials::Kerberos(identity, service) => {
-                flowstone_gssapi::initiator(identity, service, &self.to.host)
+                flowstone_gssapi::initiator(identity, service, host)
             }
         };
         let first = begin(conversation, matches!(account, Credentials::Kerberos(..))).await;
-        let (conversation, first) = first.map_err(|why| failed(&why))?;
+        let (conversation, first) = first.map_err(LoginError::CannotBegin)?;
         let mut kept = Some(conversation);
         let answer = async |challenge: Bytes| {
             let mut conversation = kept.take().expect("each step puts it back");
@@ -48,21 +53,7 @@ impl Inner {
             kept = Some(conversation);
             next
         };
-        let why = match open.authenticate(account.mechanism(), first, answer).await {
-            Ok(None) => return Ok(Instant::NEVER),
-            Ok(Some(session)) => return Ok(now().after(session / 10 * SESSION_TENTHS)),
-            Err(SaslError::Call(error)) => CallError::new(&self.to, error).to_string(),
-            Err(SaslError::Handshake { enabled, .. }) => {
-                format!("the peer takes {} only", enabled.join(", "))
-            }
-            Err(SaslError::Refused { code, message }) => {
-                let why = message.unwrap_or_else(|| format!("error {code}"));
-                self.security.tokens().refused(&why);
-                why
-            }
-            Err(SaslError::Mechanism(why)) => why,
-        };
-        Err(failed(&why))
+        open.authenticate(account.mechanism(), first, answer).await.map_err(LoginError::Sasl)
     }
 }
 
@@ -85,7 +76,7 @@ async fn begin(
         if now() > until {
             return Err("other authentications are still waiting for the KDC".to_owned());
         }
-        sleep(KDC_LOOK).await;
+        sleep(KDC_POLL_INTERVAL).await;
     }
     offload(move || {
         let first = first();
