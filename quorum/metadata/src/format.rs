@@ -28,6 +28,14 @@ pub fn first_snapshot() -> String {
 /// The directory of the metadata log, in its log directory.
 pub const METADATA_LOG_DIR: &str = "__cluster_metadata-0";
 
+/// The error of a node whose metadata log is in the log directory `found`, and not in `configured`.
+pub fn misplaced_metadata_log(found: &str, configured: &str) -> String {
+    alloc::format!(
+        "the metadata log is in {found}, but the configured metadata directory is {configured}: that is metadata.log.dir, or else \
+         the first entry of log.dirs. Set metadata.log.dir={found}. Do not delete {found}/{METADATA_LOG_DIR}"
+    )
+}
+
 /// The options for formatting a node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Format {

@@ -5,6 +5,7 @@ use super::{flushed_run, image_changes};
 use crate::broker::Broker;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::references;
+use flowstone_config::Source;
 use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, sleep, spawn};
@@ -14,6 +15,7 @@ use flowstone_types::Instant;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tracing::warn;
 
 /// Opens the metadata log, and starts to take part in the quorum.
 pub async fn start(
@@ -31,6 +33,7 @@ pub async fn start(
     spawn(note_leader(Rc::clone(broker), quorum.clone()));
     spawn(load_acls(Rc::clone(broker), quorum.clone()));
     spawn(confirm_metadata(Rc::clone(broker), quorum.clone()));
+    spawn(warn_of_ignored_min_isr(Rc::clone(broker), quorum.clone()));
     Ok(quorum)
 }
 
@@ -42,6 +45,28 @@ async fn note_leader(shard: Rc<Shard>, quorum: MetadataQuorum) {
     while !quorum.is_stopping() {
         shard.node.follows_quorum(&quorum);
         deadline(now().after(LOOK), quorum.leader_changed()).await;
+    }
+}
+
+/// With eligible leader replicas, the cluster keeps the `min.insync.replicas` of its first start. An operator may not know that.
+async fn warn_of_ignored_min_isr(broker: Rc<Broker>, quorum: MetadataQuorum) {
+    const KEY: &str = "min.insync.replicas";
+    quorum.caught_up().await;
+    let image = broker.view.image();
+    let Some(in_force) = image.config(&ConfigResource::all_brokers(), KEY) else { return };
+    let config = &broker.node.config;
+    let own = config.topic(None).min_insync_replicas;
+    let is_set = || {
+        config
+            .describe_broker()
+            .iter()
+            .any(|it| it.name == KEY && it.source == Source::StaticBroker)
+    };
+    if in_force.trim().parse() != Ok(own) && is_set() {
+        warn!(
+            "this node's {KEY}={own} has no effect, because the cluster's dynamic default is {in_force}. To change that, run \
+             `flowstone configs set --brokers {KEY}={own}`"
+        );
     }
 }
 

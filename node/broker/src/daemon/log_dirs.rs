@@ -12,7 +12,10 @@ use flowstone_base::session_room::SessionRoom;
 use flowstone_base::volumes::Volume;
 use flowstone_config::Config;
 use flowstone_log::{MetaProperties, names};
-use flowstone_metadata::format::{BOOTSTRAP_CHECKPOINT, Endpoint, Format, first_snapshot};
+use flowstone_metadata::format::{
+    BOOTSTRAP_CHECKPOINT, Endpoint, Format, METADATA_LOG_DIR, first_snapshot,
+    misplaced_metadata_log,
+};
 use flowstone_metadata::{MetadataRecord, MetadataVersion, snapshot_file};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::{fs, random_bytes, wall_clock};
@@ -59,6 +62,7 @@ async fn open_each(
     all: &mut Vec<LogDir>,
 ) -> anyhow::Result<Node> {
     let tiered = RemoteSettings::read(config).map_err(anyhow::Error::msg)?;
+    check_metadata_dir(config).await?;
     let mut found: Vec<(PathBuf, Result<MetaProperties, StorageError>)> = Vec::new();
     for path in config.all_dirs().map(PathBuf::from) {
         let meta = match unlocked.get(&path) {
@@ -146,6 +150,18 @@ async fn open_each(
         status,
         config: config.clone(),
     })
+}
+
+/// Fails if the metadata log is in another log directory than the configuration says.
+async fn check_metadata_dir(config: &Config) -> anyhow::Result<()> {
+    for dir in config.all_dirs() {
+        match fs::exists(&Path::new(dir).join(METADATA_LOG_DIR)).await {
+            Ok(true) | Err(_) if *dir == config.metadata_dir => break,
+            Ok(true) => bail!(misplaced_metadata_log(dir, &config.metadata_dir)),
+            Ok(false) | Err(_) => {} // A directory that cannot be read is reported when it is opened.
+        }
+    }
+    Ok(())
 }
 
 /// Applies `cordoned.log.dirs`.

@@ -12,7 +12,9 @@ use flowstone_config::{Config, Loaded, Problems};
 use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{KRAFT_VERSION, METADATA_VERSION};
-use flowstone_metadata::format::{Endpoint, Format as Contents, InitialControllers};
+use flowstone_metadata::format::{
+    Endpoint, Format as Contents, InitialControllers, METADATA_LOG_DIR, misplaced_metadata_log,
+};
 use flowstone_metadata::records::UserScramCredentialRecord;
 use flowstone_types::{NodeId, Timestamp, Uuid};
 use serde_json::json;
@@ -121,6 +123,7 @@ impl Format {
         config: &Config,
         credentials: Vec<UserScramCredentialRecord>,
     ) -> anyhow::Result<()> {
+        check_metadata_dir(config)?;
         let dirs = directories(config);
         let metas = dirs.iter().map(|dir| read_meta(dir)).collect::<anyhow::Result<Vec<_>>>()?;
         let known = metas.iter().flatten().next().map(|meta| meta.cluster_id.clone());
@@ -415,9 +418,22 @@ pub fn examine(config: &Config) -> Vec<Directory> {
                 twin.map(|dir| format!("has the same directory.id as {}", dir.path.display()))
             }
         };
+        let misplaced = examined.is_empty().then(|| check_metadata_dir(config).err()).flatten();
+        let problem = misplaced.map(|error| error.to_string()).or(problem);
         examined.push(Directory { path, meta: meta.ok().flatten(), problem });
     }
     examined
+}
+
+/// Fails if the metadata log is in another log directory than the configuration says.
+pub fn check_metadata_dir(config: &Config) -> anyhow::Result<()> {
+    let has_log = |dir: &&String| Path::new(dir).join(METADATA_LOG_DIR).exists();
+    match config.all_dirs().find(has_log) {
+        Some(found) if *found != config.metadata_dir => {
+            bail!(misplaced_metadata_log(found, &config.metadata_dir))
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// The log directories, that of the metadata log first.

@@ -22,7 +22,7 @@ use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use crate::commands::add_scram;
-use crate::commands::format::{load, own_host_name};
+use crate::commands::format::{check_metadata_dir, load, own_host_name};
 use crate::commands::produce::now_ms;
 use crate::durable::sync_parent;
 
@@ -36,6 +36,7 @@ impl StoppedNode {
     /// Locks the log directories of the node with this `server.properties`.
     pub fn lock(properties: &Path) -> anyhow::Result<Self> {
         let config = load(properties)?;
+        check_metadata_dir(&config)?;
         let mut locks = Vec::new();
         for dir in config.all_dirs() {
             let path = Path::new(dir).join(names::LOCK);
