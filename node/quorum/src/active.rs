@@ -132,6 +132,18 @@ impl MetadataQuorum {
         }
     }
 
+    /// Notes which voters a broker reaches.
+    pub fn reaches(&self, id: NodeId, epoch: i64, voters: Option<Vec<NodeId>>) {
+        if let Some(active) = &mut *self.0.active.borrow_mut() {
+            active.controller.reaches(id, epoch, voters);
+        }
+    }
+
+    /// Whether this node is the active controller, and no partition would stop if `voter` took its place.
+    pub(crate) fn may_hand_over_to(&self, voter: NodeId) -> bool {
+        self.0.active.borrow().as_ref().is_some_and(|it| it.controller.may_hand_over_to(voter))
+    }
+
     /// Notes that another controller refuses connections.
     pub(crate) fn refused(&self, id: NodeId) {
         if let Some(active) = &mut *self.0.active.borrow_mut() {

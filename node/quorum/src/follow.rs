@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use flowstone_metadata::log::{self as records, Entry};
 use flowstone_metadata::{Delta, Image, Replay};
 use flowstone_raft::{Input, SnapshotId};
+use flowstone_runtime::now;
 use flowstone_types::{Offset, Timestamp};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -130,12 +131,19 @@ impl MetadataQuorum {
                 }
             }
             applied.end = header.last_offset().plus(1);
+            if self.0.last_committed.get().is_none_or(|it| it.base_offset < header.base_offset) {
+                self.0.last_committed.set(Some(header));
+            }
             self.0.counts.applied_at.set(header.max_timestamp);
         }
         let end = applied.end;
         let Some((image, delta)) = applied.replay.publish() else { return Ok(None) };
         let before = std::mem::replace(&mut applied.image, image.clone());
         self.log_events(&before, &image, &delta);
+        if delta != Delta::default() {
+            // After a crash, only the stored high watermark protects these records from a leader that lacks them.
+            self.0.files.log.store_high_watermark_soon();
+        }
         Ok(Some((image, delta, end)))
     }
 
@@ -164,6 +172,7 @@ impl MetadataQuorum {
         let (image, delta) = (Arc::new(image), Arc::new(delta));
         follower(Published { image, delta, offset, is_snapshot }).await;
         self.0.followed.set(offset);
+        self.0.behind_since.set((offset < self.0.committed.get()).then(now));
         self.0.followed_changed.notify_all();
     }
 

@@ -1,47 +1,103 @@
-//! Checks after a start that the leader's log continues this node's log.
+//! Checks that a leader's log continues this node's log, before Raft takes anything from that leader.
 //!
 //! Raft compares epochs and offsets only. Controllers that were formatted again use the same numbers for other records, and a
-//! node would append those to its own. So the node fetches its last committed batch once more, and compares the checksums.
+//! node would truncate its log or append those to its own. So the node fetches its last committed batch once more, and compares
+//! the checksums. It does so in each epoch, and after each failed fetch.
 
 use crate::quorum::MetadataQuorum;
 use anyhow::ensure;
 use flowstone_batch::BatchHeader;
-use flowstone_links::Link;
-use flowstone_raft::messages::FetchRequest;
+use flowstone_links::{CallError, Link};
+use flowstone_raft::LOST_METADATA_REMEDY;
+use flowstone_raft::messages::{FetchRequest, FetchResponse, FetchedPartition};
+use flowstone_types::{LeaderEpoch, Offset};
+
+/// Finds out from the batches of a log how much of it is committed. The stored high watermark may be outdated after a crash.
+///
+/// A leader of Flowstone or Apache Kafka writes metadata records only once the first batch of its epoch is committed.
+pub struct CommitEvidence {
+    epoch: LeaderEpoch,
+    /// The end of the first batch of that epoch, if it was seen.
+    first_end: Offset,
+    /// Everything below this offset is committed.
+    pub committed_end: Offset,
+}
+
+impl CommitEvidence {
+    /// Begins after a batch of `epoch`. Everything below `committed_end` is known to be committed.
+    pub const fn new(epoch: LeaderEpoch, committed_end: Offset) -> Self {
+        Self { epoch, first_end: Offset::ZERO, committed_end }
+    }
+
+    /// Notes the next batch.
+    pub fn note(&mut self, batch: &BatchHeader) {
+        let is_control = batch.attributes.is_control();
+        if std::mem::replace(&mut self.epoch, batch.leader_epoch) != batch.leader_epoch {
+            self.first_end = if is_control { batch.last_offset().plus(1) } else { Offset::ZERO };
+        } else if !is_control {
+            self.committed_end = self.committed_end.max(self.first_end);
+        }
+    }
+}
+
+/// A comparison that is due.
+pub struct Comparison {
+    /// This node's last committed batch.
+    own: BatchHeader,
+    /// Asks the leader for its batch at that offset.
+    fetch: FetchRequest,
+}
 
 impl MetadataQuorum {
-    /// Fails if the leader has another batch than this node. `fetch` is a request that the leader has just served.
+    /// The comparison that must pass before the response to `fetch` counts, if one is due.
+    pub(crate) fn comparison(
+        &self,
+        epoch: LeaderEpoch,
+        fetch: &FetchRequest,
+    ) -> Option<Comparison> {
+        let own = self.0.last_committed.get().filter(|_| self.0.compared.get() != Some(epoch))?;
+        let mut fetch = fetch.clone();
+        // Without a replica id, the leader does not take the offset for this node's log end.
+        fetch.replica_id = -1;
+        fetch.replica_state.replica_id = -1;
+        fetch.replica_state.replica_epoch = -1;
+        fetch.max_wait_ms = 0;
+        let asked = &mut fetch.topics[0].partitions[0];
+        asked.fetch_offset = own.base_offset.0;
+        asked.last_fetched_epoch = own.leader_epoch.0;
+        asked.partition_max_bytes = i32::try_from(own.total_len()).unwrap_or(i32::MAX);
+        Some(Comparison { own, fetch })
+    }
+
+    /// Fails if the leader has another batch than this node. The inner error means that the leader has not answered.
     ///
-    /// If the leader gives no answer, the next fetch compares again. A batch that is only in a snapshot cannot be compared.
+    /// A batch that the leader has only in a snapshot cannot be compared. That is also so after a repair of the metadata.
     pub(crate) async fn compare_history(
         &self,
         link: &Link,
-        mut fetch: FetchRequest,
-    ) -> anyhow::Result<()> {
-        let (files, end) = (&self.0.files, self.0.files.log.stored_high_watermark());
-        let own = files.read(end.plus(-1), end, 1).await.ok();
-        let Some(own) = own.and_then(|bytes| BatchHeader::parse(&bytes).ok()) else {
-            self.0.is_compared.set(true);
-            return Ok(());
+        Comparison { own, fetch }: Comparison,
+    ) -> anyhow::Result<Result<(), CallError>> {
+        let response = match link.call(&fetch, self.0.request_timeout).await {
+            Ok(response) => response,
+            Err(error) => return Ok(Err(error)),
         };
-        // Without a replica id, the leader does not take the offset for this node's log end.
-        (fetch.replica_id, fetch.replica_state.replica_id) = (-1, -1);
-        (fetch.max_wait_ms, fetch.replica_state.replica_epoch) = (0, -1);
-        let asked = &mut fetch.topics[0].partitions[0];
-        (asked.fetch_offset, asked.last_fetched_epoch) = (own.base_offset.0, own.leader_epoch.0);
-        let Ok(response) = link.call(&fetch, self.0.request_timeout).await else { return Ok(()) };
-        let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
-        let Some(answer) = answers.find(|answer| answer.error_code == 0) else { return Ok(()) };
-        self.0.is_compared.set(true);
-        let records = answer.records.as_deref().unwrap_or_default();
+        let Some(answer) = served(&response) else {
+            let why = "it no longer serves the metadata log".to_owned();
+            return Ok(Err(CallError::Disconnected { to: link.address().clone(), why }));
+        };
+        let theirs = BatchHeader::parse(answer.records.as_deref().unwrap_or_default()).ok();
         let is_same = |it: BatchHeader| (it.base_offset, it.crc) == (own.base_offset, own.crc);
         ensure!(
-            answer.diverging_epoch.epoch < 0
-                && BatchHeader::parse(records).ok().is_none_or(is_same),
+            answer.diverging_epoch.epoch < 0 && theirs.is_none_or(is_same),
             "the controllers lack the metadata that was committed at offset {}: they may have been formatted again. \
-             This node's metadata log is unchanged. See docs/repair.md",
+             {LOST_METADATA_REMEDY}",
             own.base_offset
         );
-        Ok(())
+        Ok(Ok(()))
     }
+}
+
+fn served(response: &FetchResponse) -> Option<&FetchedPartition> {
+    let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
+    answers.find(|answer| answer.error_code == 0)
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `quorum.rs` | [`MetadataQuorum`], and the task that performs Raft's effects in order |
 //! | `peers.rs` | sends Raft's requests to the other nodes |
-//! | `history.rs` | checks after a start that the leader's log continues this node's log |
+//! | `history.rs` | checks that each leader's log continues this node's log |
 //! | `troubles.rs` | decides which failures of those requests are logged |
 //! | `active.rs` | the active controller: decisions, and their answers after the commit |
 //! | `features.rs` | changes of feature levels |

@@ -4,8 +4,10 @@
 //! committed.
 
 use crate::files::Files;
+use crate::history::CommitEvidence;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use flowstone_batch::BatchHeader;
 use flowstone_metadata::{Image, Loader};
 use flowstone_raft::control::KraftVoters;
 use flowstone_raft::{
@@ -26,6 +28,10 @@ pub struct Loaded {
     pub image: Image,
     /// The end of that snapshot.
     pub applied: Offset,
+    /// Everything below this offset was committed before this start.
+    pub committed_end: Offset,
+    /// The batch that ends there, unless only a snapshot has it.
+    pub last_committed: Option<BatchHeader>,
     /// What Raft needs.
     pub stored: Stored,
 }
@@ -65,7 +71,9 @@ pub async fn load(
         "the metadata log holds offsets {start} to {end}, its newest snapshot ends at {applied}: files are missing from {}",
         dir.display()
     );
-    log.set_high_watermark(applied.max(log.stored_high_watermark()));
+    let known = applied.max(log.stored_high_watermark());
+    log.set_high_watermark(known);
+    let mut evidence = CommitEvidence::new(newest.map_or(LeaderEpoch::NONE, |id| id.epoch), known);
     if start < applied {
         loader.skip(start, applied, &epochs(log, start, applied), 0);
     }
@@ -76,6 +84,7 @@ pub async fn load(
         for found in flowstone_batch::batches(&bytes) {
             let (at, header, _) = found?;
             loader.note(&bytes.slice(at..at + header.total_len()))?;
+            evidence.note(&header);
             from = header.last_offset().plus(1);
         }
     }
@@ -98,7 +107,10 @@ pub async fn load(
         me.id
     );
     let (image, _) = replay.publish().expect("a snapshot has no transactions");
-    Ok(Loaded { image, applied, stored })
+    let committed_end = evidence.committed_end;
+    let last = files.read(committed_end.plus(-1), committed_end, 1).await.ok();
+    let last_committed = last.and_then(|bytes| BatchHeader::parse(&bytes).ok());
+    Ok(Loaded { image, applied, committed_end, last_committed, stored })
 }
 
 /// A crash may have come after a snapshot of the leader was put in place, and before the log was emptied.

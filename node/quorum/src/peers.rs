@@ -35,19 +35,24 @@ impl MetadataQuorum {
         let (quorum, link) = (self.clone(), self.0.links.to(&address));
         let epoch = self.0.raft.borrow().epoch();
         self.0.asking.set(self.0.asking.get() + 1);
-        let to_compare = match (to, &request) {
-            (Destination::Node { .. }, Request::Fetch(fetch)) if !self.0.is_compared.get() => {
-                Some(fetch.clone())
-            }
+        let fetch = match (to, &request) {
+            (Destination::Node { .. }, Request::Fetch(fetch)) => Some(fetch),
             _ => None,
         };
+        let is_fetch = fetch.is_some();
+        let comparison = fetch.and_then(|fetch| self.comparison(epoch, fetch));
         spawn(async move {
-            let response = ask(&link, request, quorum.0.request_timeout).await;
-            if let Some(fetch) = to_compare
+            let mut response = ask(&link, request, quorum.0.request_timeout).await;
+            if let Some(comparison) = comparison
                 && response.as_ref().is_ok_and(has_metadata)
-                && let Err(why) = quorum.compare_history(&link, fetch).await
             {
-                return quorum.fail(why);
+                match quorum.compare_history(&link, comparison).await {
+                    Ok(compared) => response = compared.and(response),
+                    Err(why) => return quorum.fail(why),
+                }
+            }
+            if is_fetch {
+                quorum.0.compared.set(response.as_ref().is_ok_and(has_metadata).then_some(epoch));
             }
             quorum.note(&address, epoch, &response);
             if let Some(id) = told

@@ -9,6 +9,7 @@ use crate::load::{Loaded, load};
 use crate::settings::Settings;
 use crate::troubles::Troubles;
 use anyhow::bail;
+use flowstone_batch::BatchHeader;
 use flowstone_controller as controller;
 use flowstone_links::{Address, Links};
 use flowstone_metadata::{Image, MetadataRecord};
@@ -99,8 +100,14 @@ pub(crate) struct Inner {
     pub fetched: Cell<Instant>,
     /// When the leader last told its high watermark, and that offset. This node's log may end far below it.
     pub told_committed: Cell<Option<(Instant, Offset)>>,
-    /// Whether this node's log was compared with a leader's log since the start.
-    pub is_compared: Cell<bool>,
+    /// Everything below this offset was committed before this start.
+    committed_before: Offset,
+    /// The last batch of the log that is known to be committed.
+    pub last_committed: Cell<Option<BatchHeader>>,
+    /// The epoch whose leader has that batch too, unless a fetch has failed since.
+    pub compared: Cell<Option<LeaderEpoch>>,
+    /// Since when the node has followed no new image, although more is committed.
+    pub behind_since: Cell<Option<Instant>>,
     pub me: ReplicaKey,
     pub role: Role,
     pub counts: Counts,
@@ -137,7 +144,7 @@ impl MetadataQuorum {
         damage::refuse_truncation(&settings.dir, settings.role).await?;
         let explain = |error| damage::explain(error, settings.role);
         let files = Files::open(&settings.dir, store, flushes.clone()).await.map_err(explain)?;
-        let Loaded { image, applied, stored } =
+        let Loaded { image, applied, committed_end, last_committed, stored } =
             load(&files, settings.me, settings.role == Role::Controller, settings.static_voters)
                 .await
                 .map_err(explain)?;
@@ -188,7 +195,10 @@ impl MetadataQuorum {
             troubles: RefCell::default(),
             fetched: Cell::new(now()),
             told_committed: Cell::default(),
-            is_compared: Cell::new(false),
+            committed_before: committed_end,
+            last_committed: Cell::new(last_committed),
+            compared: Cell::new(None),
+            behind_since: Cell::new(None),
             me: settings.me,
             role: settings.role,
             counts: Counts::default(),
@@ -219,13 +229,23 @@ impl MetadataQuorum {
         }
     }
 
-    /// Gives up the leadership if another voter can take it at once. Returns whether it has.
-    pub fn resign_for_successor(&self) -> bool {
-        let epoch = self.leading_epoch().filter(|_| self.0.raft.borrow().has_successor());
-        if let Some(epoch) = epoch {
-            self.tell(Input::Resign(epoch));
-        }
-        epoch.is_some()
+    /// Gives up the leadership if another voter can take it at once, and no partition would stop then. Returns that voter.
+    pub fn resign_for_successor(&self) -> Option<NodeId> {
+        let successors = self.0.raft.borrow().successors(clocks());
+        let successor = successors.into_iter().find(|voter| self.may_hand_over_to(*voter))?;
+        self.tell(Input::HandOver(successor));
+        Some(successor)
+    }
+
+    /// The voters other than the leader, with their addresses.
+    pub fn other_voters(&self) -> Vec<(NodeId, Address)> {
+        let raft = self.0.raft.borrow();
+        let others = raft.quorum().keys().filter(|voter| Some(voter.id) != raft.leader());
+        let with_address = |voter: ReplicaKey| {
+            let (host, port) = raft.voter_address(voter.id)?;
+            Some((voter.id, Address { host, port }))
+        };
+        others.filter_map(with_address).collect()
     }
 
     /// Takes part no longer.
@@ -297,6 +317,12 @@ impl MetadataQuorum {
     /// When this node last got metadata from the leader. The leader itself always has it.
     pub fn last_fetched(&self) -> Instant {
         if self.leading_epoch().is_some() { now() } else { self.0.fetched.get() }
+    }
+
+    /// How long this node has got no metadata from the leader, or has applied none of what it has got.
+    pub fn stale_for(&self) -> Duration {
+        let behind_since = self.0.behind_since.get().unwrap_or(Instant::NEVER);
+        now().since(self.last_fetched().min(behind_since))
     }
 
     /// Whether this node has got metadata from the leader after `time`, and follows all that was committed then.
@@ -518,6 +544,7 @@ impl MetadataQuorum {
                 Some(taken) => {
                     self.keeps_committed(id.end)?;
                     files.install(id).await?;
+                    self.0.last_committed.set(None);
                     *self.0.installed.borrow_mut() = Some((taken.image, id.end));
                     self.tell(Input::SnapshotInstalled { file: taken.file, quorum: taken.quorum });
                     self.0.committed_changed.notify_all();
@@ -538,6 +565,7 @@ impl MetadataQuorum {
             Effect::Committed(offset) => {
                 files.log.set_high_watermark(offset);
                 self.0.committed.set(offset);
+                self.0.behind_since.set(self.0.behind_since.get().or(Some(now())));
                 self.0.committed_changed.notify_all();
                 self.decisions_committed(offset);
             }
@@ -556,7 +584,7 @@ impl MetadataQuorum {
     /// Checks that a log that ends at `end` has what was committed before this start. Raft knows that only of snapshots.
     /// The log may be the last copy of the metadata, if the controllers were formatted again.
     fn keeps_committed(&self, end: Offset) -> Result<(), Fault> {
-        let high_watermark = self.0.files.log.stored_high_watermark();
+        let high_watermark = self.0.committed_before;
         if end >= high_watermark {
             return Ok(());
         }

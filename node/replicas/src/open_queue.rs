@@ -25,6 +25,11 @@ impl OpenQueue {
         self.waiting.borrow().contains_key(&id)
     }
 
+    /// All logs that wait.
+    pub fn all(&self) -> BTreeSet<PartitionId> {
+        self.waiting.borrow().keys().copied().collect()
+    }
+
     /// Takes a log out, to open it. Returns what [`Self::add`] was told, or `None` if the log was taken before.
     pub fn take(&self, id: PartitionId) -> Option<bool> {
         self.waiting.borrow_mut().remove(&id)

@@ -40,6 +40,8 @@ pub struct Replicas {
     offline: RefCell<BTreeMap<PartitionId, bool>>,
     /// Partitions whose logs are being opened.
     opening: RefCell<BTreeSet<PartitionId>>,
+    /// Leaders without an open log for which the controller may have been asked for a successor, with their epochs.
+    stepping_down: RefCell<BTreeMap<PartitionId, LeaderEpoch>>,
     /// The names of deleted topics.
     pub deleted_topics: DeletedTopics,
     generation: Cell<u64>,
@@ -69,6 +71,7 @@ impl Replicas {
             open: RefCell::default(),
             offline: RefCell::default(),
             opening: RefCell::default(),
+            stepping_down: RefCell::default(),
             deleted_topics: DeletedTopics::default(),
             generation: Cell::new(0),
             visits: Cell::new(0),
@@ -301,6 +304,30 @@ impl Replicas {
         self.offline.borrow().contains_key(&id)
     }
 
+    /// The replicas whose logs could not be opened.
+    pub fn offline(&self) -> Vec<PartitionId> {
+        self.offline.borrow().keys().copied().collect()
+    }
+
+    /// The replicas whose logs are being opened or deleted, or wait to be opened.
+    pub fn unopened(&self) -> BTreeSet<PartitionId> {
+        let mut ids = self.to_open.all();
+        ids.extend(self.opening.borrow().iter());
+        ids.retain(|id| !self.open.borrow().contains_key(id));
+        ids
+    }
+
+    /// Notes that the controller is asked to replace a leader whose log is not open. If the log opens meanwhile, the leader must
+    /// not acknowledge `acks=1` alone in `epoch`.
+    pub fn step_down_when_open(&self, id: PartitionId, epoch: LeaderEpoch) {
+        self.stepping_down.borrow_mut().insert(id, epoch);
+    }
+
+    /// Takes the epoch of [`Self::step_down_when_open`].
+    pub fn take_step_down(&self, id: PartitionId) -> Option<LeaderEpoch> {
+        self.stepping_down.borrow_mut().remove(&id)
+    }
+
     /// Closes partitions of deleted topics, and those that moved to other brokers. Requests that wait for them fail.
     /// Their logs still exist.
     pub fn close(
@@ -308,7 +335,11 @@ impl Replicas {
         ids: impl Iterator<Item = PartitionId>,
         image: &Image,
     ) -> Vec<Rc<Partition>> {
-        let closed: Vec<_> = ids.filter_map(|id| self.open.borrow_mut().remove(&id)).collect();
+        let take = |id| {
+            self.take_step_down(id);
+            self.open.borrow_mut().remove(&id)
+        };
+        let closed: Vec<_> = ids.filter_map(take).collect();
         for partition in &closed {
             partition.close(image);
         }

@@ -27,7 +27,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::journal::Journal;
 use crate::log::Inner;
-use crate::speed::Meter;
+use crate::progress::Meter;
 use crate::tail::Run;
 use group::Member;
 use preparation::Preparations;

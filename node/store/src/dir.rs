@@ -19,9 +19,9 @@ use crate::error::{Action, StorageError};
 use crate::home::{self, write_file};
 use crate::journal::JournalSizes;
 use crate::load::remove;
+use crate::progress::Progress;
 use crate::redo::redo;
 use crate::reserve::{Reserve, with_space_at_start};
-use crate::speed::Speed;
 use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
 use partitions::PartitionTable;
@@ -48,7 +48,7 @@ struct Shared {
     drive: Drive,
     journal_sizes: JournalSizes,
     reserve: Reserve,
-    speed: Speed,
+    progress: Progress,
     kept: KeptLogs,
     checkpoints: Mutex<Checkpoints>,
     partitions: Mutex<PartitionTable>,
@@ -138,8 +138,9 @@ impl LogDir {
         &self.0.reserve
     }
 
-    pub(crate) fn speed(&self) -> &Speed {
-        &self.0.speed
+    /// What its disk is doing.
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.0.progress
     }
 
     /// The logs of deleted topics that it keeps.

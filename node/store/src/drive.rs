@@ -30,7 +30,6 @@ pub(crate) struct Drive {
     commit_bytes: AtomicUsize,
     /// Until when commits are expected, on the monotonic clock.
     commits_until: AtomicU64,
-    reads: AtomicU64,
 }
 
 /// A request counts as in flight until this is dropped.
@@ -106,15 +105,6 @@ impl Drive {
             at += bytes as u64;
         }
         Ok(())
-    }
-
-    /// How many reads of records have ended.
-    pub fn reads(&self) -> u64 {
-        self.reads.load(Relaxed)
-    }
-
-    pub fn count_read(&self) {
-        self.reads.fetch_add(1, Relaxed);
     }
 
     fn commits(&self) -> Commits {

@@ -40,17 +40,18 @@ impl Log {
         bytes_max: usize,
     ) -> Result<ReadOut, ReadError> {
         let (log, at) = (&self.0, self.0.dir());
-        let (hanging, drive) = (&log.disk().hanging_reads, log.log_dir().drive());
+        let hanging = &log.disk().hanging_reads;
+        let progress = log.log_dir().progress();
         let is_refused =
             || hanging.borrow().contains(&log.id) || hanging.borrow().len() >= HANGING_LOGS_MAX;
         let (mut read, mut seconds) = (pin!(self.read(from, below, bytes_max, false)), 0);
         while !is_refused() && seconds < HANGS_AFTER_SECONDS {
-            let reads = drive.reads();
+            let reads = progress.reads();
             if let Some(read) = deadline(now().after(Duration::from_secs(1)), read.as_mut()).await {
                 return read;
             }
             // A drive with a long queue does not hang.
-            let is_queued = drive.reads() > reads && log.tasks.may_begin(Activity::Read);
+            let is_queued = progress.reads() > reads && log.tasks.may_begin(Activity::Read);
             seconds = if is_queued { 0 } else { seconds + 1 };
         }
         let error = StorageError::ReadHangs(log.path().to_path_buf());

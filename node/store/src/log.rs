@@ -359,7 +359,7 @@ impl Log {
     /// Returns once there is room for another batch: the bytes that wait for this log's directory are below
     /// their bound. To be waited for before each append; `false` where the disk hangs.
     pub async fn room(&self) -> bool {
-        self.0.disk().room.wait().await
+        self.0.disk().room.wait(self.0.log_dir().progress()).await
     }
 
     /// Whether [`Log::room`] would return `true` at once.
@@ -367,9 +367,9 @@ impl Log {
         self.0.disk().room.has_room()
     }
 
-    /// If there is no room: when the log's directory last finished a write.
+    /// If there is no room: since when the disk of the log's directory has stalled.
     pub fn no_room_since(&self) -> Option<Instant> {
-        self.0.disk().room.full_since()
+        self.0.disk().room.stalled_since(self.0.log_dir().progress())
     }
 
     /// The first offset that may be read.

@@ -104,6 +104,7 @@ impl Store {
         let LogSpec { topic, id, config, leader_epoch, whereabouts: _ } = spec;
         shard.committers[at].journal.release_deleted(id, || !shard.closed.get()).await?;
         let (_permit, class) = shard.turn_to_open(at, id).await;
+        let _opening = dir.progress().opening();
         if shard.closed.get() {
             return Err(StorageError::Closed);
         }
@@ -380,8 +381,9 @@ impl Shard {
             return Err(StorageError::Missing { directory });
         }
         // Not where nothing can be written, unless it is so everywhere.
-        let burden =
-            |dir: &LogDir| (dir.failure().is_some(), dir.is_cordoned(), dir.partition_count());
+        let burden = |dir: &LogDir| {
+            (dir.failure().is_some(), dir.is_cordoned(), dir.is_slow(), dir.partition_count())
+        };
         let burdens = dirs.iter().map(burden).enumerate();
         Ok(burdens.min_by_key(|(_, burden)| *burden).map_or(0, |(at, _)| at))
     }

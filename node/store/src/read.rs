@@ -428,7 +428,7 @@ impl Inner {
         self.shard.shrink_cache();
         let (result, buffer) = turn.run(file.read_at(Buffer::for_read(wanted), page)).await;
         drop(permit);
-        self.log_dir().drive().count_read();
+        self.log_dir().progress().count_read();
         if self.is_closed() {
             return Err(ReadError::Closed); // Its path may be another log's by now.
         }

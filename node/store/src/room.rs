@@ -1,15 +1,12 @@
 //! The limit on bytes that wait for a write or are being written. It keeps groups small enough to be fast.
 
 use std::cell::Cell;
-use std::time::Duration;
 
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, turn_began};
 use flowstone_types::Instant;
 
-/// A disk that took nothing for this long, while there is no room, counts as hanging. Requests stop waiting for it, so
-/// that their batches for other disks go on.
-const HANGS_AFTER: Duration = Duration::from_secs(10);
+use crate::progress::{HANGS_AFTER, Progress};
 
 /// Bytes of batches of one shard, for one log directory, that are not durable yet.
 pub struct Room {
@@ -48,19 +45,18 @@ impl Room {
         self.used.get() < self.limit
     }
 
-    pub fn full_since(&self) -> Option<Instant> {
-        (!self.has_room()).then(|| self.moved.get())
+    /// If the limit is reached: since when the disk has stalled.
+    pub fn stalled_since(&self, disk: &Progress) -> Option<Instant> {
+        (!self.has_room()).then(|| disk.stalled_since(self.moved.get()))
     }
 
     /// Returns once there is room, or `false` where the disk hangs. A caller may then overshoot by what it
     /// holds: one request.
-    pub async fn wait(&self) -> bool {
+    pub async fn wait(&self, disk: &Progress) -> bool {
         loop {
             let freed = self.freed.notified();
-            if self.has_room() {
-                return true;
-            }
-            let hangs_at = self.moved.get().after(HANGS_AFTER);
+            let Some(since) = self.stalled_since(disk) else { return true };
+            let hangs_at = since.after(HANGS_AFTER);
             if now() >= hangs_at {
                 return false;
             }

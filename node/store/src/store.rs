@@ -19,8 +19,8 @@ use crate::indexes::Indexes;
 use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
+use crate::progress::Meter;
 use crate::read_cache::ReadCache;
-use crate::speed::Meter;
 use crate::tails::Tails;
 
 /// The storage of one shard. Clones are the same store.

@@ -14,9 +14,11 @@
 //!   and the next controller starts from the log.
 
 use crate::Decision;
+use crate::health::Health;
 use crate::heartbeats::Heartbeat;
 use crate::memberships::Memberships;
 use crate::mutations::{Allowance, Enforcement, MutationQuotas};
+use crate::partitions::Placer;
 use crate::sessions::{ConnectedBroker, ConnectionId, Sessions, Silence};
 use crate::slow_disks::SlowDisks;
 use alloc::collections::VecDeque;
@@ -108,8 +110,6 @@ pub struct Append {
 pub struct Controller<A> {
     active: Active,
     committed: Image,
-    /// The offset up to which `committed` contains the log.
-    committed_end: Offset,
     pending: VecDeque<Pending<A>>,
     /// When the last records were appended.
     appended: Instant,
@@ -135,9 +135,12 @@ pub struct Active {
     pub(crate) now: Instant,
     /// The log end offset, which is the offset of the next record.
     pub(crate) end: Offset,
+    /// Everything below this offset is committed.
+    pub(crate) committed_end: Offset,
     pub(crate) image: Image,
     pub(crate) members: Memberships,
     pub(crate) sessions: Sessions,
+    pub(crate) health: Health,
     pub(crate) slow_disks: SlowDisks,
     mutations: MutationQuotas,
     replay: Replay,
@@ -154,15 +157,21 @@ impl Active {
         self.end
     }
 
-    /// The image, and how many partitions a client may create or delete now: a user and a client id (KIP-599).
+    /// What the placement of new partitions needs.
+    pub fn placer(&self) -> Placer<'_> {
+        Placer::new(&self.image, self.unhealthy_brokers(), self.settings.min_insync_replicas)
+    }
+
+    /// The same, and how many partitions a client may create or delete now: a user and a client id (KIP-599).
     pub fn allowance(
         &mut self,
         client: (&str, &str),
         enforcement: Enforcement,
-    ) -> (&Image, Allowance<'_>) {
+    ) -> (Placer<'_>, Allowance<'_>) {
+        let unhealthy = self.unhealthy_brokers();
         let Self { image, mutations, settings, now, .. } = self;
-        let (image, window) = (&*image, settings.mutation_window);
-        (image, mutations.allowance(image, client, window, enforcement, *now))
+        let placer = Placer::new(image, unhealthy, settings.min_insync_replicas);
+        (placer, mutations.allowance(image, client, settings.mutation_window, enforcement, *now))
     }
 
     /// Whether the log ends inside a metadata transaction. [`activate`](crate::activate) aborts it.
@@ -172,6 +181,7 @@ impl Active {
 
     /// Applies the records of a decision.
     fn apply(&mut self, records: &[MetadataRecord]) {
+        let base = self.end;
         for record in records {
             // The records fit the image on which the decision was based. Anything else is our bug.
             self.replay.apply(record.clone()).expect("a decision follows from the image");
@@ -184,6 +194,7 @@ impl Active {
         let published = self.replay.publish();
         let (image, delta) = published.expect("a transaction ends in the decision that begins it");
         self.members.follow(&self.image, &image, &delta);
+        self.health.follow(&self.image, &image, &delta, base);
         for id in &delta.brokers {
             match image.brokers.get(id) {
                 None => self.sessions.ended(*id),
@@ -216,11 +227,13 @@ impl<A> Controller<A> {
         let active = Active {
             members: Memberships::of(&image),
             sessions: Sessions::new(&image, end, now),
+            health: Health::default(),
             slow_disks: SlowDisks::default(),
             image: image.clone(),
             settings,
             now,
             end,
+            committed_end: end,
             mutations: MutationQuotas::default(),
             replay,
         };
@@ -229,7 +242,6 @@ impl<A> Controller<A> {
         Self {
             active,
             committed: image,
-            committed_end: end,
             pending: VecDeque::new(),
             appended: now,
             next_balance,
@@ -245,7 +257,7 @@ impl<A> Controller<A> {
 
     /// The committed image, and the offset up to which it contains the log.
     pub const fn committed_image(&self) -> (&Image, Offset) {
-        (&self.committed, self.committed_end)
+        (&self.committed, self.active.committed_end)
     }
 
     /// When each broker last sent a heartbeat or registered, unless it was told to shut down. A new controller has just heard all.
@@ -297,6 +309,16 @@ impl<A> Controller<A> {
         self.active.sessions.cannot_reach(id, epoch, brokers)
     }
 
+    /// Notes which voters a broker reaches, as its heartbeat says. `None` if the heartbeat lacks that field.
+    pub fn reaches(&mut self, id: NodeId, epoch: i64, voters: Option<Vec<NodeId>>) {
+        self.active.sessions.reaches(id, epoch, voters);
+    }
+
+    /// Whether enough in-sync replicas of each partition reach `voter`, so that it can be the active controller.
+    pub fn may_hand_over_to(&self, voter: NodeId) -> bool {
+        self.active.may_hand_over_to(voter)
+    }
+
     /// Changes [`Settings::idle_interval`].
     pub const fn set_idle_interval(&mut self, interval: Option<Duration>) {
         self.active.settings.idle_interval = interval;
@@ -318,12 +340,12 @@ impl<A> Controller<A> {
     pub fn committed(&mut self, offset: Offset, effects: &mut Vec<Effect<A>>) {
         while let Some(done) = self.pending.pop_front_if(|pending| pending.end <= offset) {
             self.committed = done.image;
-            self.committed_end = done.end;
+            self.active.committed_end = done.end;
             effects.extend(done.answer.map(Effect::Answer));
         }
         if self.pending.is_empty() {
             // There are control records at the end.
-            self.committed_end = self.committed_end.max(offset);
+            self.active.committed_end = self.active.committed_end.max(offset);
         }
     }
 

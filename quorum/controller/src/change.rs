@@ -11,8 +11,10 @@
 //!   eligible leader replica, unless it had an unclean shutdown. Only with this feature may an ISR become
 //!   empty. If the feature is then disabled, the partition keeps its eligible leader replicas until one leads.
 //! - A drained broker wins a clean election only if no other broker can. A drain never takes a partition offline.
+//! - The same holds for a replica that is not healthy (`health.rs`), unless it leads already.
 //! - Every record with a leader starts a new leader epoch. A shrinking ISR alone does not (KAFKA-15021).
 
+use crate::active::Active;
 use crate::partitions::default_directory;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -64,6 +66,7 @@ impl TopicRules {
 /// The intended change of a partition. [`build`](Self::build) adds everything that follows from it.
 #[derive(Debug)]
 pub(crate) struct Change<'a> {
+    active: &'a Active,
     image: &'a Image,
     before: &'a Partition,
     id: PartitionId,
@@ -84,7 +87,7 @@ const SHRINKS_IN_EPOCH: MetadataVersion = MetadataVersion(12); // 3.6-IV0
 
 impl<'a> Change<'a> {
     pub fn new(
-        image: &'a Image,
+        active: &'a Active,
         id: PartitionId,
         before: &'a Partition,
         rules: TopicRules,
@@ -102,7 +105,8 @@ impl<'a> Change<'a> {
             adding: before.adding.to_vec(),
             recovering: before.recovering,
             directory: None,
-            image,
+            active,
+            image: &active.image,
             before,
             id,
             rules,
@@ -222,7 +226,10 @@ impl<'a> Change<'a> {
         let before = self.before.leader;
         let preferred = self.replicas.first().copied();
         let stays = Some(before).filter(clean);
-        let undrained = |node: &NodeId| clean(node) && !self.image.is_drained(*node);
+        let healthy = |node: &NodeId| {
+            clean(node) && (*node == before || self.active.is_healthy_replica(*node, self.before))
+        };
+        let undrained = |node: &NodeId| healthy(node) && !self.image.is_drained(*node);
         let mut replicas = self.replicas.iter().copied();
         let first = match self.election {
             Election::Preferred => {
@@ -230,7 +237,8 @@ impl<'a> Change<'a> {
             }
             Election::Online | Election::Unclean => stays.or_else(|| replicas.find(undrained)),
         };
-        let found = first.or_else(|| self.replicas.iter().copied().find(clean));
+        let all = || self.replicas.iter().copied();
+        let found = first.or_else(|| all().find(healthy)).or_else(|| all().find(clean));
         if let Some(leader) = found {
             return (leader, false);
         }

@@ -72,7 +72,7 @@ impl Active {
             (false, true) => Mover::Lost(broker),
             (false, false) => Mover::Leaves(broker),
         };
-        let mut change = Change::new(&self.image, id, before, self.rules(id.topic), mover);
+        let mut change = Change::new(self, id, before, self.rules(id.topic), mover);
         change.directory = Some((broker, directory));
         Ok(change.build())
     }

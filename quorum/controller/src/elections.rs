@@ -98,7 +98,7 @@ impl Active {
     fn election(&self, id: PartitionId, election: Election) -> Option<MetadataRecord> {
         let before = self.image.topics.partition(id).expect("a partition of the image");
         let rules = self.rules(id.topic);
-        let mut change = Change::new(&self.image, id, before, rules, Mover::Nobody);
+        let mut change = Change::new(self, id, before, rules, Mover::Nobody);
         change.election = election;
         change.build().map(MetadataRecord::from)
     }

@@ -23,7 +23,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use flowstone_metadata::features::ELR_VERSION;
 use flowstone_metadata::records::{
-    BrokerRegistrationChangeRecord, RegisterBrokerRecord, UnregisterBrokerRecord,
+    BrokerRegistrationChangeRecord, ConfigRecord, RegisterBrokerRecord, UnregisterBrokerRecord,
 };
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
@@ -173,7 +173,8 @@ impl Active {
             && !(has_elr && isr.len() <= self.rules(partition.topic).min_isr)
     }
 
-    /// Unregisters a broker. Its replicas stay assigned to it. If it is running, it will register again.
+    /// Unregisters a broker. Its replicas stay assigned to it. If it is running, it will register again. Its cordon and its
+    /// drain end, because a new broker may get its id.
     pub fn unregister(&mut self, id: NodeId) -> Result<Decision<()>, ApiError> {
         let known = self.image.brokers.get(&id).ok_or_else(|| {
             let message = format!("Broker ID {id} is not currently registered");
@@ -184,6 +185,19 @@ impl Active {
         self.move_broker(Mover::Lost(id), &mut records);
         let end = UnregisterBrokerRecord { broker_id: id.0, broker_epoch, ..Default::default() };
         records.push(end.into());
+        let resource = ConfigResource::broker(id);
+        let is_set = |key: &&str| self.image.config(&resource, key).is_some();
+        records.extend(["cordoned.log.dirs", Image::DRAINED].into_iter().filter(is_set).map(
+            |key| {
+                MetadataRecord::from(ConfigRecord {
+                    resource_type: resource.kind.number(),
+                    resource_name: resource.name.clone(),
+                    name: key.into(),
+                    value: None,
+                    ..ConfigRecord::default()
+                })
+            },
+        ));
         Ok(Decision::each(records, ()))
     }
 
@@ -207,7 +221,7 @@ impl Active {
             self.move_broker(Mover::Leaves(id), &mut records);
         }
         let has_moved = !records.is_empty();
-        self.sessions.heard(id, heartbeat.metadata_offset, self.now);
+        self.sessions.heard(id, heartbeat.metadata_offset, self.committed_end, self.now);
         if after == State::ShutdownNow {
             self.sessions.told_to_shut_down(id);
         }
@@ -216,6 +230,9 @@ impl Active {
             self.sessions.shuts_down(id, offset, has_moved);
         }
         self.directories(heartbeat, has_moved, &mut records);
+        if after == State::Unfenced && records.is_empty() {
+            self.leave_unknown_leaders(id, &mut records);
+        }
         let registered_at = self.sessions.get(id).expect("its epoch was checked").registered_at;
         let answer = HeartbeatAnswer {
             is_caught_up: heartbeat.metadata_offset >= registered_at,
@@ -230,7 +247,7 @@ impl Active {
     /// controller's queue: a busy controller must not fence brokers because of its own delay.
     pub fn heard(&mut self, heartbeat: &Heartbeat) -> Result<(), ApiError> {
         check_epoch(&self.image, heartbeat.id, heartbeat.epoch)?;
-        self.sessions.heard(heartbeat.id, heartbeat.metadata_offset, self.now);
+        self.sessions.heard(heartbeat.id, heartbeat.metadata_offset, self.committed_end, self.now);
         Ok(())
     }
 
@@ -370,7 +387,7 @@ impl Active {
         for id in partitions {
             let rules = rules.entry(id.topic).or_insert_with(|| self.rules(id.topic));
             let before = self.image.topics.partition(id).expect("a member of the image");
-            let change = Change::new(&self.image, id, before, *rules, mover);
+            let change = Change::new(self, id, before, *rules, mover);
             records.extend(change.build().map(MetadataRecord::from));
         }
     }

@@ -78,7 +78,7 @@ impl Active {
         let topic = self.image.topics.with_id(id.topic).ok_or(ErrorKind::UnknownTopicId)?;
         let before = topic.partition(id.index).ok_or(ErrorKind::UnknownTopicOrPartition)?;
         self.check(broker, before, alteration)?;
-        let mut change = Change::new(&self.image, id, before, self.rules(id.topic), Mover::Nobody);
+        let mut change = Change::new(self, id, before, self.rules(id.topic), Mover::Nobody);
         change.isr = alteration.isr.iter().map(|(id, _)| *id).collect();
         change.recovering = alteration.recovering;
         let record = change.build();

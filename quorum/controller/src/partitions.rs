@@ -1,22 +1,77 @@
 //! Creates partitions: places them on brokers, or checks the assignment in the request.
 
 use crate::batch::{check_batch, check_room, refuse_all};
+use crate::change::topic_config;
 use crate::error::{ApiError, ErrorKind};
 use crate::mutations::Allowance;
 use crate::placement::{UsableBroker, place};
 use crate::topics::named_twice;
 use crate::{Decision, Random, repeated};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use flowstone_metadata::records::RegisterBrokerRecord;
-use flowstone_metadata::{Image, MetadataRecord, Partition};
+use flowstone_metadata::{Image, MetadataRecord, Partition, floor};
 use flowstone_types::{NodeId, PartitionId, Uuid, is_internal_topic};
 
-/// The replicas of a partition, and those of them that are active.
-pub(crate) struct Placed {
-    pub replicas: Vec<NodeId>,
-    pub isr: Vec<NodeId>,
+/// What the placement of new partitions knows of the brokers.
+#[derive(Debug)]
+pub struct Placer<'a> {
+    /// The metadata.
+    pub image: &'a Image,
+    /// The active brokers on which a new replica would not work now.
+    unhealthy: Vec<NodeId>,
+    /// `min.insync.replicas`, if neither the topic nor the cluster has its own value.
+    min_insync_replicas: i32,
+}
+
+impl<'a> Placer<'a> {
+    pub(crate) const fn new(
+        image: &'a Image,
+        unhealthy: Vec<NodeId>,
+        min_insync_replicas: i32,
+    ) -> Self {
+        Self { image, unhealthy, min_insync_replicas }
+    }
+
+    /// For a cluster whose brokers are all healthy.
+    pub const fn of(image: &'a Image) -> Self {
+        Self::new(image, Vec::new(), 1)
+    }
+
+    /// A new partition. `min_isr` is the value of `min.insync.replicas` that its topic or the cluster has.
+    ///
+    /// The first member of the ISR becomes the leader, so unhealthy and drained brokers come last. Unhealthy brokers stay out
+    /// of the ISR if it keeps its floor without them.
+    pub(crate) fn partition(&self, replicas: Vec<NodeId>, min_isr: Option<&str>) -> Partition {
+        let image = self.image;
+        let is_healthy = |id: &NodeId| !self.unhealthy.contains(id);
+        let mut isr: Vec<_> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
+        isr.sort_by_key(|id| (!is_healthy(id), image.is_drained(*id)));
+        let min_isr = min_isr.and_then(|it| it.parse().ok()).unwrap_or(self.min_insync_replicas);
+        let rack = |id: &NodeId| image.rack(*id);
+        let healthy = isr.iter().filter(|id| is_healthy(id)).map(rack);
+        if floor::is_kept(isr.iter().map(rack), healthy, min_isr.max(0) as usize) {
+            isr.retain(is_healthy);
+        }
+        let directories = replicas.iter().map(|id| default_directory(image, *id)).collect();
+        Partition::new(replicas, directories, isr)
+    }
+
+    /// Leaves out the unhealthy brokers, if the others are enough and have as many racks as a partition can use.
+    fn avoid_unhealthy(&self, brokers: &mut Vec<UsableBroker>, replication_factor: usize) {
+        let is_healthy = |broker: &UsableBroker| !self.unhealthy.contains(&broker.id);
+        let racks = |brokers: &[&UsableBroker]| {
+            brokers.iter().map(|it| &it.rack).collect::<BTreeSet<_>>().len().min(replication_factor)
+        };
+        let mut unfenced: Vec<_> = brokers.iter().filter(|it| !it.fenced).collect();
+        let racks_before = racks(&unfenced);
+        unfenced.retain(|it| is_healthy(it));
+        if unfenced.len() >= replication_factor && racks(&unfenced) == racks_before {
+            brokers.retain(is_healthy);
+        }
+    }
 }
 
 /// A request for more partitions of a topic.
@@ -38,12 +93,13 @@ pub fn create_partitions(
     validate_only: bool,
     random: &mut Random<'_>,
 ) -> Decision<Vec<(String, Result<(), ApiError>)>> {
-    create_partitions_within(image, topics, validate_only, random, &mut Allowance::unbounded())
+    let placer = Placer::of(image);
+    create_partitions_within(&placer, topics, validate_only, random, &mut Allowance::unbounded())
 }
 
 /// The same with a quota (KIP-599). All valid new partitions count against it.
 pub fn create_partitions_within(
-    image: &Image,
+    placer: &Placer<'_>,
     topics: &[NewPartitions],
     validate_only: bool,
     random: &mut Random<'_>,
@@ -53,7 +109,7 @@ pub fn create_partitions_within(
     let mut answers = Vec::with_capacity(topics.len());
     let twice = repeated(topics.iter().map(|topic| topic.name.as_str()));
     for topic in topics.iter().filter(|topic| !twice.contains(topic.name.as_str())) {
-        let added = add_partitions(image, topic, random, allowance, &mut records);
+        let added = add_partitions(placer, topic, random, allowance, &mut records);
         answers.push((topic.name.clone(), added));
     }
     answers.extend(twice.into_iter().map(|name| (name.to_string(), Err(named_twice()))));
@@ -61,7 +117,7 @@ pub fn create_partitions_within(
         answer.clone().err().filter(|error| error.kind == ErrorKind::PolicyViolation)
     };
     let too_large = answers.iter().find_map(refused);
-    if let Some(too_large) = too_large.or_else(|| check_batch(image, &records).err()) {
+    if let Some(too_large) = too_large.or_else(|| check_batch(placer.image, &records).err()) {
         refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     if validate_only {
@@ -71,12 +127,13 @@ pub fn create_partitions_within(
 }
 
 fn add_partitions(
-    image: &Image,
+    placer: &Placer<'_>,
     wish: &NewPartitions,
     random: &mut Random<'_>,
     allowance: &mut Allowance<'_>,
     records: &mut Vec<MetadataRecord>,
 ) -> Result<(), ApiError> {
+    let image = placer.image;
     let topic = image.topics.named(&wish.name).ok_or(ErrorKind::UnknownTopicOrPartition)?;
     let before = topic.partition_count() as i32;
     let invalid = |message: String| Err(ApiError::new(ErrorKind::InvalidPartitions, message));
@@ -98,7 +155,7 @@ fn add_partitions(
     let added = (wish.count - before) as usize;
     let first = topic.partition(0).ok_or(ErrorKind::UnknownServer)?;
     let replication_factor = first.replicas.len();
-    let placed = match &wish.assignments {
+    let assigned = match &wish.assignments {
         Some(assignments) if assignments.len() != added => {
             let message = format!(
                 "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
@@ -115,13 +172,14 @@ fn add_partitions(
         }
         None => {
             check_room(records.len(), added)?;
-            place_partitions(image, added, replication_factor, random)?
+            place_partitions(placer, added, replication_factor, random)?
         }
     };
     allowance.take(added)?;
     let version = image.metadata_version();
-    records.extend((before..).zip(placed).map(|(index, placed)| {
-        let partition = new_partition(image, placed);
+    let min_isr = topic_config(image, &wish.name, "min.insync.replicas");
+    records.extend((before..).zip(assigned).map(|(index, replicas)| {
+        let partition = placer.partition(replicas, min_isr);
         partition.to_record(PartitionId { topic: topic.id, index }, version).into()
     }));
     Ok(())
@@ -130,11 +188,12 @@ fn add_partitions(
 /// Places partitions on the brokers that accept new replicas. Brokers in controlled shutdown do not, until they
 /// are fenced: a broker that restarts must not prevent new topics.
 pub(crate) fn place_partitions(
-    image: &Image,
+    placer: &Placer<'_>,
     partitions: usize,
     replication_factor: usize,
     random: &mut Random<'_>,
-) -> Result<Vec<Placed>, ApiError> {
+) -> Result<Vec<Vec<NodeId>>, ApiError> {
+    let image = placer.image;
     let refuse = |why: String| {
         let mut sentences = alloc::vec![format!(
             "Unable to replicate the partition {replication_factor} time(s): {why}"
@@ -145,12 +204,11 @@ pub(crate) fn place_partitions(
         ApiError::new(ErrorKind::InvalidReplicationFactor, sentences.join(" "))
     };
     let stays = |broker: &&RegisterBrokerRecord| why_unusable(broker).is_none();
-    let brokers: Vec<UsableBroker> =
+    let mut brokers: Vec<UsableBroker> =
         image.brokers.values().map(|broker| &**broker).filter(stays).map(usable).collect();
-    let placed = place(&brokers, partitions, replication_factor, random).map_err(refuse)?;
-    let with_isr = |replicas: Vec<NodeId>| Placed { isr: active(image, &replicas), replicas };
+    placer.avoid_unhealthy(&mut brokers, replication_factor);
     // The first replica is active, so no ISR is empty.
-    Ok(placed.into_iter().map(with_isr).collect())
+    place(&brokers, partitions, replication_factor, random).map_err(refuse)
 }
 
 fn why_unusable(broker: &RegisterBrokerRecord) -> Option<&'static str> {
@@ -170,13 +228,6 @@ fn all_cordoned(broker: &RegisterBrokerRecord) -> bool {
 
 fn usable(broker: &RegisterBrokerRecord) -> UsableBroker {
     UsableBroker { id: NodeId(broker.broker_id), rack: broker.rack.clone(), fenced: broker.fenced }
-}
-
-/// The ISR of a new partition. Its first replica becomes the leader, so drained brokers come last.
-fn active(image: &Image, replicas: &[NodeId]) -> Vec<NodeId> {
-    let mut isr: Vec<NodeId> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
-    isr.sort_by_key(|id| image.is_drained(*id));
-    isr
 }
 
 fn invalid_assignment(what: &str) -> ApiError {
@@ -208,7 +259,7 @@ pub(crate) fn check_assignment(
     index: i32,
     replicas: &[NodeId],
     replication_factor: Option<usize>,
-) -> Result<Placed, ApiError> {
+) -> Result<Vec<NodeId>, ApiError> {
     check_replicas(image, replicas)?;
     if let Some(factor) = replication_factor
         && factor != replicas.len()
@@ -218,19 +269,13 @@ pub(crate) fn check_assignment(
             replicas.len()
         )));
     }
-    let isr = active(image, replicas);
-    if isr.is_empty() {
+    if !replicas.iter().any(|id| image.is_active(*id)) {
         let message = format!(
             "All brokers specified in the manual partition assignment for partition {index} are fenced or in controlled shutdown."
         );
         return Err(ApiError::new(ErrorKind::InvalidReplicaAssignment, message));
     }
-    Ok(Placed { replicas: replicas.to_vec(), isr })
-}
-
-pub(crate) fn new_partition(image: &Image, placed: Placed) -> Partition {
-    let directories = placed.replicas.iter().map(|id| default_directory(image, *id)).collect();
-    Partition::new(placed.replicas, directories, placed.isr)
+    Ok(replicas.to_vec())
 }
 
 /// The directory for a new replica. A broker with one log directory has no choice. A broker with several

@@ -81,7 +81,7 @@ impl Active {
             .partition(index)
             .ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
         let id = PartitionId { topic: topic.id, index };
-        let mut change = Change::new(&self.image, id, before, self.rules(topic.id), Mover::Nobody);
+        let mut change = Change::new(self, id, before, self.rules(topic.id), Mover::Nobody);
         match target {
             None => {
                 change.isr = self.called_off(name, id, before)?;

@@ -15,6 +15,7 @@
 //!   part of it: it closes its connections when answers do not come.
 
 use crate::active::Settings;
+use crate::health::MetadataProgress;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -91,8 +92,10 @@ pub(crate) struct Session {
     successor_asked: Option<Instant>,
     /// Whether it was told to shut down now.
     stops: bool,
-    /// The last offset of the metadata log that the broker has applied. -1 if it has not reported one.
-    pub metadata_offset: Offset,
+    /// How far the broker has applied the metadata log.
+    pub metadata: MetadataProgress,
+    /// The voters that have just answered the broker. `None` if its heartbeats never say that.
+    pub reached_voters: Option<Vec<NodeId>>,
     /// An offset at or after its registration. The broker can be unfenced once it has read up to here.
     pub registered_at: Offset,
     /// The offset that all active brokers must have read before it may shut down.
@@ -112,7 +115,8 @@ impl Session {
             unreachable: Vec::new(),
             successor_asked: None,
             stops: false,
-            metadata_offset: Offset(-1),
+            metadata: MetadataProgress::UNKNOWN,
+            reached_voters: Some(Vec::new()),
             registered_at,
             shutdown_offset: None,
         }
@@ -152,7 +156,7 @@ impl Sessions {
         let session = Session {
             heard: now,
             stops: false,
-            metadata_offset: Offset(-1),
+            metadata: MetadataProgress::UNKNOWN,
             registered_at: offset,
             ..known
         };
@@ -167,13 +171,19 @@ impl Sessions {
         self.brokers.get(&id)
     }
 
-    /// Notes a heartbeat of a registered broker.
-    pub fn heard(&mut self, id: NodeId, metadata_offset: Offset, now: Instant) {
+    /// Notes a heartbeat of a registered broker. Everything below `committed_end` is committed.
+    pub fn heard(
+        &mut self,
+        id: NodeId,
+        metadata_offset: Offset,
+        committed_end: Offset,
+        now: Instant,
+    ) {
         let session = self.brokers.get_mut(&id).expect("a registered broker has a session");
         session.heard = session.heard.max(now);
         session.comes_back();
         session.stops = false;
-        session.metadata_offset = metadata_offset;
+        session.metadata.report(metadata_offset, committed_end, now);
     }
 
     /// Notes that a broker may shut down once all others have read up to `offset`. Later calls count only if partitions
@@ -224,6 +234,13 @@ impl Sessions {
         core::mem::replace(&mut session.unreachable, brokers) != session.unreachable
     }
 
+    /// Notes which voters a broker reaches.
+    pub fn reaches(&mut self, id: NodeId, epoch: i64, voters: Option<Vec<NodeId>>) {
+        if let Some(session) = self.of(id, epoch) {
+            session.reached_voters = voters;
+        }
+    }
+
     /// Whether all neighbours have lost the broker. A connection that the broker itself has reported as lost does not count: the
     /// network has ended it, and not the end of the process.
     fn is_lost_to_neighbours(&self, image: &Image, id: NodeId) -> bool {
@@ -247,7 +264,7 @@ impl Sessions {
             return;
         }
         let Some(session) = self.of(id, epoch) else { return };
-        if !session.stops && session.metadata_offset >= Offset::ZERO {
+        if !session.stops && session.metadata.offset >= Offset::ZERO {
             let returns = session.returns;
             self.lost(id, returns, now, grace);
         }
@@ -258,7 +275,7 @@ impl Sessions {
     pub fn refused(&mut self, id: NodeId, now: Instant, grace: Duration) {
         let is_known = self.connections.values().any(|(other, _)| *other == id);
         let is_missing = |session: &Session| {
-            session.metadata_offset < Offset::ZERO
+            session.metadata.offset < Offset::ZERO
                 && session.lost.is_none()
                 && now.since(session.heard) >= FINDS_CONTROLLER
         };
@@ -297,7 +314,7 @@ impl Sessions {
     /// since this one leads, or since its last connection has ended. A bad network looks the same.
     pub fn is_absent(&self, id: NodeId, settings: &Settings, now: Instant) -> bool {
         let since = self.brokers.get(&id).and_then(|session| {
-            if session.metadata_offset < Offset::ZERO {
+            if session.metadata.offset < Offset::ZERO {
                 return Some(session.heard);
             }
             session.lost.filter(|lost| session.returns && *lost >= session.heard)
@@ -310,7 +327,7 @@ impl Sessions {
     /// Whether neither the broker nor its next process has been heard of since this controller leads.
     pub fn is_silent(&self, id: NodeId, now: Instant) -> bool {
         self.brokers.get(&id).is_some_and(|session| {
-            session.metadata_offset < Offset::ZERO
+            session.metadata.offset < Offset::ZERO
                 && session.successor_asked.is_none()
                 && now.since(session.heard) < SILENT_MAX
         })
@@ -346,7 +363,7 @@ impl Sessions {
     /// The last offset that all active brokers have read. `None` if no broker is active.
     pub fn lowest_active_offset(&self, image: &Image) -> Option<Offset> {
         let active = self.brokers.iter().filter(|(id, _)| image.is_active(**id));
-        active.map(|(_, session)| session.metadata_offset).min()
+        active.map(|(_, session)| session.metadata.offset).min()
     }
 }
 

@@ -22,8 +22,6 @@ use flowstone_metadata::records::PartitionChangeRecord;
 use flowstone_metadata::{Partition, features, floor};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Uuid};
 
-/// How long a directory counts as slow after a report. Its broker repeats the report each second.
-const REPORT_LASTS: Duration = Duration::from_secs(5);
 /// How long after the last report a directory that has lost its replicas gets no leaders by `auto.leader.rebalance.enable`.
 const FIRST_HOLD: Duration = Duration::from_mins(1);
 /// The same if it loses them again within this time after a hold.
@@ -32,7 +30,6 @@ const REPEATED_HOLD: Duration = Duration::from_mins(15);
 /// The registered log directories that were slow lately. A new controller knows none.
 #[derive(Default, Debug)]
 pub(crate) struct SlowDisks {
-    reported: BTreeMap<Uuid, Instant>,
     holds: BTreeMap<Uuid, Hold>,
 }
 
@@ -59,10 +56,8 @@ impl SlowDisks {
     }
 
     fn report(&mut self, directories: impl Iterator<Item = Uuid>, now: Instant) {
-        self.reported.retain(|_, at| now.since(*at) < REPORT_LASTS);
         self.holds.retain(|_, hold| now < hold.until.after(REPEATED_HOLD));
         for directory in directories {
-            self.reported.insert(directory, now);
             if let Some(hold) = self.holds.get_mut(&directory).filter(|hold| now < hold.until) {
                 hold.until = now.after(hold.length);
             }
@@ -86,11 +81,12 @@ impl Active {
     ) -> Result<Decision<Vec<bool>>, ApiError> {
         let broker = NodeId(request.broker_id);
         check_epoch(&self.image, broker, request.broker_epoch)?;
+        self.report_slow_directories(broker, &request.slow_directories);
         let own = self.image.brokers[&broker].log_dirs.iter().copied();
         self.slow_disks.report(own.filter(|it| request.slow_directories.contains(it)), self.now);
         let (mut records, mut results, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
         for replica in &request.may_leave {
-            let is_quick = |directory| !self.slow_disks.reported.contains_key(&directory);
+            let is_quick = |directory| !self.is_slow(directory);
             let partition = self.image.topics.partition(replica.id());
             results
                 .push(partition.is_some_and(|it| self.may_leave(request, replica, it, is_quick)));
@@ -146,17 +142,24 @@ impl Active {
             stays
                 && answers(node)
                 && image.is_active(**node)
+                && self.has_current_metadata(**node)
                 && told_directory(partition, **node).is_some_and(works)
         };
         let (rack, min_isr) =
             (|node: &NodeId| image.rack(*node), self.rules(replica.topic_id).min_isr);
         // Any member may be elected, and clients would wait for a silent one. The leader removes that member first.
+        // A member without current metadata would neither lead nor follow.
+        let follows = |node: &NodeId| answers(node) && self.has_current_metadata(*node);
         let may_elect_silent =
-            partition.leader == broker && isr.iter().any(|it| *it != broker && !answers(it));
+            partition.leader == broker && isr.iter().any(|it| *it != broker && !follows(it));
+        // A replica whose log could not be created yet has no directory.
+        let mut places = partition.replicas.iter().zip(&partition.directories);
+        let is_lost = places.any(|place| place == (&broker, &LOST_DIRECTORY));
         replica.leader_epoch == leads_in.0
             && !may_elect_silent
             && isr.contains(&broker)
-            && told_directory(partition, broker).is_some()
+            && image.metadata_version().has_directories()
+            && !is_lost
             && isr.iter().all(is_flowstone)
             && floor::is_kept(
                 isr.iter().map(rack),

@@ -3,11 +3,12 @@
 //! The valid topics of a request take effect together, as one batch. The others get an error.
 
 use crate::batch::{check_batch, check_fits, check_room, refuse_all};
+use crate::change::topic_config;
 use crate::configs::{check_compaction, check_internal_policy, check_topic_configs};
 use crate::error::{ApiError, ErrorKind};
 use crate::mirror::check_mirror;
 use crate::mutations::Allowance;
-use crate::partitions::{Placed, check_assignment, new_partition, place_partitions};
+use crate::partitions::{Placer, check_assignment, place_partitions};
 use crate::{Decision, Random, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -68,12 +69,20 @@ pub fn create_topics(
     random: &mut Random<'_>,
 ) -> Decision<Vec<(String, Result<CreatedTopic, ApiError>)>> {
     let unbounded = &mut Allowance::unbounded();
-    create_topics_within(image, topics, defaults, validate_only, config, random, unbounded)
+    create_topics_within(
+        &Placer::of(image),
+        topics,
+        defaults,
+        validate_only,
+        config,
+        random,
+        unbounded,
+    )
 }
 
 /// The same with a quota (KIP-599). All valid topics count against it.
 pub fn create_topics_within(
-    image: &Image,
+    placer: &Placer<'_>,
     topics: &[NewTopic],
     defaults: TopicDefaults,
     validate_only: bool,
@@ -86,7 +95,8 @@ pub fn create_topics_within(
     // Topics with duplicate names are not created. Each such name gets one answer.
     let twice = repeated(topics.iter().map(|topic| topic.name.as_str()));
     for topic in topics.iter().filter(|topic| !twice.contains(topic.name.as_str())) {
-        let created = create_topic(image, topic, defaults, config, random, allowance, &mut records);
+        let created =
+            create_topic(placer, topic, defaults, config, random, allowance, &mut records);
         answers.push((topic.name.clone(), created));
     }
     answers.extend(twice.into_iter().map(|name| (name.to_string(), Err(named_twice()))));
@@ -96,7 +106,7 @@ pub fn create_topics_within(
         answer.as_ref().err().filter(|error| error.kind == ErrorKind::PolicyViolation).cloned()
     };
     let too_large = answers.iter().find_map(refused);
-    if let Some(too_large) = too_large.or_else(|| check_batch(image, &records).err()) {
+    if let Some(too_large) = too_large.or_else(|| check_batch(placer.image, &records).err()) {
         refuse_all(&mut records, answers.iter_mut().map(|(_, answer)| answer), &too_large);
     }
     if validate_only {
@@ -111,7 +121,7 @@ pub(crate) fn named_twice() -> ApiError {
 
 /// Appends the records of one topic. After an error, appends none.
 fn create_topic(
-    image: &Image,
+    placer: &Placer<'_>,
     topic: &NewTopic,
     defaults: TopicDefaults,
     config: &Config,
@@ -119,6 +129,7 @@ fn create_topic(
     allowance: &mut Allowance<'_>,
     records: &mut Vec<MetadataRecord>,
 ) -> Result<CreatedTopic, ApiError> {
+    let image = placer.image;
     check_name(image, &topic.name)?;
     let configs = creation_configs(topic)?;
     check_topic_configs(image, None, &configs, config)?;
@@ -128,26 +139,28 @@ fn create_topic(
         check_internal_policy(&topic.name, key, Some(value))?;
         check_mirror(image, &resource, key, Some(value))?;
     }
-    let placed = if topic.assignments.is_empty() {
-        placed_by_us(image, topic, defaults, random, records.len() + configs.len())?
+    let assignment = if topic.assignments.is_empty() {
+        placed_by_us(placer, topic, defaults, random, records.len() + configs.len())?
     } else {
         check_room(records.len() + configs.len(), topic.assignments.len())?;
         assigned(image, topic)?
     };
-    allowance.take(placed.len())?;
+    allowance.take(assignment.len())?;
     let id = random.id();
     let created = CreatedTopic {
         id,
-        partitions: placed.len() as i32,
-        replication_factor: placed[0].replicas.len() as i16,
+        partitions: assignment.len() as i32,
+        replication_factor: assignment[0].len() as i16,
         configs,
     };
     let name = topic.name.clone();
     records.push(TopicRecord { name, topic_id: id, ..TopicRecord::default() }.into());
     records.extend(config_records(&topic.name, &created.configs));
     let version = image.metadata_version();
-    records.extend((0..).zip(placed).map(|(index, placed)| {
-        let partition = new_partition(image, placed);
+    let min_isr = created.configs.get("min.insync.replicas").map(String::as_str);
+    let min_isr = min_isr.or_else(|| topic_config(image, &topic.name, "min.insync.replicas"));
+    records.extend((0..).zip(assignment).map(|(index, replicas)| {
+        let partition = placer.partition(replicas, min_isr);
         partition.to_record(PartitionId { topic: id, index }, version).into()
     }));
     Ok(created)
@@ -213,12 +226,12 @@ fn creation_configs(topic: &NewTopic) -> Result<BTreeMap<String, String>, ApiErr
 }
 
 fn placed_by_us(
-    image: &Image,
+    placer: &Placer<'_>,
     topic: &NewTopic,
     defaults: TopicDefaults,
     random: &mut Random<'_>,
     records: usize,
-) -> Result<Vec<Placed>, ApiError> {
+) -> Result<Vec<Vec<NodeId>>, ApiError> {
     let replication_factor = match topic.replication_factor {
         -1 => defaults.replication_factor,
         told if told > 0 => told,
@@ -237,10 +250,10 @@ fn placed_by_us(
         }
     };
     check_room(records, partitions as usize)?;
-    place_partitions(image, partitions as usize, replication_factor as usize, random)
+    place_partitions(placer, partitions as usize, replication_factor as usize, random)
 }
 
-fn assigned(image: &Image, topic: &NewTopic) -> Result<Vec<Placed>, ApiError> {
+fn assigned(image: &Image, topic: &NewTopic) -> Result<Vec<Vec<NodeId>>, ApiError> {
     let refuse = |kind, message: String| Err(ApiError::new(kind, message));
     if topic.replication_factor != -1 {
         let message = "A manual partition assignment was specified, but replication factor was not set to -1.";

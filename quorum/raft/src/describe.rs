@@ -14,7 +14,11 @@ use crate::state::State;
 use crate::voters::ReplicaKey;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::time::Duration;
 use flowstone_types::{CLUSTER_METADATA, LeaderEpoch, NodeId, Now, Offset, Timestamp};
+
+/// The leader counts as caught up, as in Kafka, unless a flush of its log has been running for this long.
+const FLUSH_LATE: Duration = Duration::from_millis(500);
 
 /// The content of the DescribeQuorum response.
 #[derive(Clone, PartialEq, Debug)]
@@ -42,7 +46,7 @@ pub struct ReplicaState {
     pub log_end: Offset,
     /// When it last fetched. -1 for never. For the leader, the current time.
     pub last_fetch: Timestamp,
-    /// When it last had all records. -1 for never. For the leader, the current time.
+    /// When it last had all records. -1 for never. For the leader, the current time, or the start of a flush that is late.
     pub last_caught_up: Timestamp,
 }
 
@@ -53,7 +57,10 @@ impl Raft {
         let quorum = self.quorum();
         let voters = quorum.keys().map(|voter| {
             if voter.may_be(self.me) {
-                let (last_fetch, last_caught_up) = (now.wall, now.wall);
+                let flush = leader.unflushed_since.map(|since| now.clock.since(since));
+                let late = flush.filter(|running| *running >= FLUSH_LATE).unwrap_or_default();
+                let last_caught_up = Timestamp(now.wall.0 - late.as_millis() as i64);
+                let last_fetch = now.wall;
                 let log_end = self.log.end();
                 return ReplicaState { replica: voter, log_end, last_fetch, last_caught_up };
             }

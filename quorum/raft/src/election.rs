@@ -71,7 +71,9 @@ impl Raft {
         let theirs = (LeaderEpoch(last_epoch), Offset(asks.last_offset));
         let reaches = theirs >= (self.log.last_epoch(), self.log.end());
         if asks.pre_vote {
-            return Ok(reaches && self.would_vote());
+            let is_passed_over =
+                self.successor.is_some_and(|(id, until)| id != asks_key.id && now.clock < until);
+            return Ok(reaches && self.would_vote() && !is_passed_over);
         }
         let granted = self.can_vote(asks_key, reaches);
         if granted && self.vote.is_none() {

@@ -3,6 +3,8 @@
 //! Invariants:
 //!
 //! - A leader resigns if no majority has fetched from it for 1.5 x `fetch.timeout` (KAFKA-15489).
+//! - A leader resigns if its own log flushes nothing for that long, while the other voters commit without it. If their disks hang
+//!   too, or if they are no majority, no other leader would do better.
 //! - A leader that has resigned does not vote in that epoch.
 //! - The successor with the longest log stands for election first.
 
@@ -20,7 +22,7 @@ use crate::voters::{ReplicaKey, endpoint};
 use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{CLUSTER_METADATA, Instant, LeaderEpoch, NodeId, Now};
+use flowstone_types::{CLUSTER_METADATA, Instant, LeaderEpoch, NodeId, Now, Offset};
 
 impl Raft {
     pub(crate) fn on_begin(
@@ -188,7 +190,7 @@ impl Raft {
                 .is_none_or(|told| Some(told) < self.leader_high_watermark());
         let alone = self.leads_alone();
         // A candidate may win after this node has begun to stop.
-        let ends = removed || self.is_stopping;
+        let ends = removed || self.is_stopping || self.is_outrun(now);
         let State::Leader(leader) = &mut self.state else { return false };
         if ends || (!alone && leader.resign_at <= now.clock) {
             self.resign(now);
@@ -200,13 +202,48 @@ impl Raft {
         false
     }
 
-    /// Whether this node leads, and another voter has its whole log. That voter wins the election if this node resigns now.
-    pub fn has_successor(&self) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        self.others().any(|voter| leader.progress(voter).is_some_and(|it| it.end >= self.log.end()))
+    /// Whether a majority without this leader has been ahead of its disk for so long that it must resign. The fetches of that
+    /// majority drive this check, so it needs no timer.
+    fn is_outrun(&mut self, now: Now) -> bool {
+        let flushed = self.log.flushed();
+        let timeout = self.settings.timers.fetch_timeout;
+        let is_outrun = self.voters_with(flushed.plus(1), now).count() >= self.quorum().majority();
+        let State::Leader(leader) = &mut self.state else { return false };
+        leader.outrun_since = is_outrun.then(|| leader.outrun_since.unwrap_or(now.clock));
+        leader.outrun_since.is_some_and(|since| now.clock.since(since) >= timeout + timeout / 2)
     }
 
-    pub(crate) fn leader_high_watermark(&self) -> Option<flowstone_types::Offset> {
+    /// The other voters that fetch from this leader, and have flushed its log below `end`.
+    fn voters_with(&self, end: Offset, now: Now) -> impl Iterator<Item = NodeId> {
+        let has_it = move |voter: &ReplicaKey| {
+            let State::Leader(leader) = &self.state else { return false };
+            leader.progress(*voter).is_some_and(|it| {
+                it.end >= end
+                    && now.clock.since(it.fetched.clock) < self.settings.timers.fetch_timeout
+            })
+        };
+        self.others().filter(has_it).map(|voter| voter.id)
+    }
+
+    /// The other voters that have this leader's whole log. Each would win the election after [`Input::HandOver`](crate::Input).
+    pub fn successors(&self, now: Now) -> Vec<NodeId> {
+        self.voters_with(self.log.end(), now).collect()
+    }
+
+    /// Resigns, and names only `voter` as the successor.
+    pub(crate) fn hand_over(&mut self, now: Now, voter: NodeId) {
+        if self.leading().is_none() {
+            return;
+        }
+        self.resign(now);
+        if let State::Resigned(state) = &mut self.state {
+            state.successors.retain(|successor| successor.id == voter);
+        }
+        // By then, this node has stood for election again if the successor has failed.
+        self.successor = Some((voter, now.clock.after(6 * self.settings.timers.election_timeout)));
+    }
+
+    pub(crate) fn leader_high_watermark(&self) -> Option<Offset> {
         match &self.state {
             State::Leader(leader) => leader.high_watermark,
             _ => None,

@@ -187,6 +187,8 @@ pub enum Input {
     },
     /// The controller cannot continue to lead this epoch. For a past epoch, this is ignored.
     Resign(LeaderEpoch),
+    /// A leader resigns for this voter. For a while, it rejects the pre-votes of the others.
+    HandOver(NodeId),
     /// The log takes no records, because its disk is full. A leader gives up the leadership if there are other voters:
     /// they may have space.
     LogFull,
@@ -297,13 +299,17 @@ pub enum Effect {
     Fault(Fault),
 }
 
+/// What to do if the leader lacks metadata that this node knows to be committed.
+pub const LOST_METADATA_REMEDY: &str = "This node's metadata log is unchanged, and may be the last copy: do not delete or \
+    format it. Stop all nodes, and run `flowstone metadata inspect` and `flowstone metadata recover`. See docs/repair.md";
+
 /// An error that a correct quorum never has. A peer has a bug, or a disk has lost data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Fault {
     /// The leader's log does not have all committed records.
     #[error(
         "the leader of epoch {epoch} requires a truncation of the metadata log to offset {to}, below the high watermark \
-         {high_watermark}: the controllers have older metadata than this node. See docs/repair.md"
+         {high_watermark}: the controllers have older metadata than this node. {LOST_METADATA_REMEDY}"
     )]
     TruncationOfCommitted {
         /// The leader's epoch.
@@ -316,7 +322,7 @@ pub enum Fault {
     /// Two nodes claim to lead one epoch.
     #[error(
         "nodes {known} and {told} are both reported as the leader of epoch {epoch}: the controllers may have been \
-         rebuilt from older metadata. See docs/repair.md"
+         formatted again, or rebuilt from older metadata. {LOST_METADATA_REMEDY}"
     )]
     TwoLeaders {
         /// The epoch.

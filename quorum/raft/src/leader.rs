@@ -45,6 +45,10 @@ pub struct Leader {
     pub fetched: BTreeSet<NodeId>,
     /// When this leader resigns, unless a majority fetches before.
     pub resign_at: Instant,
+    /// Since when a majority without this node has flushed more than this node, which has flushed nothing meanwhile.
+    pub outrun_since: Option<Instant>,
+    /// When this node's oldest unflushed batch was appended, or its last flush ended if that was later.
+    pub unflushed_since: Option<Instant>,
     /// When to notify a voter again that does not fetch.
     pub begin_at: BTreeMap<NodeId, Instant>,
     /// Fetches that wait for new records, or for a higher high watermark.
@@ -140,6 +144,8 @@ impl Leader {
             replicas: BTreeMap::new(),
             fetched: BTreeSet::new(),
             resign_at,
+            outrun_since: None,
+            unflushed_since: None,
             begin_at: BTreeMap::new(),
             waiting: Vec::new(),
             change: None,

@@ -38,7 +38,8 @@ mod voters;
 pub use code::Code;
 pub use describe::{QuorumDescription, ReplicaState};
 pub use io::{
-    Destination, Effect, Failure, Fault, Input, Request, RequestId, Response, SnapshotFile, Token,
+    Destination, Effect, Failure, Fault, Input, LOST_METADATA_REMEDY, Request, RequestId, Response,
+    SnapshotFile, Token,
 };
 pub use membership::UpgradeError;
 pub use quorum_state::{QuorumState, QuorumStateError};

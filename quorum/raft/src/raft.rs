@@ -55,6 +55,8 @@ pub struct Raft {
     pub(crate) saved: Option<QuorumState>,
     pub(crate) told: Option<(LeaderEpoch, Option<NodeId>)>,
     pub(crate) is_stopping: bool,
+    /// The voter for which this node has resigned, and until when only that one gets its pre-vote.
+    pub(crate) successor: Option<(NodeId, Instant)>,
 }
 
 /// Effects for the shell. Those after an [`Effect::SaveState`] wait here until the state is on disk. The number
@@ -99,6 +101,10 @@ impl Raft {
             }
             Input::Flushed { end } => {
                 self.log.flush(end);
+                if let State::Leader(leader) = &mut self.state {
+                    leader.unflushed_since = (end < self.log.end()).then_some(now.clock);
+                    leader.outrun_since = None;
+                }
                 self.advance_high_watermark(now);
             }
             Input::Truncated => self.log.truncated(),
@@ -113,6 +119,7 @@ impl Raft {
                     self.resign(now);
                 }
             }
+            Input::HandOver(voter) => self.hand_over(now, voter),
             Input::LogFull => {
                 if !self.leads_alone() {
                     self.resign(now);
@@ -213,6 +220,11 @@ impl Raft {
             _ => self.leader().and_then(|leader| self.address_of(leader)),
         };
         address.map(|Address { host, port }| (host, port))
+    }
+
+    /// The same for a voter.
+    pub fn voter_address(&self, id: NodeId) -> Option<(String, u16)> {
+        self.address_of(id).map(|Address { host, port }| (host, port))
     }
 
     /// The replica that has the vote of this one in the current epoch. Who leads or stands has its own.
@@ -384,6 +396,7 @@ impl Raft {
         self.snapshots.appended(end, batch.len() as u64, now.wall);
         let State::Leader(leader) = &mut self.state else { panic!("only a leader appends") };
         leader.batch_ends.push_back(end);
+        leader.unflushed_since.get_or_insert(now.clock);
         self.out.push(Effect::Append { batches: batch, end });
         self.answer_waiting(now);
         end

@@ -99,6 +99,7 @@ impl Raft {
             saved: Some(state.unwrap_or(NEVER_SAVED)),
             told: None,
             is_stopping: false,
+            successor: None,
         };
         if raft.epoch.0 == i32::MAX {
             return Err(StartError::NoEpochsLeft);

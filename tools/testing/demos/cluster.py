@@ -198,7 +198,7 @@ class Show:
         mounts.enter_context(mounted(node.data, DISK_BYTES))
         self.restart(node)
         self.cluster.tool("kafka-leader-election", "--election-type", "preferred", "--all-topic-partitions")
-        expected = "other replicas lead after a second; the broker's replicas return once its disk has been quick for 10 s"
+        expected = "other replicas lead after a second; the broker's replicas return once its disk is quick again"
         with self.loss(title, [node], expected, DISK_HANGS):
             with frozen(node.data):
                 time.sleep(HANG_SECONDS)

@@ -41,10 +41,10 @@ impl Respond for CreatePartitionsRequest {
         let topics: Vec<NewPartitions> = request.topics.iter().map(wanted).collect();
         let validate_only = request.validate_only;
         let decided =
-            decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+            decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |placer, allowance| {
                 let mut draw = random_u64;
                 let random = &mut Random(&mut draw);
-                create_partitions_within(image, &topics, validate_only, random, allowance)
+                create_partitions_within(placer, &topics, validate_only, random, allowance)
             })
             .await;
         let mut results: Vec<_> = match decided {

@@ -63,11 +63,11 @@ impl Respond for CreateTopicsRequest {
         let (defaults, validate_only) = (topic_defaults(&broker.node), request.validate_only);
         let rules = (*config).clone();
         let decided =
-            decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+            decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |placer, allowance| {
                 let mut draw = random_u64;
                 let random = &mut Random(&mut draw);
                 create_topics_within(
-                    image,
+                    placer,
                     &topics,
                     defaults,
                     validate_only,

@@ -151,7 +151,8 @@ async fn delete(
 ) -> Result<Vec<DeletedTopic>, Refusal> {
     let choices = choices.to_vec();
     let keep_ms = broker.view.config().settings.undelete_ms;
-    decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |image, allowance| {
+    decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |placer, allowance| {
+        let image = placer.image;
         keep_deleted(image, delete_topics_within(image, &choices, allowance), wall_clock(), keep_ms)
     })
     .await

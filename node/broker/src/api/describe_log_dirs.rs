@@ -1,7 +1,7 @@
 //! DescribeLogDirs (key 35): the log directories, their free space, and the logs in them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::cluster::kept_logs;
+use crate::cluster::{health, kept_logs};
 use crate::tiered_status;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::{IoInterface, io_in_use, now};
@@ -38,11 +38,14 @@ impl Respond for DescribeLogDirsRequest {
     /// Answers for every directory. If the request names no topics, all logs are listed.
     async fn respond(
         request: Self,
-        Call { shard, client, .. }: Call<'_>,
+        Call { broker, shard, client, .. }: Call<'_>,
     ) -> DescribeLogDirsResponse {
         let mut response = Usage::answer(&request, |topic| shard.node.status.users.usage(topic));
+        let mut broken_dirs = BTreeSet::new();
         if Symptoms::are_asked(&request) {
-            response = symptoms(shard).await.answer(response);
+            let mut symptoms = symptoms(shard).await;
+            broken_dirs = health::check(broker, &mut symptoms).await;
+            response = symptoms.answer(response);
         }
         if TieredStatus::is_asked(&request)
             && let Some(status) = tiered_status::gather(shard).await
@@ -86,6 +89,7 @@ impl Respond for DescribeLogDirsRequest {
                 .with_log_dir(string(dir.path().display().to_string()))
                 .with_topics(topics.collect());
             if client.version >= SPACE_SINCE
+                && !broken_dirs.contains(&dir.directory_id()) // The client has waited for it already.
                 && let Some(space) = volume.space().await
             {
                 result.total_bytes = i64::try_from(space.total).unwrap_or(i64::MAX);

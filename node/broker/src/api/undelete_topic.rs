@@ -39,7 +39,8 @@ pub async fn undelete(
         deleted: Timestamp(field.deleted_ms),
         confirmed: field.brokers.into_iter().map(confirmation).collect(),
     };
-    let decided = decide_within(broker, client, SINCE_VERSION, move |image, allowance| {
+    let decided = decide_within(broker, client, SINCE_VERSION, move |placer, allowance| {
+        let image = placer.image;
         Decision::of(undelete_topic(image, &request, guarded_clock(), validate_only, allowance))
     });
     let created = decided.await??;

@@ -217,11 +217,11 @@ async fn create_here(
     let create = move |active: &mut Active| {
         let mut draw = random_u64;
         let random = &mut Random(&mut draw);
-        let (image, mut allowance) = match &client {
+        let (placer, mut allowance) = match &client {
             Some(client) => active.allowance(client.names(), Enforcement::Strict),
-            None => (active.image(), Allowance::unbounded()),
+            None => (active.placer(), Allowance::unbounded()),
         };
-        create_topics_within(image, &topics, defaults, false, &config, random, &mut allowance)
+        create_topics_within(&placer, &topics, defaults, false, &config, random, &mut allowance)
     };
     let answers = decide_as(broker, create).await?;
     let code = |answer: Result<_, _>| answer.err().map(|error| Refusal::from(error).code);

@@ -129,6 +129,8 @@ impl ToController for BrokerHeartbeatRequest {
         if let Some(quorum) = quorum {
             let unreachable = self.unreachable_brokers.into_iter().map(NodeId).collect();
             quorum.cannot_reach(id, heartbeat.epoch, unreachable);
+            let reached = self.reached_voters.map(|ids| ids.into_iter().map(NodeId).collect());
+            quorum.reaches(id, heartbeat.epoch, reached);
         }
         let beat = |active: &mut Active| {
             let decision = active.heartbeat(&heartbeat)?;
@@ -148,6 +150,7 @@ impl ToController for BrokerHeartbeatRequest {
                 is_caught_up: answer.is_caught_up,
                 is_fenced: answer.is_fenced,
                 should_shut_down: answer.should_shut_down,
+                wants_reached_voters: broker.node.config.settings.controller_witness,
                 ..BrokerHeartbeatResponse::default()
             },
             Err(refusal) => {

@@ -346,6 +346,9 @@ async fn open_log(broker: &Broker, id: PartitionId, is_new: bool) {
     {
         apply(broker, &partition, told, &image);
         broker.coordinators().follow(&broker.replicas);
+        if let Some(epoch) = replicas.take_step_down(id) {
+            partition.prepare_to_step_down(epoch, now()).await;
+        }
     }
 }
 

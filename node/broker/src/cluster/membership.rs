@@ -28,6 +28,10 @@ pub struct Membership {
     pub(super) lost_controller: Cell<bool>,
     /// One of these two has changed, or the controlled shutdown has begun.
     pub(super) connections_changed: Notify,
+    /// The voters that it reaches, for a witness that is the active controller.
+    pub(super) reached_voters: RefCell<BTreeSet<NodeId>>,
+    /// When it last sent requests to the voters for that.
+    pub(super) voters_probed: Cell<Option<Instant>>,
     /// The operator has allowed this start to drop flushed records.
     pub(super) may_lack_records: Cell<bool>,
     /// A new image has changed brokers.

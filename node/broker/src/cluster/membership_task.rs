@@ -452,7 +452,15 @@ async fn beat(broker: Rc<Broker>) {
         let answer = or(controller_link::ask(&broker, request), late).await;
         membership.note_controller(answer.is_err());
         let pause = match answer {
-            Ok(BrokerHeartbeatResponse { error_code: 0, should_shut_down, is_fenced, .. }) => {
+            Ok(
+                response @ BrokerHeartbeatResponse {
+                    error_code: 0,
+                    should_shut_down,
+                    is_fenced,
+                    ..
+                },
+            ) => {
+                witness::probe_voters(&broker, response.wants_reached_voters);
                 membership.answered.set(now());
                 failing = None;
                 if should_shut_down && membership.leaves.get() {
@@ -519,6 +527,7 @@ fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
             .get()
             .then(|| cordoned.map(LogDir::directory_id).collect()),
         unreachable_brokers: membership.unreachable(),
+        reached_voters: Some(membership.reached_voters.borrow().iter().map(|id| id.0).collect()),
         ..BrokerHeartbeatRequest::default()
     }
 }

@@ -7,6 +7,7 @@
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
+//! | for health checks | `health` finds the disks, replicas and metadata that do not work |
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
@@ -20,6 +21,7 @@ pub mod controller_rpcs;
 pub mod envelope;
 pub mod flushed_run;
 pub mod forward;
+pub mod health;
 pub mod image_changes;
 pub mod kept_logs;
 pub mod membership;

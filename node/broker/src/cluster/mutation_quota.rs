@@ -3,8 +3,7 @@
 use super::controller_calls::decide_as;
 use crate::broker::Broker;
 use flowstone_base::refusal::Refusal;
-use flowstone_controller::{Active, Allowance, Decision, Enforcement};
-use flowstone_metadata::Image;
+use flowstone_controller::{Active, Allowance, Decision, Enforcement, Placer};
 use flowstone_runtime::now;
 use flowstone_security::principal;
 use flowstone_shard::network::client::Client;
@@ -20,15 +19,15 @@ pub async fn decide_within<T, D>(
 ) -> Result<T, Refusal>
 where
     T: Send + 'static,
-    D: FnOnce(&Image, &mut Allowance<'_>) -> Decision<T> + Send + 'static,
+    D: FnOnce(&Placer<'_>, &mut Allowance<'_>) -> Decision<T> + Send + 'static,
 {
     let user = principal::user(&client.principal).to_owned();
     let client_id = client.id.clone();
     let enforcement = Enforcement::since(strict_since, client.version);
     let within = move |active: &mut Active| {
         let client = (&*user, client_id.as_deref().unwrap_or_default());
-        let (image, mut allowance) = active.allowance(client, enforcement);
-        let decision = decide(image, &mut allowance);
+        let (placer, mut allowance) = active.allowance(client, enforcement);
+        let decision = decide(&placer, &mut allowance);
         decision.map(|answer| (answer, allowance.throttle()))
     };
     let (answer, throttle) = decide_as(broker, within).await?;

@@ -1,30 +1,77 @@
-//! A witness (`flowstone.controller.witness`) does not stay the active controller.
+//! A witness (`flowstone.controller.witness`) does not stay the active controller, if another voter can replace it.
 //!
 //! It hears both rooms when the link between them is cut, so it would fence nobody, and each room would keep half of the leaders. It
 //! must still be able to win an election, because it may have the longest log.
+//!
+//! Its successor fences the brokers that do not reach that successor. So an active witness asks the brokers which voters they
+//! reach, and resigns only for a voter with which no partition stops.
 
+use crate::broker::Broker;
 use flowstone_quorum::MetadataQuorum;
-use flowstone_runtime::sleep;
+use flowstone_runtime::{now, sleep, spawn};
+use flowstone_types::Instant;
+use flowstone_wire::messages::ApiVersionsRequest;
+use std::rc::Rc;
 use std::time::Duration;
-use tracing::info;
+use tracing::{info, warn};
 
 /// How often an active witness looks for a successor.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The least time between two resignations. If no other voter can win, the witness must lead long enough to fence brokers.
 const RESIGNATIONS_APART: Duration = Duration::from_secs(30);
+/// A witness that has found no successor for this long logs that.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+/// How long a voter may take to answer a broker, and the least time between two requests to it.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Resigns whenever another voter has caught up, until the node stops.
+/// Resigns whenever another voter can take over, until the node stops.
 pub async fn keep_resigning(quorum: MetadataQuorum) {
+    let mut warn_at = None;
     while !quorum.is_stopping() {
         if !quorum.is_active() {
+            warn_at = None;
             quorum.leader_changed().await;
-        } else if quorum.resign_for_successor() {
+        } else if let Some(successor) = quorum.resign_for_successor() {
             info!(
-                "this voter is a witness (flowstone.controller.witness): resigning, because another voter has caught up"
+                "this voter is a witness (flowstone.controller.witness): resigning, because voter {successor} has caught up"
             );
+            warn_at = None;
             sleep(RESIGNATIONS_APART).await;
         } else {
-            sleep(LOOK).await;
+            if now() >= *warn_at.get_or_insert(now().after(WARN_AFTER)) {
+                warn_at = Some(Instant::NEVER);
+                warn!(
+                    "this voter is a witness (flowstone.controller.witness), and stays active: no other voter has caught up and \
+                     is reachable from the in-sync replicas of all partitions"
+                );
+            }
+            sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+/// Called with each response to a heartbeat. If the controller wants that, sends a request to each other voter.
+pub fn probe_voters(broker: &Rc<Broker>, is_wanted: bool) {
+    let membership = broker.membership();
+    let Some(quorum) = broker.quorum().replica().filter(|_| is_wanted) else {
+        membership.voters_probed.set(None);
+        return membership.reached_voters.borrow_mut().clear();
+    };
+    if membership.voters_probed.get().is_some_and(|at| now().since(at) < PROBE_TIMEOUT) {
+        return;
+    }
+    membership.voters_probed.set(Some(now()));
+    for (id, address) in quorum.other_voters() {
+        let link = broker.quorum().links.to(&address);
+        let broker = Rc::clone(broker);
+        spawn(async move {
+            let answer = link.call_in(0..=2, &ApiVersionsRequest::default(), PROBE_TIMEOUT).await;
+            let membership = broker.membership();
+            let mut ids = membership.reached_voters.borrow_mut();
+            let has_changed = if answer.is_ok() { ids.insert(id) } else { ids.remove(&id) };
+            if has_changed {
+                membership.changed.notify_all(); // The next heartbeat is sent at once.
+            }
+        });
     }
 }

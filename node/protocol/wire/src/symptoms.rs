@@ -37,6 +37,20 @@ schema! {
     message Symptoms = 0, versions 0..=0, flexible 0 {
         /// One for each kind and subject.
         all: Vec<Symptom>,
+        /// The replicas that take no records now.
+        broken: Vec<BrokenReplicas> [tag(0)],
+        /// Why the broker does not follow the metadata now. Empty if it does.
+        metadata_problem: String [tag(1)],
+    }
+
+    /// The replicas of one topic that take no records for one reason.
+    struct BrokenReplicas {
+        /// The topic's name.
+        topic: String,
+        /// The indexes of the partitions.
+        partitions: Vec<i32>,
+        /// The reason, such as `its disk is full`.
+        reason: String,
     }
 
     /// The latest trouble of one kind with one subject.

@@ -5,7 +5,7 @@
 use flowstone_base::Base;
 use flowstone_base::life::Stage;
 use flowstone_quorum::MetadataQuorum;
-use flowstone_store::{CommitStats, Store};
+use flowstone_store::{CommitStats, HANGS_AFTER, Store};
 use flowstone_types::{Instant, NodeId, Uuid};
 use flowstone_wire::symptoms::{Kind, Symptom};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,8 +29,6 @@ const FLUSHES_WINDOW: Duration = Duration::from_secs(20);
 const FLUSH_MEAN_MAX: Duration = Duration::from_millis(100);
 /// and if its flushes add up to this time. One late flush of an idle disk is no symptom.
 const FLUSHES_TIME_MIN: Duration = Duration::from_secs(5);
-/// A disk hangs if one flush runs for longer.
-const FLUSH_RUNNING_MAX: Duration = Duration::from_secs(10);
 
 /// An election takes less. A node that knows no active controller for longer logs that.
 const NO_LEADER_MAX: Duration = Duration::from_secs(10);
@@ -181,7 +179,7 @@ impl Watch {
 
 /// What is wrong with a disk, from its commits at both ends of a window and the age of its oldest running flush.
 fn slowness(before: CommitStats, after: CommitStats, running: Duration) -> Option<String> {
-    if running > FLUSH_RUNNING_MAX {
+    if running > HANGS_AFTER {
         return Some(format!(
             "the disk hangs: a flush has been running for {} s",
             running.as_secs()

@@ -135,7 +135,7 @@ impl LogDir {
     }
 
     /// Whether this partition had a directory here at start, or has one since.
-    pub(crate) fn holds(&self, topic: &str, index: i32) -> bool {
+    pub fn holds(&self, topic: &str, index: i32) -> bool {
         self.table().partitions.contains(&(topic.to_owned(), index))
     }
 

@@ -82,6 +82,8 @@ schema! {
         cordoned_log_dirs: Option<Vec<Uuid>> [since(2).tag(1).ignorable()],
         /// The neighbours to which it has no connection. Apache Kafka skips this field.
         unreachable_brokers: Vec<i32> [tag(10_000)],
+        /// The voters that have just answered it. Empty unless the controller has asked for that. Apache Kafka skips this field.
+        reached_voters: Option<Vec<i32>> [tag(10_001)],
     }
 
     /// Answers [`BrokerHeartbeatRequest`].
@@ -96,6 +98,8 @@ schema! {
         is_fenced: bool = true,
         /// Whether it may shut down now.
         should_shut_down: bool,
+        /// Whether the next heartbeats are to say which voters the broker reaches. Apache Kafka skips this field.
+        wants_reached_voters: bool [tag(10_000)],
     }
 
     /// Registers a controller.

@@ -2,9 +2,9 @@
 
 use flowstone_config::Config;
 use flowstone_controller::{
-    Active, AlteredIsr, ApiError, BrokerRegistration, ConnectedBroker, ConnectionId, Controller,
-    Decision, Effect, Heartbeat, HeartbeatAnswer, IsrAlteration, LastRun, NewTopic, Random,
-    Settings, TopicDefaults, create_topics,
+    Active, Allowance, AlteredIsr, ApiError, BrokerRegistration, ConnectedBroker, ConnectionId,
+    Controller, Decision, Effect, Heartbeat, HeartbeatAnswer, IsrAlteration, LastRun, NewTopic,
+    Random, Settings, TopicDefaults, create_topics_within,
 };
 use flowstone_metadata::records::{ConfigRecord, FeatureLevelRecord, RegisterBrokerRecord};
 use flowstone_metadata::{Delta, Image, MetadataRecord, Partition, features};
@@ -163,7 +163,8 @@ impl Cluster {
         };
         let created = self.decide(|active| {
             let random = &mut Random(&mut draw);
-            create_topics(active.image(), &[topic], defaults, false, &config, random)
+            let (placer, allowance) = (&active.placer(), &mut Allowance::unbounded());
+            create_topics_within(placer, &[topic], defaults, false, &config, random, allowance)
         });
         self.drawn = drawn;
         created[0].1.as_ref().unwrap().id

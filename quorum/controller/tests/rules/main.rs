@@ -9,6 +9,7 @@ mod configs;
 mod delegation_tokens;
 mod drain;
 mod features;
+mod health;
 mod kafka_4_4;
 mod lifecycle;
 mod mutations;

@@ -4,8 +4,8 @@ use crate::common::{after, cluster, config, with_random};
 use flowstone_controller::ErrorKind::*;
 use flowstone_controller::{
     Allowance, CONTROLLER_MUTATION_RATE, Enforcement, MutationQuota, MutationQuotas, MutationRate,
-    NewPartitions, NewTopic, QuotaAlteration, TopicChoice, TopicDefaults, alter_client_quotas,
-    create_partitions_within, create_topics_within, delete_topics_within,
+    NewPartitions, NewTopic, Placer, QuotaAlteration, TopicChoice, TopicDefaults,
+    alter_client_quotas, create_partitions_within, create_topics_within, delete_topics_within,
 };
 use flowstone_metadata::Image;
 use flowstone_types::{Instant, Uuid};
@@ -82,7 +82,15 @@ fn topic(name: &str, partitions: i32) -> NewTopic {
 fn create(image: &Image, topics: &[NewTopic], allowance: &mut Allowance<'_>) -> (Image, Vec<bool>) {
     let defaults = TopicDefaults { partitions: 1, replication_factor: 1 };
     let decision = with_random(|random| {
-        create_topics_within(image, topics, defaults, false, &config(), random, allowance)
+        create_topics_within(
+            &Placer::of(image),
+            topics,
+            defaults,
+            false,
+            &config(),
+            random,
+            allowance,
+        )
     });
     let throttled = decision.response.iter().map(|(_, answer)| {
         answer.as_ref().is_err_and(|error| error.kind == ThrottlingQuotaExceeded)
@@ -103,7 +111,7 @@ fn topics_and_partitions_are_charged() {
     let more = NewPartitions { name: "a".into(), count: 491, assignments: None };
     let added = with_random(|random| {
         let more = std::slice::from_ref(&more);
-        create_partitions_within(&image, more, false, random, &mut strict)
+        create_partitions_within(&Placer::of(&image), more, false, random, &mut strict)
     });
     assert_eq!(added.response[0].1.as_ref().unwrap_err().kind, ThrottlingQuotaExceeded);
     assert_eq!(added.records, []);

@@ -2,7 +2,7 @@
 
 use crate::harness::*;
 use flowstone_raft::*;
-use flowstone_types::LeaderEpoch;
+use flowstone_types::{LeaderEpoch, NodeId};
 
 fn began(effects: &[Effect]) -> Code {
     let Response::BeginQuorumEpoch(response) = response(effects) else { panic!("{effects:?}") };
@@ -188,4 +188,68 @@ fn a_voter_whose_disk_forgot_that_it_led_stops() {
         "{effects:?}"
     );
     assert_eq!(one.raft.epoch(), known);
+}
+
+/// Lets a second pass, in which a record is appended, and `voters` fetch it.
+fn commit_with(one: &mut One, voters: &[i32]) {
+    one.after(ms(1_000));
+    if one.raft.leading().is_some() {
+        one.append(&["record"]);
+        for voter in voters {
+            one.fetch(*voter, one.raft.log_end().0, 1);
+        }
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_resigns_if_the_others_commit_without_it() {
+    let mut one = leader();
+    one.flushes = false;
+    (0..3).for_each(|_| commit_with(&mut one, &[2, 3]));
+    assert_eq!(one.raft.state_name(), "leader");
+    let own = one.raft.describe(one.now).unwrap().voters[0];
+    assert_eq!(own.last_fetch.0 - own.last_caught_up.0, 2_000, "DescribeQuorum shows the flush");
+    commit_with(&mut one, &[2, 3]);
+    assert_eq!(one.raft.state_name(), "resigned");
+    one.after(ms(60_000));
+    assert_eq!(one.raft.state_name(), "unattached", "it does not stand before its disk works");
+}
+
+#[test]
+fn a_leader_with_a_slow_disk_stays_if_no_other_would_do_better() {
+    let mut one = leader();
+    one.flushes = false;
+    (0..9).for_each(|_| commit_with(&mut one, &[2]));
+    assert_eq!(one.raft.state_name(), "leader", "voter 2 is no majority");
+
+    let mut one = leader();
+    one.flushes = false;
+    for _ in 0..9 {
+        let end = one.raft.log_end();
+        commit_with(&mut one, &[2, 3]);
+        one.input(Input::Flushed { end });
+    }
+    assert_eq!(one.raft.state_name(), "leader", "its disk is behind, and works");
+
+    let (mut alone, _) = One::start(formatted(&[1]));
+    alone.flushes = false;
+    (0..9).for_each(|_| commit_with(&mut alone, &[]));
+    assert_eq!(alone.raft.state_name(), "leader");
+}
+
+#[test]
+fn a_leader_that_hands_over_supports_only_its_successor() {
+    let mut one = leader();
+    commit_with(&mut one, &[2, 3]);
+    assert_eq!(one.raft.successors(one.now), [NodeId(2), NodeId(3)]);
+    let effects = one.input(Input::HandOver(NodeId(3)));
+    let names_only_3 = |request: &Request| matches!(request, Request::EndQuorumEpoch(it) if it.topics[0].partitions[0].preferred_successors == [3]);
+    assert_eq!(sends(&effects, names_only_3), 2);
+    let is_granted = |one: &mut One, from| {
+        let request = vote(from, one.raft.epoch().0, (1, one.raft.log_end().0), true);
+        answered_vote(&one.request(Request::Vote(request))).1
+    };
+    assert_eq!([2, 3].map(|from| is_granted(&mut one, from)), [false, true]);
+    one.after(ms(6_000));
+    assert!(is_granted(&mut one, 2));
 }

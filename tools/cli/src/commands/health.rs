@@ -20,8 +20,8 @@ Examples:
   flowstone cluster health
   flowstone cluster health --wait 10m
 
-The exit status is 0 if all brokers answer, all voters follow the active controller, and all replicas are in the ISR.
-It is 1 otherwise. Only the topics that the principal may describe are checked.";
+The exit status is 0 if all brokers answer, all voters follow the active controller, and all replicas are in the ISR
+and take records. It is 1 otherwise. Only the topics that the principal may describe are checked.";
 /// The help of `cluster can-stop`.
 pub const CAN_STOP_EXAMPLES: &str = "\
 Examples:

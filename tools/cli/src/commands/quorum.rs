@@ -102,7 +102,7 @@ pub struct Replica {
     pub log_end: i64,
     /// The number of records that it lacks.
     pub lag: i64,
-    /// Milliseconds since its last fetch, if the leader knows of one.
+    /// Milliseconds since its last fetch, if the leader knows of one. For the leader, how long a late flush has been running.
     pub silent_ms: Option<i64>,
     /// The host and port of a voter's first listener.
     pub listener: Option<(String, u16)>,
@@ -214,14 +214,18 @@ impl Quorum {
         let replica = |it: &ReplicaState, is_voter: bool| {
             let node = response.nodes.iter().find(|node| is_voter && node.node_id == it.replica_id);
             let listener = node.and_then(|node| node.listeners.first());
+            // The leader shows by its flushes that it works, as the others do by their fetches.
+            let is_leader =
+                it.replica_id == partition.leader_id && it.last_caught_up_timestamp >= 0;
+            let heard =
+                if is_leader { it.last_caught_up_timestamp } else { it.last_fetch_timestamp };
             Replica {
                 id: it.replica_id.0,
                 is_voter,
                 directory: it.replica_directory_id,
                 log_end: it.log_end_offset,
                 lag: end.saturating_sub(it.log_end_offset).max(0),
-                silent_ms: (it.last_fetch_timestamp >= 0)
-                    .then(|| now.saturating_sub(it.last_fetch_timestamp).max(0)),
+                silent_ms: (heard >= 0).then(|| now.saturating_sub(heard).max(0)),
                 listener: listener.map(|it| (it.host.to_string(), it.port)),
             }
         };

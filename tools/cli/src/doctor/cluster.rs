@@ -66,7 +66,7 @@ const SYMPTOMS: [(Kind, &str, &str); 6] = [
     (
         Kind::SlowReplicas,
         "slow replicas",
-        "Records have one copy less until the disk has been quick for a while. Look for errors with `journalctl -k` and `nvme smart-log`, and for other programs that use the disk.",
+        "Records have one copy less until the disk is quick again. Look for errors with `journalctl -k` and `nvme smart-log`, and for other programs that use the disk.",
     ),
     (
         Kind::SilentBroker,
@@ -176,7 +176,18 @@ pub fn availability(cluster: &ClusterFacts) -> Vec<Finding> {
 }
 
 fn of_brokers(cluster: &ClusterFacts) -> Vec<Finding> {
-    [fenced, advertised, leaderless, refusing, lagging_replicas].map(|rule| rule(cluster)).into()
+    let always = [fenced, advertised, leaderless, refusing, lagging_replicas];
+    always.into_iter().map(|rule| rule(cluster)).chain(stuck_metadata(cluster)).collect()
+}
+
+/// `None` without evidence, because only Flowstone brokers report it. Without an active controller, no broker gets metadata.
+fn stuck_metadata(cluster: &ClusterFacts) -> Option<Finding> {
+    let has_controller = cluster.quorum.as_ref().is_none_or(|quorum| quorum.leader >= 0);
+    let evidence: Vec<_> =
+        cluster.stuck.iter().map(|(id, why)| format!("broker {id}: {why}")).collect();
+    let advice = "The broker does not learn of new topics and leaders. Check the disk of its metadata log, and its connection to the controllers.";
+    (has_controller && !evidence.is_empty())
+        .then(|| judge("metadata", State::Wrong, &evidence, "", advice))
 }
 
 fn fenced(cluster: &ClusterFacts) -> Finding {
@@ -221,6 +232,10 @@ fn controllers(cluster: &ClusterFacts, silence_ms_max: i64) -> Option<Finding> {
     // A quiet cluster writes few records, so a controller that is away lacks few.
     let trouble = |&Voter { id, lag, silent_ms, .. }: &Voter| match lag {
         None => Some(format!("controller {id} has not fetched since the election")),
+        Some(_) if id == quorum.leader && silent_ms > SILENCE_MS_MAX => Some(format!(
+            "the disk of the active controller {id} has flushed nothing for {} s",
+            silent_ms / 1000
+        )),
         Some(_) if silent_ms > silence_ms_max => {
             Some(format!("controller {id} has not fetched for {} s", silent_ms / 1000))
         }
@@ -232,7 +247,10 @@ fn controllers(cluster: &ClusterFacts, silence_ms_max: i64) -> Option<Finding> {
     let advice =
         "The controller is down or slow, and the next failure may stop the cluster. See its log.";
     let good = format!("{} leads", quorum.leader);
-    Some(judge(CHECK, State::Warning, &evidence, &good, advice))
+    // The leader resigns if the others can do without it.
+    let hangs =
+        quorum.voters.iter().any(|it| it.id == quorum.leader && it.silent_ms > SILENCE_MS_MAX);
+    Some(judge(CHECK, if hangs { State::Wrong } else { State::Warning }, &evidence, &good, advice))
 }
 
 /// The partitions for which `is_bad` holds.
@@ -259,10 +277,32 @@ pub fn min_in_sync(topic: &Topic, replicas: usize) -> usize {
     set.unwrap_or(1).min(replicas)
 }
 
+/// The partitions with an in-sync replica that takes no records, such as `orders-3 (broker 4: its disk is full)`.
+fn broken_replicas(cluster: &ClusterFacts) -> Vec<String> {
+    let mut evidence = Vec::new();
+    for topic in &cluster.topics {
+        evidence.extend(topic.partitions.iter().filter(|it| it.leader >= 0).filter_map(
+            |partition| {
+                partition.isr.iter().find_map(|id| {
+                    let why = cluster.why_broken(topic, partition, *id)?;
+                    Some(format!("{}-{} (broker {id}: {why})", topic.name, partition.index))
+                })
+            },
+        ));
+    }
+    evidence
+}
+
 fn refusing(cluster: &ClusterFacts) -> Finding {
+    let mut broken = broken_replicas(cluster);
     let evidence = partitions(cluster, |topic, partition| {
         partition.leader >= 0 && partition.isr.len() < min_in_sync(topic, partition.replicas.len())
     });
+    if !broken.is_empty() {
+        broken.extend(evidence);
+        let advice = "Producers wait, or get KAFKA_STORAGE_ERROR. The broker's log has the cause, and docs/repair.md the remedy.";
+        return judge("writable", State::Wrong, &broken, "", advice);
+    }
     let advice = "Producers with acks=all are refused: fewer replicas are in sync than min.insync.replicas. Start the \
          brokers that are down.";
     judge("writable", State::Wrong, &evidence, "each partition accepts acks=all", advice)

@@ -199,7 +199,7 @@ fn parse_service(text: &str) -> Option<Service> {
     })
 }
 
-/// The brokers, the quorum and the topics. Fails only if the brokers cannot be listed.
+/// The brokers, their log directories, the quorum and the topics. Fails only if the brokers cannot be listed.
 pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
     availability(cluster, commands::quorum::describe_settled)
 }
@@ -235,8 +235,35 @@ fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFact
     if let Err(failure) = topic_settings(cluster, &mut facts.topics) {
         note("configs of topics", &failure);
     }
+    for broker in facts.serving() {
+        match disks(cluster, broker) {
+            Ok((disks, symptoms)) => {
+                facts.disks.extend(disks);
+                add_symptoms(&mut facts, broker, symptoms);
+            }
+            Err(failure) => note(&log_directories_of(broker), &failure),
+        }
+    }
     facts.unanswered = unanswered;
     Ok(facts)
+}
+
+/// The name of the request for a broker's log directories in [`ClusterFacts::unanswered`].
+pub fn log_directories_of(broker: i32) -> String {
+    format!("log directories of broker {broker}")
+}
+
+fn add_symptoms(facts: &mut ClusterFacts, broker: i32, symptoms: Symptoms) {
+    let printable = |text: &str| text.replace(char::is_control, " ");
+    facts.symptoms.extend(symptoms.all);
+    for replicas in symptoms.broken {
+        let reason = printable(&replicas.reason);
+        let partitions = replicas.partitions.iter().map(|it| ((*it, broker), reason.clone()));
+        facts.broken.entry(replicas.topic).or_default().extend(partitions);
+    }
+    if !symptoms.metadata_problem.is_empty() {
+        facts.stuck.insert(broker, printable(&symptoms.metadata_problem));
+    }
 }
 
 /// Only the quorum, from a dedicated controller.
@@ -247,7 +274,7 @@ pub fn ask_quorum(controller: &mut Cluster) -> Result<ClusterFacts, Failure> {
     })
 }
 
-/// What [`ask_availability`] gives, and the brokers' configs, their log directories, the ACLs, and as many groups as `groups_time` allows.
+/// What [`ask_availability`] gives, and the brokers' configs, the ACLs, and as many groups as `groups_time` allows.
 pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts, Failure> {
     // The diagnosis allows a voter a long silence, so it need not wait for the next fetch of each.
     let mut facts = availability(cluster, commands::quorum::describe)?;
@@ -265,13 +292,6 @@ pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts,
                 Ok(status) => facts.tiered.extend(status.map(|it| (broker.id, it))),
                 Err(failure) => note("tiered storage", &failure),
             }
-        }
-        match disks(cluster, broker.id) {
-            Ok((disks, symptoms)) => {
-                facts.disks.extend(disks);
-                facts.symptoms.extend(symptoms.all);
-            }
-            Err(failure) => note(&format!("log directories of broker {}", broker.id), &failure),
         }
     }
     if facts.brokers.iter().any(|broker| !broker.setting("authorizer.class.name").is_empty()) {

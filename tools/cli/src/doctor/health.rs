@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{availability, min_in_sync, partitions};
+use super::collect::log_directories_of;
 use super::{ClusterFacts, Topic, Voter, host_of, judge};
 use crate::client::Partition;
 use crate::commands::quorum::SILENCE_MS_MAX;
@@ -13,7 +14,7 @@ pub fn health(cluster: &ClusterFacts) -> Vec<Finding> {
     availability(cluster)
         .into_iter()
         .chain(super::nodes::check(cluster, State::Good))
-        .chain(unanswered(cluster))
+        .chain(cluster.unanswered.iter().map(unanswered))
         .collect()
 }
 
@@ -33,19 +34,22 @@ pub fn can_stop(
         return None;
     }
     // The ISR keeps a broker that has just failed until its session expires.
-    let running = cluster.brokers.iter().filter(|it| it.serves());
+    let running =
+        cluster.brokers.iter().filter(|it| it.serves() && !cluster.stuck.contains_key(&it.id));
     let others: BTreeSet<i32> = running.map(|it| it.id).filter(|id| !nodes.contains(id)).collect();
     let stopping = |ids: &[i32]| ids.iter().filter(|id| nodes.contains(id)).count();
-    let left = |partition: &Partition| {
-        let left = partition.isr.iter().filter(|id| others.contains(*id)).count();
+    let left = |topic: &Topic, partition: &Partition| {
+        let works =
+            |id: i32| others.contains(&id) && cluster.why_broken(topic, partition, id).is_none();
+        let left = partition.isr.iter().filter(|id| works(**id)).count();
         let is_allowed =
             allows_unavoidable && left + stopping(&partition.replicas) == partition.replicas.len();
         (partition.leader >= 0 && stopping(&partition.isr) > 0 && !is_allowed).then_some(left)
     };
-    let offline = partitions(cluster, |_, partition| left(partition) == Some(0));
+    let offline = partitions(cluster, |topic, partition| left(topic, partition) == Some(0));
     let refusing = partitions(cluster, |topic: &Topic, partition| {
         let needed = min_in_sync(topic, partition.replicas.len());
-        left(partition).is_some_and(|left| (1..needed).contains(&left))
+        left(topic, partition).is_some_and(|left| (1..needed).contains(&left))
     });
     let unless = if allows_unavoidable { ", unless it has too few replicas" } else { "" };
     let mut findings = vec![
@@ -66,6 +70,7 @@ pub fn can_stop(
     ];
     findings.extend(cluster.quorum.as_ref().map(|quorum| {
         let heard = voters.iter().filter(|it| it.lag.is_some() && it.silent_ms <= SILENCE_MS_MAX);
+        let heard = heard.filter(|it| !cluster.stuck.contains_key(&it.id));
         let stays = |voter: &&Voter| !nodes.contains(&voter.id);
         let (left, all) = (heard.filter(stays).count(), voters.len());
         let found = format!("{left} of {all} voters would run");
@@ -82,7 +87,10 @@ pub fn can_stop(
             Finding::new("controllers", State::Wrong, found, advice)
         }
     }));
-    findings.extend(unanswered(cluster));
+    // A broker that stops need not work.
+    let own: Vec<_> = nodes.iter().map(|id| format!("{}:", log_directories_of(*id))).collect();
+    let is_needed = |why: &&String| !own.iter().any(|request| why.starts_with(request));
+    findings.extend(cluster.unanswered.iter().filter(is_needed).map(unanswered));
     Some(findings)
 }
 
@@ -106,6 +114,6 @@ pub fn nodes_of_rack(cluster: &ClusterFacts, rack: &str) -> (Vec<i32>, Vec<i32>)
     (nodes, unplaced)
 }
 
-fn unanswered(cluster: &ClusterFacts) -> impl Iterator<Item = Finding> {
-    cluster.unanswered.iter().map(|why| Finding::unknown("request", why.as_str()))
+fn unanswered(why: impl AsRef<str>) -> Finding {
+    Finding::unknown("request", why.as_ref())
 }

@@ -144,6 +144,10 @@ pub struct ClusterFacts {
     pub topics: Vec<Topic>,
     /// All log directories.
     pub disks: Vec<Disk>,
+    /// The replicas that take no records, by topic, partition and broker, with the reason. Only Flowstone brokers report them.
+    pub broken: BTreeMap<String, BTreeMap<(i32, i32), String>>,
+    /// The brokers that do not follow the metadata, with the reason.
+    pub stuck: BTreeMap<i32, String>,
     /// The recent trouble that Flowstone brokers report.
     pub symptoms: Vec<Symptom>,
     /// The state of each broker that has a store for tiered storage.
@@ -160,6 +164,11 @@ impl ClusterFacts {
     /// Whether the principal lacks a permission on the cluster, so that most checks were not made.
     pub fn is_denied(&self) -> bool {
         self.unanswered.iter().any(|why| is_denial(why))
+    }
+
+    /// Why a broker's replica takes no records, if it takes none.
+    fn why_broken(&self, topic: &Topic, partition: &Partition, broker: i32) -> Option<&str> {
+        self.broken.get(&topic.name)?.get(&(partition.index, broker)).map(String::as_str)
     }
 
     /// The node ids of the brokers that serve.
@@ -236,7 +245,7 @@ pub struct Voter {
     pub host: Option<String>,
     /// How many records it lacks. `None` if the leader never heard from it.
     pub lag: Option<i64>,
-    /// Milliseconds since the leader heard from it.
+    /// Milliseconds since the leader heard from it. For the leader, how long a late flush has been running.
     pub silent_ms: i64,
 }
 

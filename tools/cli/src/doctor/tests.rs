@@ -94,6 +94,8 @@ fn healthy() -> Facts {
             groups: vec![Group { name: "billing".to_owned(), members: Some(2), lag: 7 }],
             grants: Some(vec![grant("User:shop", "*"), grant("User:*", "10.0.0.2")]),
             nodes: BTreeMap::new(),
+            broken: BTreeMap::new(),
+            stuck: BTreeMap::new(),
             symptoms: Vec::new(),
             tiered: BTreeMap::new(),
             unanswered: Vec::new(),
@@ -669,6 +671,43 @@ fn an_outage_is_unavoidable_only_if_all_other_replicas_and_voters_are_there() {
     assert!(failed(facts, 7, true).is_empty());
     voters(facts).push(Voter { silent_ms: 60_000, ..voter(9) });
     assert_eq!(failed(facts, 7, true), ["controllers"]);
+}
+
+fn break_replica(facts: &mut Facts, broker: i32) {
+    let of_topic = cluster(facts).broken.entry("orders".to_owned()).or_default();
+    of_topic.insert((1, broker), "its disk is full".to_owned());
+}
+
+fn stop_metadata(facts: &mut Facts) {
+    cluster(facts).stuck.insert(2, "no metadata for 9 s".to_owned());
+}
+
+#[test]
+fn a_node_that_answers_and_does_not_work_fails_the_checks() {
+    let cases: &[Case] = &[
+        (|it| break_replica(it, 1), "writable", Wrong, "orders-1 (broker 1: its disk is full)"),
+        (|it| break_replica(it, 3), "writable", Wrong, "orders-1 (broker 3"),
+        (stop_metadata, "metadata", Wrong, "broker 2: no metadata"),
+        (|it| voters(it)[0].silent_ms = 4_000, "controllers", Wrong, "active controller 7"),
+    ];
+    check_cases(diagnose, &[], cases);
+    check_cases(|facts| health(facts.cluster.as_ref().unwrap()), &[], cases);
+}
+
+#[test]
+fn only_the_node_that_does_not_work_can_stop() {
+    let check = |spoil: fn(&mut Facts), nodes: [i32; 2]| {
+        let facts = &mut healthy();
+        spoil(facts);
+        nodes.map(|node| problems(can_stop(cluster(facts), &[node], false).unwrap()).is_empty())
+    };
+    assert_eq!(check(|it| break_replica(it, 2), [1, 2]), [false, true]);
+    assert_eq!(check(stop_metadata, [1, 2]), [false, true]);
+    assert_eq!(check(|it| voters(it)[0].silent_ms = 4_000, [8, 7]), [false, true]);
+    let is_silent = |it: &mut Facts| {
+        cluster(it).unanswered.push(format!("{}: no answer", collect::log_directories_of(2)));
+    };
+    assert_eq!(check(is_silent, [1, 2]), [false, true]);
 }
 
 #[test]

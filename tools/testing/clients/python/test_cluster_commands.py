@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import time
 
 import pytest
@@ -246,3 +247,43 @@ def test_an_offline_log_directory_has_a_row(start, tmp_path):
     flowstone("cluster health --wait")
     errors = {row["directory"]: row["error"] for row in flowstone("cluster log-dirs", status=4)}
     assert errors == {str(disks[0]): None, str(disks[1]): "KAFKA_STORAGE_ERROR"}
+
+
+def test_a_single_node_with_an_offline_partition_is_not_healthy(start):
+    hosts, flowstone = start(["broker,controller"])
+    flowstone("topics create orders -p 2")
+    for partition in (0, 1):
+        assert flowstone.run(f"produce orders -p {partition}", "a\n").returncode == 0
+    hosts[1].stop()
+    next((hosts[1].data / "orders-0").glob("*.log")).unlink()
+    hosts[1].start()
+
+    for line in ("cluster health", "doctor"):
+        done = flowstone.run(line)
+        assert (done.returncode, "orders-0 (broker 1: its log is offline)" in done.stdout) == (1, True), done.stdout
+    flowstone("cluster can-stop 1 --allow-unavoidable")
+    impatient = Command(hosts[1].bootstrap, "--timeout", "1s")
+
+    def ends():
+        described = impatient.run("topics describe orders --json").stdout
+        return described and [partition["end"] for partition in json.loads(described)[0]["partitions"]]
+
+    until(lambda: ends() == [None, 1], HANG_SECONDS)
+
+
+def test_a_metadata_log_in_another_directory_is_named(start, tmp_path):
+    first, second, new = (str(tmp_path / name) for name in ("a", "b", "new"))
+    hosts, _ = start(["broker,controller"], {"log.dirs": f"{first},{second}"})
+    host, tool = hosts[1], Command(None)
+    host.stop()
+    (tmp_path / "new").mkdir()
+    for configured, keys in ((second, {"log.dirs": f"{second},{first}"}), (new, {"log.dirs": f"{first},{second}", "metadata.log.dir": new})):
+        host.configure(host.controller, SETTINGS | keys)
+        runs = [tool.run(f"{line} -c {host.properties}") for line in ("info", "format --ignore-formatted --standalone")]
+        runs.append(subprocess.run(host.command(), capture_output=True, text=True, timeout=HANG_SECONDS, check=False))
+        for done in runs:
+            assert done.returncode != 0
+            assert f"the metadata log is in {first}, but the configured metadata directory is {configured}" in done.stdout + done.stderr
+    host.configure(host.controller, SETTINGS | {"log.dirs": f"{second},{first}", "metadata.log.dir": first, "min.insync.replicas": "2"})
+    host.start()
+    until(lambda: "min.insync.replicas=2 has no effect" in host.log.read_text(), HANG_SECONDS)

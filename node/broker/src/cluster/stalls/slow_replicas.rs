@@ -6,7 +6,7 @@
 use super::probe::Probe;
 use super::timing::in_force;
 use crate::broker::Broker;
-use crate::cluster::controller_link;
+use crate::cluster::{controller_link, health};
 use flowstone_base::life::Stage;
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{AssignReplicasToDirsRequest, SlowReplica};
@@ -180,19 +180,19 @@ fn in_sync_on(shard: &Shard, directories: &[Uuid]) -> Vec<SlowReplica> {
             .borrow_mut()
             .note(now(), Kind::SlowReplicas, subject, || STAYS.to_owned());
     }
-    others
-        .iter()
-        .map(|partition| SlowReplica {
-            topic_id: partition.id.topic,
-            partition_index: partition.id.index,
-            leader_epoch: if partition.is_led() {
-                partition.leader_epoch().0
-            } else {
-                LeaderEpoch::NONE.0
-            },
-            ..SlowReplica::default()
-        })
-        .collect()
+    let open = others.iter().map(|it| (it.id, it.is_led().then(|| it.leader_epoch())));
+    let unopened = health::unopened_in(shard, &image, directories);
+    let unopened = unopened.into_iter().filter(|id| is_in_sync(*id)).map(|id| {
+        let led = image.topics.partition(id).filter(|it| it.leader == shard.node.id);
+        (id, led.map(|it| it.leader_epoch))
+    });
+    let replica = |(id, leader_epoch): (PartitionId, Option<LeaderEpoch>)| SlowReplica {
+        topic_id: id.topic,
+        partition_index: id.index,
+        leader_epoch: leader_epoch.unwrap_or(LeaderEpoch::NONE).0,
+        ..SlowReplica::default()
+    };
+    open.chain(unopened).map(replica).collect()
 }
 
 /// Has replicas leave their ISRs. Returns the leaders for which the outcome is unknown.
@@ -201,9 +201,14 @@ async fn leave(broker: &Rc<Broker>, peers: &Peers, replicas: Vec<SlowReplica>) -
     let until = now().after(in_force(&broker.view).map_or(Duration::ZERO, Timing::interval));
     let prepare = move |owner: &Rc<Broker>, id, replica: SlowReplica| {
         let (partition, epoch) = (owner.replicas.find(id), LeaderEpoch(replica.leader_epoch));
+        if partition.is_none() && leads(&replica) {
+            owner.replicas.step_down_when_open(id, epoch);
+        }
         async move {
-            (!leads(&replica) || partition?.prepare_to_step_down(epoch, until).await)
-                .then_some(replica)
+            match partition.filter(|_| leads(&replica)) {
+                Some(leader) => leader.prepare_to_step_down(epoch, until).await.then_some(replica),
+                None => Some(replica),
+            }
         }
     };
     let prepared =

@@ -5,7 +5,7 @@
 //!
 //! A commit may also hang alone, as on one bad member of a RAID. Then its age decides.
 
-use super::timing::{Check, Repeats, Timing};
+use super::timing::{Check, Timing};
 use core::time::Duration;
 use flowstone_types::Instant;
 
@@ -24,16 +24,14 @@ pub enum DiskSpeed {
     Testing,
     /// Its test writes are slow or a commit does not end, but not for long yet. Its replicas do not count as healthy.
     Doubtful,
-    /// It was slow, and its test writes are quick again. Its replicas stay out of their ISRs.
-    Recovering,
-    /// Its replicas leave their ISRs.
+    /// Its replicas leave their ISRs, until a test write is quick.
     Slow,
 }
 
 /// What a disk has done since the last check.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSample {
-    /// Whether a group commit was slow, or has not ended.
+    /// Whether a group commit was slow, or another write has not ended in time.
     pub has_late_commit: bool,
     /// The age of the oldest group commit that has not ended.
     pub commit_running: Duration,
@@ -58,9 +56,6 @@ pub struct DiskWatch {
     speed: DiskSpeed,
     /// Since when it has been late without an excuse.
     late_since: Instant,
-    /// When it last counted as slow.
-    slow_at: Instant,
-    repeats: Repeats,
 }
 
 impl DiskWatch {
@@ -71,7 +66,7 @@ impl DiskWatch {
 
     /// Makes a check.
     pub fn check(&mut self, check: Check, sample: DiskSample) -> DiskSpeed {
-        use DiskSpeed::{Doubtful, Quick, Recovering, Slow, Testing};
+        use DiskSpeed::{Doubtful, Quick, Slow, Testing};
         let Check { timing, now, is_late, patience } = check;
         let (time, has_ended) = match sample.test {
             Some(TestWrite::Took(time)) => (time, true),
@@ -80,36 +75,23 @@ impl DiskWatch {
         };
         if self.speed == Quick || (has_ended && time < timing.slow_write()) {
             self.late_since = now.before(timing.interval());
-            let recovers = self.speed >= Recovering
-                && now.since(self.slow_at) <= timing.backoff(self.repeats.count);
-            self.speed = match (recovers, sample.has_late_commit) {
-                (true, _) => Recovering,
-                (false, true) => Testing,
-                (false, false) => Quick,
-            };
+            self.speed = if sample.has_late_commit { Testing } else { Quick };
         } else if time >= timing.slow_write() {
             let is_busy = u128::from(sample.bytes) * 1_000_000
                 >= BUSY_BYTES_PER_SECOND * timing.interval().as_micros();
             if is_late || is_busy || (has_ended && time < Timing { limit: patience }.slow_write()) {
                 self.late_since = now;
             }
-            if self.speed == Slow || now.since(self.late_since) >= patience {
-                self.note_slow(check);
+            if now.since(self.late_since) >= patience {
+                self.speed = Slow;
             }
             self.speed = self.speed.max(Doubtful);
         }
         if !is_late && sample.commit_running >= HANGS_AFTER_LIMITS * patience {
-            self.note_slow(check);
+            self.speed = Slow;
         } else if sample.commit_running >= timing.limit {
             self.speed = self.speed.max(Doubtful);
         }
         self.speed
-    }
-
-    fn note_slow(&mut self, check: Check) {
-        if self.speed < DiskSpeed::Recovering {
-            self.repeats.note(check);
-        }
-        (self.speed, self.slow_at) = (DiskSpeed::Slow, check.now);
     }
 }

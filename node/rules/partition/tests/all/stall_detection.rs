@@ -1,6 +1,6 @@
 //! When a broker counts as silent, and a disk as slow.
 
-use flowstone_partition::stalls::DiskSpeed::{Doubtful, Quick, Recovering, Slow, Testing};
+use flowstone_partition::stalls::DiskSpeed::{Doubtful, Quick, Slow, Testing};
 use flowstone_partition::stalls::*;
 use flowstone_types::Instant;
 use std::time::Duration;
@@ -107,12 +107,11 @@ fn repeated_silence_doubles_the_backoff_until_ten_minutes_pass() {
 }
 
 #[test]
-fn a_disk_is_slow_after_a_second_and_quick_after_a_doubling_time() {
+fn a_disk_is_slow_after_a_second_and_quick_with_its_first_quick_write() {
     let mut checks = Checks::default();
-    for (fault, seconds) in [(HANGS, 10), (CRAWLS, 20), (HANGS, 40), (CRAWLS, 60)] {
+    for fault in [HANGS, CRAWLS, HANGS, CRAWLS] {
         assert_eq!(checks.disk(1, HEALTHY), Quick);
         assert_eq!([1, 3, 1].map(|count| checks.disk(count, fault)), [Testing, Doubtful, Slow]);
-        assert_eq!(checks.disk(5 * seconds, HEALTHY), Recovering);
     }
 }
 
@@ -123,7 +122,7 @@ fn a_commit_that_hangs_for_ten_seconds_counts_although_test_writes_are_quick() {
         checks.disk(1, DiskSample { has_late_commit: true, commit_running: ms(age), ..HEALTHY })
     });
     assert_eq!(speeds, [Testing, Doubtful, Doubtful, Slow, Slow]);
-    assert_eq!([50, 1].map(|count| checks.disk(count, HEALTHY)), [Recovering, Quick]);
+    assert_eq!(checks.disk(1, HEALTHY), Quick);
 }
 
 #[test]
@@ -134,17 +133,6 @@ fn a_busy_disk_is_not_slow() {
     for _ in 0..100 {
         assert_eq!([checks.disk(1, HEALTHY), checks.disk(4, CRAWLS)], [Quick, Doubtful]);
     }
-}
-
-#[test]
-fn only_a_second_of_slow_writes_ends_a_recovery() {
-    let mut checks = Checks::default();
-    checks.disk(10, HANGS);
-    let steps = [(1, HEALTHY), (3, CRAWLS), (1, HEALTHY), (4, CRAWLS)];
-    assert_eq!(
-        steps.map(|(count, it)| checks.disk(count, it)),
-        [Recovering, Recovering, Recovering, Slow]
-    );
 }
 
 #[test]

@@ -1,0 +1,281 @@
+//! The one record of what the disk of a log directory is doing. All shards write to it and read it.
+//!
+//! Whoever waits for the disk asks here since when it has stalled, and has its own limit for that: a follower, a produce request,
+//! a fetch, a health check. The broker judges from [`LogDir::take_commits`] whether the disk is slow, and stores the result here.
+
+use std::cell::{Cell, RefCell};
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use flowstone_log::names;
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, now, sleep, spawn, turn_began};
+use flowstone_types::Instant;
+
+use crate::dir::{LogDir, lock};
+use crate::error::{Action, StorageError};
+
+/// A disk hangs if a write has been running for this long. Requests stop waiting for it, so that their other batches go on.
+pub const HANGS_AFTER: Duration = Duration::from_secs(10);
+/// A health check fails if a write has been running for this long. It is less than the timeout of `flowstone doctor`.
+const UNHEALTHY_AFTER: Duration = Duration::from_secs(2);
+/// A health check trusts a test write for this long, so clients cannot cause more of them.
+const TEST_LASTS: Duration = Duration::from_secs(1);
+/// How often a health check looks for the end of its test write.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// `EIO`, which has no [`ErrorKind`].
+const INPUT_OUTPUT_ERROR: i32 = 5;
+
+/// The progress of one log directory.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// For each committer, when its oldest running commit began.
+    running_since: Mutex<Vec<Weak<AtomicU64>>>,
+    nanos_max: AtomicU64,
+    bytes: AtomicU64,
+    reads: AtomicU64,
+    openings: Mutex<Openings>,
+    test: Mutex<Test>,
+    is_slow: AtomicBool,
+}
+
+/// The logs that are being opened or created.
+#[derive(Default)]
+struct Openings {
+    count: usize,
+    /// When the last one ended, or the first one began.
+    since: Instant,
+}
+
+/// The test writes. One runs at a time.
+#[derive(Clone, Copy, Default)]
+struct Test {
+    running_since: Option<Instant>,
+    ended: Option<Instant>,
+    /// How long the last one took, until [`LogDir::take_commits`] has returned that.
+    took: Option<Duration>,
+    /// Whether the last one could not open its file, because the file system is read-only or has an I/O error.
+    was_refused: bool,
+}
+
+/// The group commits and other writes of a directory since the last [`LogDir::take_commits`].
+#[derive(Clone, Copy, Debug)]
+pub struct RecentCommits {
+    /// The longest commit that has ended.
+    pub longest: Duration,
+    /// The age of the oldest commit that has not ended.
+    pub running: Duration,
+    /// The bytes of the commits that have ended.
+    pub bytes: u64,
+    /// How long logs have been waiting to be opened while none was.
+    pub opening: Duration,
+    /// The age of the test write that has not ended.
+    pub test_running: Option<Duration>,
+    /// The time of the test write that has ended.
+    pub test_took: Option<Duration>,
+}
+
+/// Why a log directory takes no writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DiskProblem {
+    /// A write or a flush has failed.
+    #[error("is offline")]
+    Offline,
+    /// A write does not end.
+    #[error("does not complete its writes")]
+    Hangs,
+    /// Its files cannot be opened for writing.
+    #[error("is read-only, or has an I/O error")]
+    RefusesWrites,
+}
+
+/// Counts the group commits of one committer for its directory.
+pub(crate) struct Meter {
+    dir: LogDir,
+    counted_bytes: Cell<u64>,
+    /// When each running group or preparation began, the oldest first.
+    running: RefCell<Vec<Instant>>,
+    /// The first of those times, for other shards.
+    published: Arc<AtomicU64>,
+}
+
+impl Meter {
+    pub fn new(dir: LogDir) -> Self {
+        let published = Arc::new(AtomicU64::new(Instant::NEVER.0));
+        let mut all = lock(&dir.progress().running_since);
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&published));
+        drop(all);
+        Self { dir, counted_bytes: Cell::new(0), running: RefCell::default(), published }
+    }
+
+    pub fn running_since(&self) -> Option<Instant> {
+        self.running.borrow().first().copied()
+    }
+
+    pub fn begin(&self) -> Instant {
+        let began = now();
+        self.running.borrow_mut().push(began);
+        self.publish();
+        began
+    }
+
+    fn publish(&self) {
+        self.published.store(self.running_since().unwrap_or(Instant::NEVER).0, Relaxed);
+    }
+
+    /// `total_bytes` is all that the committer has written so far.
+    pub fn end(&self, began: Instant, total_bytes: u64) {
+        let at = self.running.borrow().iter().position(|it| *it == began);
+        self.running.borrow_mut().remove(at.expect("a commit ends once"));
+        self.publish();
+        let progress = self.dir.progress();
+        progress.nanos_max.fetch_max(turn_began().since(began).as_nanos() as u64, Relaxed);
+        progress.bytes.fetch_add(total_bytes - self.counted_bytes.replace(total_bytes), Relaxed);
+    }
+}
+
+/// A log counts as being opened until this is dropped.
+#[must_use]
+pub(crate) struct Opening<'a>(&'a Progress);
+
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        let mut openings = lock(&self.0.openings);
+        openings.count -= 1;
+        openings.since = turn_began();
+    }
+}
+
+impl Progress {
+    /// Since when the disk has stalled for a caller that has waited for its commits since `waiting_since`. A disk whose running
+    /// commits are all younger than that is busy with other logs.
+    pub fn stalled_since(&self, waiting_since: Instant) -> Instant {
+        self.oldest_commit().map_or(waiting_since, |began| began.max(waiting_since))
+    }
+
+    /// When the oldest running commit began.
+    fn oldest_commit(&self) -> Option<Instant> {
+        let all = lock(&self.running_since);
+        let oldest = all.iter().filter_map(Weak::upgrade).map(|it| it.load(Relaxed)).min();
+        oldest.map(Instant).filter(|began| *began != Instant::NEVER)
+    }
+
+    pub fn opening(&self) -> Opening<'_> {
+        let mut openings = lock(&self.openings);
+        if openings.count == 0 {
+            openings.since = now();
+        }
+        openings.count += 1;
+        Opening(self)
+    }
+
+    /// How many reads of records have ended.
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Relaxed)
+    }
+
+    pub fn count_read(&self) {
+        self.reads.fetch_add(1, Relaxed);
+    }
+}
+
+impl LogDir {
+    /// What the disk has done since the last call.
+    pub fn take_commits(&self) -> RecentCommits {
+        let progress = self.progress();
+        let age = |since: Instant| now().since(since);
+        let openings = lock(&progress.openings);
+        let mut test = lock(&progress.test);
+        RecentCommits {
+            longest: Duration::from_nanos(progress.nanos_max.swap(0, Relaxed)),
+            running: progress.oldest_commit().map_or(Duration::ZERO, age),
+            bytes: progress.bytes.swap(0, Relaxed),
+            opening: if openings.count > 0 { age(openings.since) } else { Duration::ZERO },
+            test_running: test.running_since.map(age),
+            test_took: test.took.take(),
+        }
+    }
+
+    /// Begins a test write, unless one has just ended. An idle disk shows nothing by itself.
+    pub fn refresh_test_write(&self, direct: bool) {
+        let ended = lock(&self.progress().test).ended;
+        if ended.is_none_or(|ended| now().since(ended) >= TEST_LASTS) {
+            self.begin_test_write(direct);
+        }
+    }
+
+    /// Why it takes no writes now, if it takes none. Waits for the test write that is running.
+    pub async fn check_writes(&self) -> Option<DiskProblem> {
+        let progress = self.progress();
+        let awaited = lock(&progress.test).running_since;
+        loop {
+            let test = *lock(&progress.test);
+            let oldest = progress.oldest_commit().into_iter().chain(test.running_since).min();
+            if self.failure().is_some() {
+                return Some(DiskProblem::Offline);
+            }
+            if oldest.is_some_and(|began| now().since(began) >= UNHEALTHY_AFTER) {
+                return Some(DiskProblem::Hangs);
+            }
+            if awaited.is_none() || test.running_since != awaited {
+                return test.was_refused.then_some(DiskProblem::RefusesWrites);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Begins a test write, unless one is running.
+    pub fn begin_test_write(&self, direct: bool) {
+        let began = now();
+        {
+            let mut test = lock(&self.progress().test);
+            if test.running_since.is_some() {
+                return;
+            }
+            test.running_since = Some(began);
+        }
+        let dir = self.clone();
+        spawn(async move {
+            let was_refused = dir.test_write(direct).await.is_err_and(|error| {
+                error.kind() == ErrorKind::ReadOnlyFilesystem
+                    || error.raw_os_error() == Some(INPUT_OUTPUT_ERROR)
+            });
+            let ended = now();
+            let took = Some(ended.since(began));
+            *lock(&dir.progress().test) =
+                Test { running_since: None, ended: Some(ended), took, was_refused };
+        });
+    }
+
+    /// Writes one page durably to the reserve file, whose content means nothing. Fails if that file cannot be opened.
+    async fn test_write(&self, direct: bool) -> std::io::Result<()> {
+        if self.failure().is_some() || self.reserve().is_lent() {
+            return Ok(());
+        }
+        let path = self.path().join(names::RESERVE);
+        let options = OpenOptions { create: true, write: true, direct, ..OpenOptions::default() };
+        let file = File::open(&path, options).await?;
+        let mut page = Buffer::with_capacity(PAGE_BYTES);
+        page.extend_with_zeros(PAGE_BYTES);
+        let written = file.write_durably_at(vec![page.freeze()], 0).await;
+        // A disk that fails this flush may have dropped the writes of logs.
+        if let Err(error) = written.map_err(StorageError::io(Action::Write, &path))
+            && error.is_failed_write()
+        {
+            self.fail(&error);
+        }
+        Ok(())
+    }
+
+    /// Whether its replicas are kept out of their ISRs, and new logs go to other directories, because its disk is slow.
+    pub fn is_slow(&self) -> bool {
+        self.progress().is_slow.load(Relaxed)
+    }
+
+    /// Sets [`LogDir::is_slow`].
+    pub fn set_slow(&self, is_slow: bool) {
+        self.progress().is_slow.store(is_slow, Relaxed);
+    }
+}

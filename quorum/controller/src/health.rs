@@ -1,0 +1,168 @@
+//! Whether a broker works, beyond sending heartbeats: its metadata must advance, and its disks must take writes.
+//!
+//! Separate because elections, moves of leaders, the placement of new partitions and the witness must agree on it.
+//!
+//! Invariants:
+//!
+//! - A broker counts as healthy until there is evidence against it. A new controller has none.
+//! - Bad health never takes a partition offline. It only decides between replicas that may lead.
+
+use crate::active::Active;
+use crate::change::{Mover, is_known, is_online};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+use flowstone_metadata::{Delta, Image, MetadataRecord, Partition};
+use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
+
+/// A broker's metadata is stuck if its heartbeats show no progress for this long. It is less than the default
+/// `broker.heartbeat.interval.ms`, and more than a broker waits for new logs before it applies the next image.
+const STUCK_AFTER: Duration = Duration::from_millis(1_500);
+/// How long a directory counts as slow after a report. Its broker repeats the report each second.
+const REPORT_LASTS: Duration = Duration::from_secs(5);
+
+/// How far a broker has applied the metadata log, by its heartbeats.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MetadataProgress {
+    /// The last offset that it has applied. -1 if it has not reported one.
+    pub offset: Offset,
+    /// The first heartbeat with this offset at which a later record was committed.
+    behind_since: Option<Instant>,
+    /// The time from that heartbeat to the last one.
+    stuck_for: Duration,
+}
+
+impl MetadataProgress {
+    pub const UNKNOWN: Self =
+        Self { offset: Offset(-1), behind_since: None, stuck_for: Duration::ZERO };
+
+    /// Notes a heartbeat. Everything below `committed_end` is committed.
+    pub fn report(&mut self, offset: Offset, committed_end: Offset, now: Instant) {
+        let is_behind = offset < committed_end.plus(-1);
+        let earlier = self.behind_since.filter(|_| offset == self.offset);
+        self.offset = offset;
+        self.behind_since = is_behind.then(|| earlier.unwrap_or(now));
+        self.stuck_for = self.behind_since.map_or(Duration::ZERO, |since| now.since(since));
+    }
+}
+
+/// What the controller knows beside the sessions.
+#[derive(Default, Debug)]
+pub(crate) struct Health {
+    /// When each log directory was last reported as slow.
+    slow_directories: BTreeMap<Uuid, Instant>,
+    /// The partitions whose leader is new to an active broker. A broker below the offset cannot know that leader.
+    new_leaders: BTreeMap<PartitionId, Offset>,
+}
+
+impl Health {
+    /// Notes the new leaders of a decision, whose first record has the offset `base`.
+    pub fn follow(&mut self, before: &Image, after: &Image, delta: &Delta, base: Offset) {
+        for &(topic, index) in &delta.partitions {
+            let id = PartitionId { topic, index };
+            let former = before.topics.partition(id).map(|it| it.leader);
+            let partition = after.topics.partition(id);
+            if partition.is_some_and(|it| it.isr.len() > 1 && Some(it.leader) != former) {
+                self.new_leaders.insert(id, base);
+            }
+        }
+    }
+}
+
+impl Active {
+    /// Whether this broker's replica would serve if it were elected now: the broker is active and has current metadata, and the
+    /// replica's disk works. The caller checks that the replica has all committed records.
+    pub(crate) fn can_lead(&self, broker: NodeId, partition: &Partition) -> bool {
+        self.image.is_active(broker) && self.is_healthy_replica(broker, partition)
+    }
+
+    /// The same, whether or not the broker is fenced.
+    pub(crate) fn is_healthy_replica(&self, broker: NodeId, partition: &Partition) -> bool {
+        let index = partition.replicas.iter().position(|replica| *replica == broker);
+        let has_disk = match index.map(|index| partition.directories[index]) {
+            Some(directory) if !is_online(&self.image, broker, directory) => false,
+            Some(directory) if is_known(directory) => !self.is_slow(directory),
+            Some(_) | None => self.has_quick_directory(broker),
+        };
+        has_disk && self.has_current_metadata(broker)
+    }
+
+    /// Whether the broker would learn of a new leader. Otherwise it can neither lead nor follow after an election.
+    pub(crate) fn has_current_metadata(&self, broker: NodeId) -> bool {
+        self.sessions.get(broker).is_some_and(|it| it.metadata.stuck_for < STUCK_AFTER)
+    }
+
+    /// The active brokers on which a new replica would not work now.
+    pub(crate) fn unhealthy_brokers(&self) -> Vec<NodeId> {
+        let is_healthy = |id| self.has_current_metadata(id) && self.has_quick_directory(id);
+        let brokers = self.image.brokers.keys().copied();
+        brokers.filter(|id| self.image.is_active(*id) && !is_healthy(*id)).collect()
+    }
+
+    /// Notes which of its log directories a registered broker reports as slow.
+    pub(crate) fn report_slow_directories(&mut self, broker: NodeId, directories: &[Uuid]) {
+        let now = self.now;
+        let slow = &mut self.health.slow_directories;
+        slow.retain(|_, at| now.since(*at) < REPORT_LASTS);
+        let own = self.image.brokers[&broker].log_dirs.iter();
+        slow.extend(own.filter(|it| directories.contains(it)).map(|it| (*it, now)));
+    }
+
+    /// Whether a broker has just reported this log directory as slow.
+    pub(crate) fn is_slow(&self, directory: Uuid) -> bool {
+        let reported = self.health.slow_directories.get(&directory);
+        reported.is_some_and(|at| self.now.since(*at) < REPORT_LASTS)
+    }
+
+    /// Whether the broker has a directory for new replicas that is not slow.
+    fn has_quick_directory(&self, broker: NodeId) -> bool {
+        let Some(broker) = self.image.brokers.get(&broker) else { return false };
+        let cordoned = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
+        let mut open = broker.log_dirs.iter().filter(|it| !cordoned.contains(it)).peekable();
+        open.peek().is_none() || open.any(|directory| !self.is_slow(*directory))
+    }
+
+    /// Called after a heartbeat of an active broker. If its metadata has been stuck for a session, it leaves the ISRs of the
+    /// partitions whose leader it cannot know. It keeps its other partitions, because it still serves them.
+    pub(crate) fn leave_unknown_leaders(
+        &mut self,
+        broker: NodeId,
+        records: &mut Vec<MetadataRecord>,
+    ) {
+        let known_to_all = self.sessions.lowest_active_offset(&self.image);
+        self.health.new_leaders.retain(|_, offset| Some(*offset) > known_to_all);
+        let metadata = self.sessions.get(broker).expect("its epoch was checked").metadata;
+        if metadata.stuck_for < self.settings.session_timeout.max(STUCK_AFTER) {
+            return;
+        }
+        let has_other_leader = |id: &PartitionId| {
+            self.image.topics.partition(*id).is_some_and(|partition| {
+                partition.isr.contains(&broker)
+                    && partition.isr.iter().any(|other| self.can_lead(*other, partition))
+            })
+        };
+        let unknown = self.health.new_leaders.iter().filter(|(_, at)| **at > metadata.offset);
+        let partitions = unknown.map(|(id, _)| *id).filter(has_other_leader).collect();
+        self.move_partitions(Mover::Leaves(broker), partitions, records);
+    }
+
+    /// Whether no partition would stop if `voter` were the active controller. That one fences the brokers that do not reach it.
+    pub(crate) fn may_hand_over_to(&self, voter: NodeId) -> bool {
+        // `None` for a broker of Apache Kafka or of an older release.
+        let reaches = |broker: NodeId| {
+            let reached = self.sessions.get(broker)?.reached_voters.as_ref()?;
+            Some(reached.contains(&voter))
+        };
+        let keeps_writable = |topic: Uuid, partition: &Partition| {
+            // If all replicas are in sync, each side of a cut has its share of the ISR.
+            let is_complete = partition.isr.len() == partition.replicas.len();
+            let staying = partition.isr.iter().filter(|it| reaches(**it).unwrap_or(is_complete));
+            let staying = staying.count();
+            staying == partition.isr.len() || staying >= self.rules(topic).min_isr.max(1)
+        };
+        self.image.topics.iter().all(|topic| {
+            let mut led = topic.partitions().filter(|(_, it)| it.leader != NodeId::NONE);
+            led.all(|(_, partition)| keeps_writable(topic.id, partition))
+        })
+    }
+}
