@@ -39,6 +39,7 @@ GATE_SEEDS = {
     "cluster": 0,
     "races": 3,
     "stalls": 4,
+    "swarm": 0,
     "tiered": 1,
     "sessions": 0,
     "loss": 2,

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use flowstone_simulator::parts::{play_part, report};
+use flowstone_simulator::parts::{Detail, play_history, play_part, report};
+use flowstone_simulator::scenarios::swarm::History;
 use flowstone_simulator::scenarios::{CRASH_POINTS, SCENARIOS};
 use flowstone_simulator::seeds::{TRACE_LINES, report_crashes};
 
@@ -37,6 +38,15 @@ struct Arguments {
     /// How many of the last events to print of a seed that fails.
     #[arg(long, default_value_t = TRACE_LINES)]
     trace: usize,
+    /// How many runs to spend on making a failed history of `swarm` shorter.
+    #[arg(long, default_value_t = 40)]
+    shrink: usize,
+    /// Plays this history of `swarm`, as a failure prints it.
+    #[arg(long, requires = "seed")]
+    history: Option<History>,
+    /// Prints the history of `swarm` for each seed, and plays none.
+    #[arg(long)]
+    list: bool,
     /// Plays all seeds in this process, and prints only bare counts.
     #[arg(long)]
     one_process: bool,
@@ -48,10 +58,18 @@ fn main() -> ExitCode {
         Some(seed) => seed..seed + 1,
         None => arguments.from..arguments.from + arguments.seeds,
     };
+    let detail = Detail { trace_lines: arguments.trace, shrink_runs: arguments.shrink };
+    if arguments.list {
+        seeds.for_each(|seed| println!("{seed} {}", History::of(seed)));
+        return ExitCode::SUCCESS;
+    }
+    if let Some(history) = &arguments.history {
+        return ExitCode::from(u8::from(!play_history(history, seeds.start, detail)));
+    }
     let wanted = |name: &str| arguments.scenario.as_deref().is_none_or(|only| only == name);
     let mut chosen = SCENARIOS.iter().filter(|scenario| wanted(scenario.name));
     let play = if arguments.one_process { play_part } else { report };
-    let mut passed = chosen.all(|scenario| play(scenario, seeds.clone(), arguments.trace));
+    let mut passed = chosen.all(|scenario| play(scenario, seeds.clone(), detail));
     if passed && wanted(CRASH_POINTS.name) {
         let seeds = match arguments.scenario {
             Some(_) => seeds,

@@ -8,32 +8,62 @@ use std::sync::Mutex;
 use std::thread::{available_parallelism, scope};
 use std::time::Instant;
 
-use crate::seeds::{Scenario, Stats, run};
+use crate::scenarios::swarm::{self, report::Tally};
+use crate::seeds::{Failure, Scenario, Stats, run};
 
 /// The seeds of one process.
 const PART_SEEDS: u64 = 50;
 
+/// How much is told of a seed that fails.
+#[derive(Clone, Copy)]
+pub struct Detail {
+    /// The number of its last events.
+    pub trace_lines: usize,
+    /// The most runs that are spent on making a history of `swarm` shorter.
+    pub shrink_runs: usize,
+}
+
 /// Plays seeds in this process. Prints their counts for [`report`], or the first failure. Returns whether all went well.
-pub fn play_part(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> bool {
+pub fn play_part(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
     let name = scenario.name;
-    match run(scenario, seeds, trace_lines) {
+    match run(scenario, seeds, detail.trace_lines) {
         Ok(Stats { events, sent, acknowledged, crashes, power_losses, .. }) => {
             println!("{events} {sent} {acknowledged} {crashes} {power_losses}");
+            for (key, runs) in swarm::report::take() {
+                println!("{runs} {key}");
+            }
             true
         }
         Err(failure) => {
-            let seed = failure.seed;
-            println!("{}{name}: seed {seed} failed: {}", failure.trace, failure.message);
-            println!(
-                "again: cargo run --profile seeds -p flowstone-simulator -- --scenario {name} --seed {seed}"
-            );
+            tell(name, &failure, None, detail);
             false
         }
     }
 }
 
+/// Plays a history of `swarm`. Returns whether all went well.
+pub fn play_history(history: &swarm::History, seed: u64, detail: Detail) -> bool {
+    let result = swarm::replay(history, seed, detail.trace_lines);
+    result
+        .map(|story| println!("{story}"))
+        .map_err(|failure| tell(swarm::NAME, &failure, Some(history), detail))
+        .is_ok()
+}
+
+fn tell(name: &str, failure: &Failure, history: Option<&swarm::History>, detail: Detail) {
+    let seed = failure.seed;
+    println!("{}{name}: seed {seed} failed: {}", failure.trace, failure.message);
+    if name == swarm::NAME {
+        println!("{}", swarm::explain(history, failure, detail.shrink_runs));
+    } else {
+        println!(
+            "again: cargo run --profile seeds -p flowstone-simulator -- --scenario {name} --seed {seed}"
+        );
+    }
+}
+
 /// Plays seeds and prints their sums, or the first failure. Returns whether all went well.
-pub fn report(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> bool {
+pub fn report(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
     println!("{}: {}", scenario.name, scenario.about);
     let (begun, count) = (Instant::now(), seeds.end - seeds.start);
     let (left, played) = (Mutex::new(seeds), Mutex::new(Vec::new()));
@@ -45,7 +75,7 @@ pub fn report(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> boo
     };
     let play = || {
         while let Some(part) = next() {
-            let outcome = in_process(scenario, &part, trace_lines);
+            let outcome = in_process(scenario, &part, detail);
             if outcome.is_err() {
                 *left.lock().expect("no thread panics") = 0..0;
             }
@@ -59,10 +89,18 @@ pub fn report(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> boo
     });
     let mut played = played.into_inner().expect("no thread panics");
     played.sort_by_key(|(first, _)| *first);
-    let mut sums = [0; 5];
+    let (mut sums, mut tally) = ([0; 5], Tally::new());
     for (_, outcome) in played {
         match outcome {
-            Ok(counts) => sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count),
+            Ok(printed) => {
+                let number = |text: &str| text.parse::<u64>().expect("a part prints counts");
+                let mut lines = printed.lines();
+                let counts = lines.next().unwrap_or_default().split(' ').map(number);
+                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+                for (runs, key) in lines.filter_map(|line| line.split_once(' ')) {
+                    *tally.entry(key.to_owned()).or_default() += number(runs);
+                }
+            }
             Err(told) => {
                 print!("{told}");
                 return false;
@@ -77,13 +115,20 @@ pub fn report(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> boo
          {acknowledged} acknowledged, {crashes} crashes, {power_losses} power losses: nothing lost, duplicated, \
          reordered or torn"
     );
+    if name == swarm::NAME {
+        println!("{}", swarm::report::summary(&tally));
+    }
     true
 }
 
 /// The counts that [`play_part`] prints in another process, or its failure.
-fn in_process(scenario: &Scenario, seeds: &Range<u64>, lines: usize) -> Result<Vec<u64>, String> {
-    let numbers =
-        [("--from", seeds.start), ("--seeds", seeds.end - seeds.start), ("--trace", lines as u64)];
+fn in_process(scenario: &Scenario, seeds: &Range<u64>, detail: Detail) -> Result<String, String> {
+    let numbers = [
+        ("--from", seeds.start),
+        ("--seeds", seeds.end - seeds.start),
+        ("--trace", detail.trace_lines as u64),
+        ("--shrink", detail.shrink_runs as u64),
+    ];
     // This file itself, even if a build has replaced it meanwhile.
     let output = Command::new("/proc/self/exe")
         .args(["--one-process", "--scenario", scenario.name])
@@ -93,10 +138,7 @@ fn in_process(scenario: &Scenario, seeds: &Range<u64>, lines: usize) -> Result<V
     let output = output.map_err(|error| failed(format!("cannot start their process: {error}")))?;
     let printed = String::from_utf8_lossy(&output.stdout);
     match output.status.code() {
-        Some(0) => printed
-            .split_whitespace()
-            .map(|count| count.parse().map_err(|_| failed(printed.to_string())))
-            .collect(),
+        Some(0) => Ok(printed.into_owned()),
         Some(1) => Err(printed.into_owned()),
         _ => Err(failed(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr)))),
     }

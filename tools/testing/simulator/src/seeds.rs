@@ -94,10 +94,10 @@ pub struct Failure {
 pub fn run(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> Result<Stats, Failure> {
     let mut total = Stats::default();
     for seed in seeds {
-        let (stats, hash) =
-            once(scenario, seed, 0).map_err(|_| replay(scenario, seed, trace_lines))?;
+        let traced = |it| if trace_lines == 0 { it } else { replay(scenario, seed, trace_lines) };
+        let (stats, hash) = once(&scenario.play, seed, 0).map_err(traced)?;
         if seed.is_multiple_of(TWICE_EVERY) {
-            let again = once(scenario, seed, 0).map_err(|_| replay(scenario, seed, trace_lines))?;
+            let again = once(&scenario.play, seed, 0).map_err(traced)?;
             if again != (stats, hash) {
                 return Err(two_paths(scenario, seed));
             }
@@ -109,7 +109,7 @@ pub fn run(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> Result
 
 /// Runs a seed that failed once more, with its trace.
 fn replay(scenario: &Scenario, seed: u64, trace_lines: usize) -> Failure {
-    once(scenario, seed, trace_lines).err().unwrap_or_else(|| {
+    once(&scenario.play, seed, trace_lines).err().unwrap_or_else(|| {
         let message = "failed, and did not when it was run again: not deterministic".to_owned();
         Failure { seed, message, trace: String::new() }
     })
@@ -147,12 +147,17 @@ fn two_paths(scenario: &Scenario, seed: u64) -> Failure {
     }
 }
 
-fn once(scenario: &Scenario, seed: u64, lines: usize) -> Result<(Stats, u64), Failure> {
+/// Plays one seed. Returns its counts, and the hash of its events.
+pub(crate) fn once(
+    play: &dyn Fn(&World) -> Stats,
+    seed: u64,
+    lines: usize,
+) -> Result<(Stats, u64), Failure> {
     let world = World::new(seed);
     world.keep_trace(lines);
     let play = || match lines {
-        0 => (scenario.play)(&world),
-        _ => traced(world.control(), || (scenario.play)(&world)),
+        0 => play(&world),
+        _ => traced(world.control(), || play(&world)),
     };
     let result = quietly(|| catch_unwind(AssertUnwindSafe(play)));
     match result {

@@ -7,13 +7,14 @@ pub mod groups;
 pub mod loss;
 pub mod share_group;
 pub mod storage;
+pub mod swarm;
 pub mod transactions;
 
 use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 18] = [
+pub const SCENARIOS: [Scenario; 19] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -34,6 +35,11 @@ pub const SCENARIOS: [Scenario; 18] = [
         name: "stalls",
         about: "a silent follower, a slow disk or a lost room, with default timeouts: producers soon go on, and the ISR keeps its floor",
         play: cluster::stalls::play,
+    },
+    Scenario {
+        name: swarm::NAME,
+        about: "the seed chooses the cluster, the work, the faults and the commands: all is kept, gone, live and honest",
+        play: swarm::play,
     },
     Scenario {
         name: "tiered",

@@ -14,3 +14,4 @@ mod replicas;
 mod seeds;
 mod space;
 mod storage;
+mod swarm;

@@ -21,7 +21,7 @@ use flowstone_batch::Codec;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::sleep;
 
-pub(super) use member::PORT;
+pub(super) use member::{DATA, Layout, PORT};
 pub use member::{EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES, members, members_with};
 pub use operator::reassignment;
 
@@ -29,7 +29,6 @@ use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};
 use crate::seeds::Stats;
 use crate::workload::{Plan, Workload};
-use member::Layout;
 use operator::Operator;
 
 /// How many nodes are tormented, one after the other.

@@ -235,7 +235,7 @@ impl Controller for Listener {
 }
 
 /// `flowstone metadata backup`.
-pub(super) async fn back_up(control: &Control, voters: &[Member]) -> Backup {
+pub(crate) async fn back_up(control: &Control, voters: &[Member]) -> Backup {
     loop {
         let host = control.address(any(voters).machine).to_string();
         let to = Address { host, port: CONTROLLER_PORT };
@@ -252,7 +252,7 @@ pub(super) async fn back_up(control: &Control, voters: &[Member]) -> Backup {
 }
 
 /// `flowstone metadata inspect`. The power fails afterwards.
-pub(super) async fn inspect(control: &Control, member: &Member) -> NodeState {
+pub(crate) async fn inspect(control: &Control, member: &Member) -> NodeState {
     let disk = Files(control.files(member.machine));
     member.on_disk(control, flush(disk.0.keys().cloned().collect())).await;
     let state = flowstone_repair::inspect(&disk, &member.config(), "", wall_clock());
@@ -276,7 +276,7 @@ async fn flush(files: Vec<PathBuf>) -> std::io::Result<()> {
 }
 
 /// The plan of an operator who answers with the topics of `truth` if the command asks.
-pub(super) fn plan_with_answers(
+pub(crate) fn plan_with_answers(
     backup: Option<&Backup>,
     states: &[NodeState],
     without: &[NodeId],
@@ -293,7 +293,7 @@ pub(super) fn plan_with_answers(
 }
 
 /// `flowstone metadata recover` or `restore` on one node. The first attempt may be interrupted.
-pub(super) async fn install(
+pub(crate) async fn install(
     control: &Control,
     node: &Member,
     states: &[NodeState],

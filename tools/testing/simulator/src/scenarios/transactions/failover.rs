@@ -35,6 +35,7 @@ const GROUP: &str = "billing";
 const PROPERTIES: &str = "min.insync.replicas=1\nunclean.leader.election.enable=true\n\
     group.initial.rebalance.delay.ms=0\nsuper.users=User:ANONYMOUS\n\
     authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n";
+const SHORTER_RETENTION: (&str, &str) = ("a->b.config.properties.exclude", "retention.ms");
 const MONTH_MS: i64 = 30 * 24 * 3_600_000;
 /// Longer than the session of a mirror process and a failover.
 const STALE_FOR: Duration = Duration::from_secs(16);
@@ -61,8 +62,10 @@ fn play_with(world: &World, brokers: i32) -> Stats {
         let addresses = members.iter().map(|it| it.address(&control)).collect();
         Site { control: control.clone(), members, addresses }
     });
-    let (mirrors, configs) =
-        (["mirror 1", "mirror 2"].map(|name| world.machine(name)), flows(&sites));
+    let (mirrors, configs) = (
+        ["mirror 1", "mirror 2"].map(|name| world.machine(name)),
+        flows(&sites[0].addresses, &sites[1].addresses, &[SHORTER_RETENTION]),
+    );
     world.run(async move {
         let chance = |one_in: u64| control.random().is_multiple_of(one_in);
         let host = Rc::new(Process(control.clone()));
@@ -148,22 +151,27 @@ fn play_with(world: &World, brokers: i32) -> Stats {
     })
 }
 
-/// The flow from the plant, and the flow from the cloud.
-fn flows([plant, cloud]: &[Site; 2]) -> [FlowConfig; 2] {
+/// The flow from the plant, and the flow from the cloud, with `more` keys.
+pub(crate) fn flows(
+    plant: &[SocketAddr],
+    cloud: &[SocketAddr],
+    more: &[(&str, &str)],
+) -> [FlowConfig; 2] {
     let keys = [
         ("clusters", "a,b"),
-        ("a.bootstrap.servers", &list(&plant.addresses)),
-        ("b.bootstrap.servers", &list(&cloud.addresses)),
+        ("a.bootstrap.servers", &list(plant)),
+        ("b.bootstrap.servers", &list(cloud)),
         ("a.request.timeout.ms", "3000"),
         ("b.request.timeout.ms", "3000"),
         ("a->b.enabled", "true"),
         ("b->a.enabled", "true"),
         ("mode", "exact"),
-        ("a->b.config.properties.exclude", "retention.ms"),
         ("replication.policy.class", "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"),
         ("refresh.topics.interval.seconds", "2"),
     ];
-    let config = Config::parse(keys.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let config = Config::parse(
+        keys.iter().chain(more).map(|&(key, value)| (key.to_owned(), value.to_owned())),
+    );
     config.expect("the keys are right").flows.try_into().expect("there are two flows")
 }
 
@@ -179,7 +187,7 @@ async fn interrupted(control: &Control, command: impl AsyncFn() -> Result<(), Er
 }
 
 /// `flowstone mirror promote --all`. Without a time to wait, it is forced, and does not ask the source.
-async fn promote(
+pub(crate) async fn promote(
     control: &Control,
     flow: &Flow<Simulated>,
     wait: Option<Duration>,
@@ -211,7 +219,7 @@ async fn returning(flow: &Flow<Simulated>) -> Result<Vec<Surveyed>, Error> {
 }
 
 /// `flowstone mirror return --all --yes`.
-async fn give_back(flow: &Flow<Simulated>) -> Result<(), Error> {
+pub(crate) async fn give_back(flow: &Flow<Simulated>) -> Result<(), Error> {
     for topic in returning(flow).await? {
         let recreates = topic.is_half_returned() || {
             let plan = flow.plan_return(&topic).await?;

@@ -40,9 +40,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the session of a mirror process, so that the other process takes over.
 const OUTAGE_MS_MAX: u64 = 13_000;
 
-pub(super) type Client = Cluster<Simulated>;
+pub(crate) type Client = Cluster<Simulated>;
 
-pub(super) struct Process(pub Control);
+pub(crate) struct Process(pub Control);
 
 impl Host for Process {
     fn wall_clock(&self) -> Timestamp {
@@ -213,7 +213,7 @@ fn config(from: &[SocketAddr], to: &[SocketAddr], is_exact: bool) -> flowstone_m
     config.expect("the keys are right").flows.remove(0)
 }
 
-pub(super) fn client(addresses: &[SocketAddr]) -> Client {
+pub(crate) fn client(addresses: &[SocketAddr]) -> Client {
     Cluster::new(Simulated, &list(addresses), TIMEOUT).expect("the addresses are right")
 }
 
@@ -272,7 +272,7 @@ async fn write_keys(mut cluster: Client, run: Rc<Run>) {
 }
 
 /// What a `read_committed` consumer gets, and whether no transaction is open.
-pub(super) async fn read(
+pub(crate) async fn read(
     cluster: &mut Client,
     topic: &str,
     index: i32,

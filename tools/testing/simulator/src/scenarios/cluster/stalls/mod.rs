@@ -33,7 +33,7 @@ use writer::Writer;
 /// How often the ISR is looked at.
 const LOOK: Duration = Duration::from_millis(20);
 /// Each room has a voter and two brokers.
-const ROOMS: [[i32; 3]; 2] = [[1, 4, 5], [2, 6, 7]];
+pub(crate) const ROOMS: [[i32; 3]; 2] = [[1, 4, 5], [2, 6, 7]];
 /// The voter at the third site.
 const THIRD_SITE: NodeId = NodeId(3);
 /// Lines of `server.properties` that other scenarios shorten.
@@ -161,7 +161,7 @@ pub fn play(world: &World) -> Stats {
     })
 }
 
-fn at_its_site(member: &Member) -> Member {
+pub(crate) fn at_its_site(member: &Member) -> Member {
     match ROOMS.iter().position(|room| room.contains(&member.id)) {
         Some(room) => {
             member.configured(&format!("broker.rack=room-{room}\nflowstone.two.racks=true\n"))

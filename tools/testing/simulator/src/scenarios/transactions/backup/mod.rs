@@ -4,7 +4,7 @@
 //! records for ever. The target deletes them after a second, and lacks the source's DENY ACL.
 
 mod faults;
-mod processes;
+pub(crate) mod processes;
 
 use std::net::SocketAddr;
 use std::rc::Rc;

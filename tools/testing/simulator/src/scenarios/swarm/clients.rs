@@ -1,0 +1,463 @@
+//! The clients of the active site. Each tells the ledger what it was told.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_batch::BatchBuilder;
+use flowstone_client::{Committed, Error, Network, check};
+use flowstone_mirror::join_all;
+use flowstone_runtime::sim::MachineId;
+use flowstone_runtime::{now, random_u64, sleep, wall_clock};
+use flowstone_types::{Instant, Offset, ProducerId, Timestamp};
+use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::messages::{
+    AddPartitionsToTxnRequest, DescribeLogDirsRequest, DescribeQuorumRequest, EndTxnRequest,
+    InitProducerIdRequest, MetadataRequest, MetadataResponse, ProduceRequest, TransactionalId,
+};
+use flowstone_wire::symptoms::Symptoms;
+use flowstone_wire::{string, topic_name};
+use futures_lite::future::zip;
+
+use super::commands::BULK;
+use super::ledger::{Acks, Receipt, Service};
+use super::run::{Client, Run, TICK};
+use crate::client::{one_record, produce_request};
+use crate::network::Simulated;
+use crate::workload::pause;
+
+/// A group that follows the clients to another site.
+pub const TRAVELLING_GROUP: &str = "billing";
+/// A group of the first site, which a mirror leaves out by default.
+pub const LOCAL_GROUP: &str = "connect-sink";
+/// The pause between two records, at most.
+const PAUSE_MS_MAX: u64 = 400;
+/// The same just after a step has begun, and how long that lasts.
+const HURRY: (u64, Duration) = (20, Duration::from_millis(200));
+/// A producer with `acks=0` asks for the leader this often.
+const METADATA_AGE_MAX: Duration = Duration::from_secs(1);
+/// The keys of each producer in a compacted topic.
+const KEYS: u32 = 6;
+const MONTH_MS: i64 = 30 * 24 * 3_600_000;
+
+/// The kinds of producers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Style {
+    Acks0,
+    Acks1,
+    AcksAll,
+    Idempotent,
+    Transactional,
+}
+
+impl Style {
+    const fn acks(self) -> Acks {
+        match self {
+            Self::Acks0 => Acks::Zero,
+            Self::Acks1 => Acks::One,
+            Self::AcksAll | Self::Idempotent | Self::Transactional => Acks::All,
+        }
+    }
+
+    /// What the producer waits for, if only its partition decides about that.
+    pub fn awaited_acks(self) -> Option<Acks> {
+        (!matches!(self, Self::Acks0 | Self::Transactional)).then(|| self.acks())
+    }
+}
+
+/// What a broker has last reported.
+#[derive(Clone, Copy, Default)]
+pub struct Reports {
+    /// The quorum has a leader, which hears a majority.
+    pub has_quorum: bool,
+    /// It hears all voters, all brokers answer, and all replicas are in sync and take records.
+    pub is_healthy: bool,
+}
+
+#[derive(Default)]
+pub struct Clients {
+    /// Whether the producers and the groups rest.
+    pub is_quiet: Cell<bool>,
+    pub reports: Cell<Reports>,
+    is_held: Cell<bool>,
+    /// Clients start anew when it changes.
+    generation: Cell<u32>,
+    /// The clients that wait for a response.
+    busy: Cell<u32>,
+    hurried_at: Cell<Option<Instant>>,
+}
+
+impl Clients {
+    /// Makes the producers quick for a moment, so that a step meets records on their way.
+    pub fn hurry(&self) {
+        self.hurried_at.set(Some(now()));
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.is_held.get()
+    }
+
+    /// Stops all clients after their current requests.
+    pub async fn hold(&self) {
+        self.is_held.set(true);
+        while self.busy.get() > 0 {
+            sleep(TICK).await;
+        }
+    }
+
+    /// Starts them again, with new connections and producer ids.
+    pub fn release(&self) {
+        self.generation.update(|it| it + 1);
+        self.reports.take();
+        self.is_held.set(false);
+    }
+
+    /// Does one piece of work, unless clients are held.
+    async fn turn(&self, work: impl Future<Output = ()>) {
+        if !self.is_held() {
+            self.busy.update(|it| it + 1);
+            Box::pin(work).await;
+            self.busy.update(|it| it - 1);
+        }
+    }
+
+    async fn pause(&self) {
+        let until = now().after(Duration::from_millis(random_u64() % PAUSE_MS_MAX));
+        loop {
+            pause(HURRY.0).await;
+            if now() >= until || self.hurried_at.get().is_some_and(|at| now().since(at) < HURRY.1) {
+                return;
+            }
+            sleep(Duration::from_millis(30)).await;
+        }
+    }
+}
+
+pub fn start_producers(run: &Rc<Run>, name: &'static str, style: Style) {
+    for &topic in &run.topics {
+        let own = Rc::clone(run);
+        run.control.spawn_on(run.desk, async move {
+            let clients = &own.clients;
+            loop {
+                let generation = clients.generation.get();
+                let mut producer = Producer::new(&own, topic, name, style);
+                while generation == clients.generation.get() {
+                    if !clients.is_quiet.get() {
+                        clients.turn(async { _ = producer.write().await }).await;
+                    }
+                    clients.pause().await;
+                }
+            }
+        });
+    }
+}
+
+/// Writes one record at a time. Only with idempotence does it send a record twice.
+pub struct Producer<'a> {
+    run: &'a Run,
+    topic: &'static str,
+    name: &'static str,
+    style: Style,
+    client: Client,
+    /// The leader, and when a broker named it.
+    leader: Option<(i32, Instant)>,
+    /// The producer id, its epoch, and the next sequence number.
+    identity: Option<(i64, i16, i32)>,
+    unanswered: Option<(usize, Bytes)>,
+}
+
+impl<'a> Producer<'a> {
+    pub fn new(run: &'a Run, topic: &'static str, name: &'static str, style: Style) -> Self {
+        let client = run.client();
+        Self { run, topic, name, style, client, leader: None, identity: None, unanswered: None }
+    }
+
+    /// One attempt.
+    pub async fn write(&mut self) -> Result<(), Error> {
+        let result = self.attempt().await;
+        if let Err(error) = &result {
+            self.run.control.note(format_args!("{} to {}: {error}", self.name, self.topic));
+            self.leader = None;
+            if self.style == Style::Acks0 {
+                self.client = self.run.client();
+            }
+            if self.style != Style::Idempotent || !error.may_pass() {
+                (self.identity, self.unanswered) = (None, None);
+            }
+        }
+        result
+    }
+
+    async fn attempt(&mut self) -> Result<(), Error> {
+        let (run, topic, acks) = (self.run, self.topic, self.style.acks());
+        let broker = self.find_leader().await?;
+        let transaction =
+            (self.style == Style::Transactional).then(|| TransactionalId(string(topic)));
+        let coordinator = match self.style {
+            Style::Transactional => self.client.transaction_coordinator(topic).await?,
+            _ => broker,
+        };
+        if self.identity.is_none() && matches!(self.style, Style::Idempotent | Style::Transactional)
+        {
+            let request = InitProducerIdRequest::default()
+                .with_transactional_id(transaction.clone())
+                .with_transaction_timeout_ms(3_000);
+            let it = self.client.call_in(coordinator, 1, &request).await?;
+            check(|| "producer id".to_owned(), it.error_code, None)?;
+            self.identity = Some((it.producer_id.0, it.producer_epoch, 0));
+        }
+        let (producer, epoch, _) = self.identity.unwrap_or_default();
+        if let Some(id) = transaction.clone() {
+            let added = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
+            let request = AddPartitionsToTxnRequest::default()
+                .with_v3_and_below_transactional_id(id)
+                .with_v3_and_below_producer_id(producer.into())
+                .with_v3_and_below_producer_epoch(epoch)
+                .with_v3_and_below_topics(vec![added.with_partitions(vec![0])]);
+            let it = self.client.call_in(coordinator, 3, &request).await?;
+            let code =
+                it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
+            check(|| "transaction".to_owned(), code, None)?;
+        }
+        let (id, batch) = self.unanswered.clone().unwrap_or_else(|| self.next_batch());
+        self.unanswered = Some((id, batch.clone()));
+        let request = produce_request(topic, 0, batch)
+            .with_transactional_id(transaction.clone())
+            .with_timeout_ms(30_000)
+            .with_acks([0, 1, -1][acks as usize]);
+        let offset = if acks == Acks::Zero {
+            self.send_without_acks(broker, &request).await?;
+            None
+        } else {
+            let it = self.client.call_in(broker, 9, &request).await?;
+            let it = &it.responses[0].partition_responses[0];
+            check(|| "produce".to_owned(), it.error_code, None)?;
+            Some(it.base_offset)
+        };
+        self.unanswered = None;
+        self.identity = self.identity.map(|(id, epoch, sequence)| (id, epoch, sequence + 1));
+        if let Some(transaction) = transaction {
+            let commits = !random_u64().is_multiple_of(3);
+            if !commits {
+                run.ledger.borrow_mut().aborted(id);
+            }
+            let request = EndTxnRequest::default()
+                .with_transactional_id(transaction)
+                .with_producer_id(producer.into())
+                .with_producer_epoch(epoch)
+                .with_committed(commits);
+            let it = self.client.call_in(coordinator, 3, &request).await?;
+            check(|| "end of a transaction".to_owned(), it.error_code, None)?;
+            if !commits {
+                return Ok(());
+            }
+        }
+        run.ledger.borrow_mut().acknowledged(id, Receipt { at: now(), acks, broker, offset });
+        // A broker that has been replaced does not serve the partition, whatever it answers.
+        if run.site().leader(topic) != Some(broker) {
+            self.leader = None;
+        } else if offset.is_some() {
+            run.ledger.borrow_mut().served(Service::Write(topic, self.name));
+            run.kafka.borrow_mut().led_by(topic, broker);
+        }
+        Ok(())
+    }
+
+    /// As real clients do, it asks for metadata on the connection that it has, and does not wait with the next record.
+    async fn send_without_acks(
+        &mut self,
+        broker: i32,
+        request: &ProduceRequest,
+    ) -> Result<(), Error> {
+        let connection = self.client.node(broker).await?;
+        if self.leader.is_some_and(|(_, at)| now().since(at) < METADATA_AGE_MAX) {
+            return connection.send(9, request).await;
+        }
+        let question = metadata(&[self.topic]);
+        let (told, sent) = zip(connection.call_in(9, &question), connection.send(9, request)).await;
+        self.leader = (leader_of(&told?) == broker).then(|| (broker, now()));
+        sent
+    }
+
+    async fn find_leader(&mut self) -> Result<i32, Error> {
+        if let Some((leader, _)) = self.leader {
+            return Ok(leader);
+        }
+        let response =
+            self.client.call_in(self.run.any_broker(), 9, &metadata(&[self.topic])).await?;
+        let leader = leader_of(&response);
+        if leader < 0 {
+            return Err(Error::Unreachable { address: "the leader".into(), cause: "none".into() });
+        }
+        if !self.client.brokers.contains_key(&leader) {
+            self.client = self.run.client();
+        }
+        self.leader = Some((leader, now()));
+        Ok(leader)
+    }
+
+    /// The record's header has its id in the ledger.
+    fn next_batch(&self) -> (usize, Bytes) {
+        let key = (self.topic == "compacted")
+            .then(|| self.style as u32 * KEYS + random_u64() as u32 % KEYS);
+        let is_tombstone = key.is_some() && random_u64().is_multiple_of(3);
+        let id = self.run.ledger.borrow_mut().sending(self.topic, key, is_tombstone);
+        let mut batch = BatchBuilder::new(Offset::ZERO);
+        if let Some((producer, epoch, sequence)) = self.identity {
+            batch = batch.producer(ProducerId(producer), epoch, sequence);
+        }
+        if self.style == Style::Transactional {
+            batch = batch.transactional();
+        }
+        let age = if self.run.has("old-records") && key.is_none() { MONTH_MS } else { 0 };
+        let (key, value) = (key.map(u32::to_be_bytes), [id as u8; 100]);
+        batch.push(
+            Timestamp(wall_clock().0 - age),
+            key.as_ref().map(|it| &it[..]),
+            (!is_tombstone).then_some(&value[..]),
+            &[("id", Some(&id.to_be_bytes()[..]))],
+        );
+        (id, batch.build())
+    }
+}
+
+/// Asks for these topics, and creates none.
+pub fn metadata(topics: &[&str]) -> MetadataRequest {
+    let topics =
+        topics.iter().map(|it| MetadataRequestTopic::default().with_name(Some(topic_name(it))));
+    MetadataRequest::default()
+        .with_topics(Some(topics.collect()))
+        .with_allow_auto_topic_creation(false)
+}
+
+fn leader_of(response: &MetadataResponse) -> i32 {
+    response.topics[0].partitions.first().map_or(-1, |it| it.leader_id.0)
+}
+
+/// The groups that use the active site.
+pub fn groups(run: &Run) -> &'static [&'static str] {
+    &[TRAVELLING_GROUP, LOCAL_GROUP][..if run.active.get() == 0 { 2 } else { 1 }]
+}
+
+/// Each group commits the offset of the newest record in each topic.
+pub async fn commit_offsets(run: &Run) {
+    loop {
+        pause(1_000).await;
+        if run.clients.is_quiet.get() {
+            continue;
+        }
+        let commit = async {
+            let mut client = run.client();
+            for (&topic, &group) in
+                run.topics.iter().flat_map(|it| groups(run).iter().map(move |group| (it, group)))
+            {
+                let Some(offset) = run.ledger.borrow().last_offset(topic) else { continue };
+                let Ok(broker) = client.coordinator(group).await else { return };
+                let offsets =
+                    [((topic.to_owned(), 0), Committed { offset, metadata: String::new() })];
+                let result = client.commit_offsets(broker, group, &offsets.into()).await;
+                let receipt = Receipt { at: now(), acks: Acks::All, broker, offset: Some(offset) };
+                run.ledger.borrow_mut().committed(
+                    (topic, group),
+                    offset,
+                    result.ok().map(|()| receipt),
+                );
+            }
+        };
+        run.clients.turn(commit).await;
+    }
+}
+
+/// Asks what monitoring tools ask, and changes a config to see whether the quorum works.
+pub async fn monitor(run: &Run) {
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let check = async {
+            let mut client = run.client();
+            run.clients.reports.set(reports(run, &mut client).await.unwrap_or_default());
+            let limit = (1_000_000 + random_u64() % 1_000_000).to_string();
+            let configs = [("max.message.bytes".to_owned(), limit)].into();
+            if client.alter_topic_configs(run.topics[0], &configs, &[]).await.is_ok() {
+                run.ledger.borrow_mut().served(Service::Change);
+            }
+        };
+        run.clients.turn(check).await;
+    }
+}
+
+/// The brokers' answers on which `flowstone cluster health` and `can-stop` rest. The commands themselves block, so they cannot run here.
+async fn reports(run: &Run, client: &mut Client) -> Option<Reports> {
+    /// A voter that runs is heard twice a second.
+    const SILENCE_MS_MAX: i64 = 2_000;
+    let topic = TopicData::default().with_topic_name(topic_name("__cluster_metadata"));
+    let topics = vec![topic.with_partitions(vec![PartitionData::default()])];
+    let quorum =
+        client.call_any(|_| DescribeQuorumRequest::default().with_topics(topics)).await.ok()?;
+    let asked_at = wall_clock().0;
+    let quorum = quorum.topics.first()?.partitions.first().filter(|it| it.error_code == 0)?;
+    let mut stuck = Vec::new();
+    let mut has_broken_replica = false;
+    for broker in run.site().brokers().map(|it| it.id) {
+        let request =
+            Symptoms::ask(DescribeLogDirsRequest::default().with_topics(Some(Vec::new())));
+        let symptoms = client.call(broker, |_| request).await.ok().and_then(|it| Symptoms::of(&it));
+        has_broken_replica |= symptoms.as_ref().is_some_and(|it| !it.broken.is_empty());
+        stuck.extend(symptoms.is_none_or(|it| !it.metadata_problem.is_empty()).then_some(broker));
+    }
+    let heard = quorum.current_voters.iter().filter(|it| {
+        let is_leader = it.replica_id == quorum.leader_id;
+        let at = if is_leader { it.last_caught_up_timestamp } else { it.last_fetch_timestamp };
+        asked_at - at < SILENCE_MS_MAX && !stuck.contains(&it.replica_id.0)
+    });
+    let (heard, voters) = (heard.count(), quorum.current_voters.len());
+    let told = client.call_any(|_| metadata(&run.topics)).await.ok()?;
+    let mut partitions = told.topics.iter().map(|it| it.partitions.first());
+    let is_whole = partitions.all(|it| {
+        it.is_some_and(|it| {
+            it.error_code == 0
+                && it.offline_replicas.is_empty()
+                && it.isr_nodes.len() == it.replica_nodes.len()
+        })
+    });
+    let has_brokers = told.brokers.len() == run.site().brokers().count();
+    Some(Reports {
+        has_quorum: 2 * heard > voters,
+        is_healthy: heard == voters
+            && is_whole
+            && has_brokers
+            && stuck.is_empty()
+            && !has_broken_replica,
+    })
+}
+
+/// Sends many small records and some large ones to each leader of [`BULK`], all at once. The ledger does not hear of them.
+pub fn flood(run: &Run, machine: MachineId) {
+    /// The connections to each broker, the requests on each, and the bytes of a request.
+    const LOADS: [(usize, usize, usize); 2] = [(2, 250, 10), (8, 1, 140_000)];
+    let image = run.site().image();
+    let Some(topic) = image.topics.named(BULK) else { return };
+    for broker in run.site().brokers() {
+        let led = topic.partitions().filter(|(_, it)| it.leader.0 == broker.id);
+        let led: Rc<[i32]> = led.map(|(index, _)| index).collect();
+        for (connections, requests, bytes) in LOADS.into_iter().filter(|_| !led.is_empty()) {
+            for _ in 0..connections {
+                let (address, led) = (broker.address(&run.control).to_string(), Rc::clone(&led));
+                run.control.spawn_on(machine, async move {
+                    sleep(Duration::from_micros(bytes as u64)).await;
+                    let timeout = Duration::from_secs(30);
+                    let Ok(connection) = Simulated.connect(&address, timeout).await else { return };
+                    let batch = one_record(&vec![0; bytes]);
+                    let requests = led.iter().cycle().take(requests).map(|index| {
+                        let request = produce_request(BULK, *index, batch.clone());
+                        let connection = &connection;
+                        async move { connection.call_in(9, &request.with_timeout_ms(30_000)).await }
+                    });
+                    join_all(requests, usize::MAX).await;
+                });
+            }
+        }
+    }
+}

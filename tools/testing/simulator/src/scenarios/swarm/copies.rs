@@ -1,0 +1,226 @@
+//! A second copy of the topics: the mirror with its failovers and returns, and the backup with its restores.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_backup::{restore, run as backup};
+use flowstone_client::Error;
+use flowstone_mirror::{Flow, join_all};
+use flowstone_runtime::sim::{MachineId, World};
+use flowstone_runtime::{deadline, now, random_u64, sleep};
+use flowstone_types::Instant;
+
+use super::audit::{audit, records};
+use super::clients::{LOCAL_GROUP, TRAVELLING_GROUP, metadata};
+use super::disasters::halt;
+use super::guests;
+use super::history::Step;
+use super::ledger::Excuse;
+use super::report::{Irreversible, reached};
+use super::run::{Run, TICK};
+use crate::network::Simulated;
+use crate::scenarios::transactions::backup::processes::{Bucket, Command, Process};
+use crate::scenarios::transactions::failover::{flows, give_back, promote};
+use crate::scenarios::transactions::mirrored;
+
+/// How long a planned promotion waits for the copy.
+const PROMOTION_WAIT: Duration = Duration::from_secs(30);
+
+pub struct Copies {
+    /// The machine of the mirror or of the backup.
+    machine: MachineId,
+    /// Whether the other site has not returned since the last promotion.
+    is_split: Cell<bool>,
+    archive: Bucket,
+    /// The backup has all that was acknowledged with `acks=all` before this time.
+    backed_up_at: Cell<Instant>,
+    restores: Cell<u32>,
+}
+
+impl Copies {
+    pub fn new(world: &World) -> Self {
+        let (is_split, archive, restores) = Default::default();
+        let (machine, backed_up_at) = (world.machine("copies"), Cell::new(Instant(0)));
+        Self { machine, is_split, archive, backed_up_at, restores }
+    }
+
+    pub fn start_mirror(&self, run: &Run) {
+        let flows = Cell::new(Some(both_flows(run)));
+        run.control.crash(self.machine);
+        run.control.boot(self.machine, 1, move |_| {
+            let flows = flows.take().expect("it has one shard");
+            async move { panic!("{:?}", join_all(flows.iter().map(Flow::run), 2).await) }
+        });
+    }
+
+    pub fn stop_mirror(&self, run: &Run) {
+        run.control.crash(self.machine);
+    }
+}
+
+/// The flow from each site.
+fn both_flows(run: &Run) -> [Flow<Simulated>; 2] {
+    let host = Rc::new(mirrored::Process(run.control.clone()));
+    let keys = [("topics", &*run.topics.join(",")), ("sync.topic.acls.interval.seconds", "1")];
+    let configs = flows(&run.sites[0].addresses(), &run.sites[1].addresses(), &keys);
+    configs.map(|config| Flow::new(config, Simulated, Simulated, host.clone()))
+}
+
+pub async fn start_mirror(run: &Run) {
+    run.copies.start_mirror(run);
+    until_copied(run).await;
+}
+
+/// A planned promotion of the other site. If it fails, the clients stay.
+pub async fn fail_over(run: &Run, _: Step) -> Option<()> {
+    reunite(run).await;
+    run.clients.hold().await;
+    run.until_calm().await;
+    let flow = &both_flows(run)[run.active.get()];
+    let result = Box::pin(promote(&run.control, flow, Some(PROMOTION_WAIT))).await;
+    run.tell(format_args!("promote the other site: {result:?}"));
+    if result.is_ok() {
+        switch(run).await;
+    }
+    audit(run).await;
+    result.ok()
+}
+
+/// The active site is lost with the records that are not mirrored, and the other site is promoted by force.
+pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
+    reunite(run).await;
+    run.tell("lose the site, and promote the other one by force");
+    halt(run).await;
+    let flow = &both_flows(run)[run.active.get()];
+    repeat(run, "a forced promotion", async || promote(&run.control, flow, None).await).await;
+    switch(run).await;
+    let name = "a forced promotion";
+    for &topic in &run.topics {
+        // The markers of aborted transactions and of the promotion have the last offsets.
+        let last = records(run, topic).await.last().map_or(0, |it| it.0);
+        run.excuse(Excuse { offsets: last + 1..i64::MAX, ..Excuse::of(topic, name) });
+    }
+    run.excuse(Excuse { group: Some(TRAVELLING_GROUP), ..Excuse::all(name) });
+    run.ledger.borrow_mut().excuse_revival(None, name);
+    audit(run).await;
+    Some(())
+}
+
+/// The same, and the lost site is built again with empty disks.
+pub async fn rebuild_site(run: &Run, step: Step) -> Option<()> {
+    lose_site(run, step).await?;
+    run.tell("build the lost site again");
+    let lost = &run.sites[1 - run.active.get()];
+    for member in &lost.members {
+        member.replace_disk(&run.control).await;
+    }
+    lost.forget_metadata();
+    if run.active.get() == 1 {
+        run.excuse(Excuse { group: Some(LOCAL_GROUP), ..Excuse::all("the loss of all disks") });
+    }
+    Some(())
+}
+
+/// At the end, the clients use the first site.
+pub async fn come_home(run: &Run) {
+    if run.active.get() == 1 {
+        let step = run.history.steps[0];
+        let is_home = fail_over(run, step).await.is_some();
+        assert!(is_home, "Live: the first site cannot take its topics back");
+    }
+}
+
+async fn switch(run: &Run) {
+    reached(Irreversible::Promotion);
+    run.active.update(|it| 1 - it);
+    run.copies.is_split.set(true);
+    run.site().take_changes();
+    run.site().start();
+    run.disturbed_at.set(now());
+    run.until_calm().await;
+    run.kafka.take();
+}
+
+/// Starts the other site, and makes it the copy of the active one: `flowstone mirror return`.
+async fn reunite(run: &Run) {
+    if !run.copies.is_split.get() {
+        return;
+    }
+    run.until_calm().await;
+    run.tell("return: the other site becomes the copy");
+    let (other, began) = (&run.sites[1 - run.active.get()], now());
+    run.copies.stop_mirror(run);
+    other.start();
+    sleep(Duration::from_secs(1)).await;
+    while let Err(why) = other.check_settled(&[]) {
+        other.start();
+        run.wait_again(began, why).await;
+    }
+    if run.has("early-clients") {
+        let request = metadata(&run.topics).with_allow_auto_topic_creation(true);
+        _ = mirrored::client(&other.addresses()).call_any(|_| request).await;
+    }
+    run.copies.start_mirror(run);
+    let flow = &both_flows(run)[run.active.get()];
+    repeat(run, "a return", async || give_back(flow).await).await;
+    reached(Irreversible::Return);
+    run.copies.is_split.set(false);
+    until_copied(run).await;
+}
+
+/// Waits until the other site has what the active one has now.
+async fn until_copied(run: &Run) {
+    let other = run.sites[1 - run.active.get()].addresses();
+    for topic in &run.topics {
+        let end = run.insist("ListOffsets", async |it| it.offsets(topic, &[0], -1).await).await[&0];
+        run.insist("the mirror", async |_| {
+            let copied = mirrored::client(&other).offsets(topic, &[0], -1).await?[&0];
+            let lag = || Error::Invalid(format!("{topic} has {copied} of {end} records"));
+            (copied >= end).then_some(()).ok_or_else(lag)
+        })
+        .await;
+    }
+}
+
+/// Interrupts a command at a random moment, and then repeats it until it succeeds.
+async fn repeat(run: &Run, what: &str, command: impl AsyncFn() -> Result<(), Error>) {
+    let limit = Duration::from_millis(random_u64() % (50 << (random_u64() % 6)));
+    if deadline(now().after(limit), Box::pin(command())).await != Some(Ok(())) {
+        sleep(TICK).await;
+        run.insist(what, async |_| command().await).await;
+    }
+}
+
+/// `flowstone backup run --once`.
+pub async fn back_up(run: &Run) {
+    run.until_calm().await;
+    run.copies.backed_up_at.set(now().before(Duration::from_secs(1)));
+    let options = backup::Options { once: true, ..backup::Options::default() };
+    run.insist("a backup", async |_| perform(run, Command::Run(options.clone())).await).await;
+}
+
+/// `flowstone backup restore --as`, into the cluster of the original.
+pub async fn restore_copy(run: &Run, step: Step) -> Option<()> {
+    run.copies.restores.update(|it| it + 1);
+    let (topic, name) = (step.topic, format!("restored-{}", run.copies.restores.get()));
+    run.tell(format_args!("restore {topic} as {name}"));
+    let (topics, new_name) = (vec![topic.to_owned()], Some(name.clone()));
+    let options =
+        restore::Options { topics, new_name, no_groups: true, ..restore::Options::default() };
+    run.until_calm().await;
+    perform(run, Command::Restore(options)).await.map_err(|it| run.tell(it)).ok()?;
+    let records = records(run, &name).await;
+    run.judge(|ledger| ledger.judge_kept(topic, &records, run.copies.backed_up_at.get()));
+    guests::judge(run, topic, &name).await;
+    Some(())
+}
+
+async fn perform(run: &Run, command: Command) -> Result<(), Error> {
+    let Copies { machine, archive, .. } = &run.copies;
+    let (control, cluster) = (run.control.clone(), run.site().addresses().into());
+    let process = Process { control, machine: *machine, cluster, bucket: archive.clone(), command };
+    let result = process.boot().await.expect("nothing kills it");
+    run.control.ended(*machine).await;
+    result.map_err(|error| Error::Invalid(error.to_string()))
+}

@@ -1,0 +1,242 @@
+//! Disks that are lost or go back in time, and the repairs that the manual has for that.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use flowstone_metadata::format::METADATA_LOG_DIR;
+use flowstone_repair::{Backup, Outcome, REPAIR_PENDING_KEY};
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{fs, now, random_u64, sleep};
+use flowstone_types::{Instant, NodeId};
+use flowstone_wire::messages::IncrementalAlterConfigsRequest;
+use flowstone_wire::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use flowstone_wire::string;
+
+use super::commands::local_start;
+use super::history::Step;
+use super::ledger::{Acks, Excuse};
+use super::report::{Irreversible, reached};
+use super::run::Run;
+use crate::scenarios::cluster::repair::{back_up, inspect, install, plan_with_answers};
+use crate::scenarios::cluster::{DATA, Member};
+use crate::workload::pause;
+
+/// How long nodes get to elect a controller, and to notice that they cannot run.
+const START: Duration = Duration::from_secs(6);
+
+/// Kills the clients and all nodes of the active site, and ends its faults.
+pub async fn halt(run: &Run) {
+    let site = run.site();
+    site.is_supervised.set(false);
+    run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("acks=1 to a broker that fails") });
+    for member in &site.members {
+        run.control.crash(member.machine);
+    }
+    run.faults.end(run, |_| true);
+    run.clients.hold().await;
+}
+
+/// Starts the nodes of the active site, in any order and not at once, and then its clients.
+async fn resume(run: &Run) {
+    let site = run.site();
+    let mut stopped: Vec<_> = site.members.iter().filter(|it| !site.runs(it.id)).collect();
+    stopped.sort_by_cached_key(|it| (!it.is_controller(), random_u64()));
+    for member in stopped {
+        site.boot(member);
+        pause(600).await;
+    }
+    site.start();
+    run.disturbed_at.set(now());
+    run.until_calm().await;
+    run.kafka.take();
+    run.clients.release();
+}
+
+/// One broker gets an empty disk, while the others are in sync.
+pub async fn wipe_broker(run: &Run, step: Step) -> Option<()> {
+    let member =
+        stop_calmly(run, step, |it| it.is_broker() && run.site().members.len() > 1).await?;
+    member.replace_disk(&run.control).await;
+    resume(run).await;
+    Some(())
+}
+
+/// A partition's directory is removed from a stopped broker.
+pub async fn remove_directory(run: &Run, step: Step) -> Option<()> {
+    let (topic, is_alone) = (step.topic, run.site().members.len() == 1);
+    // Without another copy, nothing is left to judge.
+    if is_alone && (topic != "tiered" || run.has("transactions")) {
+        return None;
+    }
+    run.until_calm().await;
+    let offsets = local_start(run, topic).await..i64::MAX;
+    let member = stop_calmly(run, step, Member::is_broker).await?;
+    if is_alone {
+        run.excuse(Excuse { offsets, ..Excuse::of(topic, "the loss of the only disk") });
+    }
+    remove(run, member, Path::new(DATA).join(format!("{topic}-0"))).await;
+    resume(run).await;
+    Some(())
+}
+
+/// The disks of the stopped nodes are copied, and are put back after the step's length.
+pub async fn restore_disks(run: &Run, step: Step) -> Option<()> {
+    halt(run).await;
+    restore_snapshots(run, step).await
+}
+
+/// The same with snapshots that all disks take at one moment. The tiered store stays as it is.
+pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
+    let (site, times) = (run.site(), now().before(Duration::from_secs(1))..Instant::NEVER);
+    run.tell("copy all disks");
+    let copies: Vec<_> = site.members.iter().map(|it| run.control.image(it.machine)).collect();
+    run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("an older copy of the disks") });
+    if !site.is_supervised.get() {
+        resume(run).await;
+    }
+    sleep(step.length.min(START)).await;
+    run.tell("restore all disks");
+    halt(run).await;
+    run.excuse(Excuse { times, ..Excuse::all("an older copy of the disks") });
+    for (member, copy) in site.members.iter().zip(&copies) {
+        run.control.insert_disk(member.machine, copy);
+        run.control.set_disk_faults(member.machine, DiskFaults::default());
+        run.control.set_capacity(member.machine, None);
+    }
+    site.forget_metadata();
+    resume(run).await;
+    Some(())
+}
+
+/// The voters lose the metadata, but for the active controller of combined nodes. `flowstone metadata recover` follows.
+pub async fn lose_quorum(run: &Run, _: Step) -> Option<()> {
+    let site = run.site();
+    let survivor = site.controller().filter(|_| site.members.len() > 1)?;
+    // Some broker must have the last changes.
+    sleep(Duration::from_millis(300)).await;
+    site.brokers().find(|it| run.faults.spare(it.id) && site.image().is_active(NodeId(it.id)))?;
+    run.tell("lose the quorum, and recover it");
+    halt(run).await;
+    for voter in site.voters().filter(|it| !it.is_broker() || it.id != survivor) {
+        remove(run, voter, Path::new(DATA).join(METADATA_LOG_DIR)).await;
+    }
+    repair(run, None).await;
+    Some(())
+}
+
+/// Two voters start with empty disks while the third is down. The operator repairs the cluster if a node refuses to run.
+pub async fn wipe_voters(run: &Run, _: Step) -> Option<()> {
+    let site = run.site();
+    let wiped: Vec<_> = site.voters().skip(1).collect();
+    wiped.first()?;
+    run.until_calm().await;
+    run.tell("start two voters with empty disks, and then the other nodes");
+    halt(run).await;
+    for voter in &wiped {
+        voter.replace_disk(&run.control).await;
+    }
+    // The empty quorum has some elections.
+    for _ in 0..=random_u64() % 8 {
+        for voter in &wiped {
+            run.control.crash(voter.machine);
+            site.boot(voter);
+        }
+        sleep(START / 2).await;
+    }
+    // systemd starts a node again that has ended.
+    for _ in 0..2 {
+        site.members.iter().filter(|it| !site.runs(it.id)).for_each(|it| site.boot(it));
+        sleep(START).await;
+    }
+    if site.members.iter().all(|it| site.runs(it.id)) {
+        site.forget_metadata();
+        resume(run).await;
+        return Some(());
+    }
+    run.tell("a node has ended: recover the quorum");
+    halt(run).await;
+    for voter in &wiped {
+        remove(run, voter, Path::new(DATA).join(METADATA_LOG_DIR)).await;
+    }
+    repair(run, None).await;
+    Some(())
+}
+
+/// Only the tiered store and a backup of the metadata are left. `flowstone metadata restore` follows.
+pub async fn lose_all_disks(run: &Run, _: Step) -> Option<()> {
+    let site = run.site();
+    run.until_calm().await;
+    let backup = back_up(&run.control, &site.voters().cloned().collect::<Vec<_>>()).await;
+    let offsets = local_start(run, "tiered").await..i64::MAX;
+    run.tell(format_args!("lose all disks, with the offsets from {}", offsets.start));
+    halt(run).await;
+    let excuse = Excuse::all("the loss of all disks");
+    for &topic in &run.topics {
+        let offsets = if topic == "tiered" { offsets.clone() } else { excuse.offsets.clone() };
+        run.excuse(Excuse { topic: Some(topic), offsets, ..excuse.clone() });
+    }
+    for group in super::clients::groups(run) {
+        run.excuse(Excuse { group: Some(group), ..excuse.clone() });
+    }
+    for member in &site.members {
+        member.replace_disk(&run.control).await;
+    }
+    repair(run, Some(&backup)).await;
+    Some(())
+}
+
+/// Inspects all nodes, installs the plan on the voters, starts the cluster, and confirms the repair.
+async fn repair(run: &Run, backup: Option<&Backup>) {
+    let (site, mut states) = (run.site(), Vec::new());
+    for member in &site.members {
+        states.push(inspect(&run.control, member).await);
+    }
+    let plan = plan_with_answers(backup, &states, &[], &site.image());
+    let plan = plan.unwrap_or_else(|error| panic!("Live: a repair has no plan: {error}"));
+    for voter in site.voters() {
+        install(&run.control, voter, &states, &plan).await;
+    }
+    reached(Irreversible::MetadataRepair);
+    for change in &plan.partitions {
+        assert!(change.outcome != Outcome::Undecided, "Live: a repair cannot decide: {change:?}");
+    }
+    site.forget_metadata();
+    resume(run).await;
+    let (broker, delete) = (4, 1);
+    let config = AlterableConfig::default().with_name(string(REPAIR_PENDING_KEY));
+    let configs = vec![config.with_config_operation(delete).with_value(None)];
+    let resource = AlterConfigsResource::default().with_resource_type(broker).with_configs(configs);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    run.insist("the confirmation of a repair", async |client| {
+        let code = client.call_any(|_| request.clone()).await?.responses[0].error_code;
+        flowstone_client::check(|| "configs".to_owned(), code, None)
+    })
+    .await;
+}
+
+/// Waits for a calm cluster, and kills the step's node if it `fits`.
+async fn stop_calmly(run: &Run, step: Step, fits: impl Fn(&Member) -> bool) -> Option<&Member> {
+    run.until_calm().await;
+    let member = run.site().find(step.target, step.topic).filter(|it| fits(it))?;
+    run.tell(format_args!("{} of node {}", step.row.name, member.id));
+    run.site().is_supervised.set(false);
+    let excuse = Excuse::all("acks=1 to a broker that fails");
+    run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::One, ..excuse });
+    run.control.crash(member.machine);
+    run.clients.hold().await;
+    // The controller has replaced the broker by then.
+    sleep(run.history.session() * u32::from(run.site().members.len() > 1)).await;
+    Some(member)
+}
+
+async fn remove(run: &Run, member: &Member, path: PathBuf) {
+    let removal = async move {
+        if fs::exists(&path).await? {
+            fs::remove_dir_all(&path).await?;
+        }
+        fs::sync_dir(Path::new(DATA)).await
+    };
+    member.on_disk(&run.control, removal).await;
+}

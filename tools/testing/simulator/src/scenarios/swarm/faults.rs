@@ -1,0 +1,268 @@
+//! The faults of the active site. Each lasts for the length of its step, so they overlap.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_metadata::format::METADATA_LOG_DIR;
+use flowstone_runtime::sim::{DiskFaults, DiskOperation, MachineId, World};
+use flowstone_runtime::{now, random_u64};
+use flowstone_types::Instant;
+
+use super::clients;
+use super::history::Step;
+use super::ledger::{Acks, Excuse};
+use super::report::{Irreversible, reached};
+use super::run::Run;
+use crate::scenarios::cluster::stalls::ROOMS;
+
+/// A part of the `client.id` of those who fetch the metadata log.
+const RAFT_CLIENTS: &str = "raft-client-";
+/// systemd kills a node that takes this long to stop.
+const KILLED_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Harm {
+    Down,
+    Paused,
+    Isolated,
+    /// The node hears nothing of the metadata log. Its heartbeats go on.
+    StaleMetadata,
+    StalledDisk,
+    /// It ends with a restart.
+    BrokenDisk,
+    FullDisk,
+    RoomsCut,
+    FailingStore,
+    StoppedMirror,
+    Flood,
+}
+
+impl Harm {
+    /// Whether the other nodes hear nothing of the node.
+    pub const fn is_silence(self) -> bool {
+        matches!(self, Self::Down | Self::Paused | Self::Isolated)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Fault {
+    pub harm: Harm,
+    pub node: Option<i32>,
+    /// Whether it ends before Apache Kafka reacts.
+    pub is_brief: bool,
+    until: Instant,
+}
+
+/// The faults that last.
+pub struct Faults {
+    all: RefCell<Vec<Fault>>,
+    last_at: Cell<Instant>,
+    cuts: RefCell<BTreeSet<(MachineId, MachineId)>>,
+    store_fails: Rc<Cell<bool>>,
+    flooder: MachineId,
+}
+
+impl Faults {
+    pub fn new(world: &World) -> Self {
+        let (all, cuts, store_fails) = Default::default();
+        Self {
+            all,
+            last_at: Cell::new(Instant(0)),
+            cuts,
+            store_fails,
+            flooder: world.machine("flood"),
+        }
+    }
+
+    pub fn all(&self) -> Vec<Fault> {
+        self.all.borrow().clone()
+    }
+
+    /// The last time at which there was a fault.
+    pub fn last_at(&self) -> Instant {
+        self.last_at.get()
+    }
+
+    /// Whether a node has no fault.
+    pub fn spare(&self, node: i32) -> bool {
+        self.all.borrow().iter().all(|it| it.node != Some(node))
+    }
+
+    pub fn keep_down(&self, node: i32) -> bool {
+        self.all.borrow().iter().any(|it| it.node == Some(node) && it.harm == Harm::Down)
+    }
+
+    /// Lets the store refuse requests while it has a fault.
+    pub fn watch_store(&self, run: &Run) {
+        let fails = Rc::clone(&self.store_fails);
+        run.bucket.on_request(move |request| {
+            if request.method == "DELETE" && !fails.get() {
+                reached(Irreversible::ObjectDeletion);
+            }
+            fails.get().then(|| match random_u64() % 3 {
+                0 => flowstone_bucket::Fault::LoseRequest,
+                _ => flowstone_bucket::Fault::error(503, "SlowDown"),
+            })
+        });
+    }
+
+    /// Ends the faults whose time is over, and keeps up the others.
+    pub fn advance(&self, run: &Run) {
+        let is_stopping = |it: &Fault| {
+            it.harm == Harm::Down
+                && it.node.is_some_and(|id| run.site().runs(id))
+                && now() < it.until.after(KILLED_AFTER)
+        };
+        self.end(run, |it| it.until <= now() && !is_stopping(it));
+    }
+
+    /// Ends the faults that `is_over` selects.
+    pub fn end(&self, run: &Run, is_over: impl Fn(&Fault) -> bool) {
+        let (control, site) = (&run.control, run.site());
+        let (ended, all): (Vec<_>, Vec<_>) = self.all().into_iter().partition(is_over);
+        if ended.is_empty() && all.is_empty() {
+            return;
+        }
+        self.last_at.set(now());
+        self.all.replace(all.clone());
+        for fault in ended {
+            match (fault.harm, fault.node.map(|id| (site.member(id).machine, site.runs(id)))) {
+                (Harm::Down | Harm::BrokenDisk, Some((machine, true))) => control.crash(machine),
+                (Harm::StalledDisk, Some((it, _))) => {
+                    control.set_disk_faults(it, DiskFaults::default());
+                }
+                (Harm::StaleMetadata, Some((machine, _))) => {
+                    site.voters().for_each(|it| control.release(it.machine, machine, RAFT_CLIENTS));
+                }
+                (Harm::FullDisk, Some((machine, _))) => control.set_capacity(machine, None),
+                (Harm::StoppedMirror, _) => run.copies.start_mirror(run),
+                (Harm::Flood, _) => control.crash(self.flooder),
+                _ => {}
+            }
+        }
+        let mut cuts = BTreeSet::new();
+        let mut cut = |one: i32, other: i32| {
+            let [one, other] = [one, other].map(|id| site.member(id).machine);
+            cuts.extend([(one, other), (other, one)].into_iter().filter(|(from, to)| from != to));
+        };
+        for fault in &all {
+            match (fault.harm, fault.node) {
+                (Harm::Isolated, Some(id)) => site.members.iter().for_each(|it| cut(id, it.id)),
+                (Harm::RoomsCut, _) => {
+                    for one in ROOMS[0] {
+                        for other in ROOMS[1] {
+                            cut(one, other);
+                        }
+                    }
+                }
+                // Each operation ends with the fault, as on a frozen file system.
+                (Harm::StalledDisk, Some(id)) => {
+                    let stuck_for = fault.until.since(now());
+                    let faults = DiskFaults { stuck: 1.0, stuck_for, ..DiskFaults::default() };
+                    control.set_disk_faults(site.member(id).machine, faults);
+                }
+                _ => {}
+            }
+        }
+        let before = self.cuts.replace(cuts.clone());
+        before.difference(&cuts).for_each(|(from, to)| control.heal(*from, *to));
+        cuts.difference(&before).for_each(|(from, to)| control.cut(*from, *to));
+        self.store_fails.set(all.iter().any(|it| it.harm == Harm::FailingStore));
+    }
+
+    fn begin(&self, run: &Run, step: Step, harm: Harm, node: Option<i32>) -> Option<()> {
+        if self.all.borrow().iter().any(|it| (it.harm, it.node) == (harm, node)) {
+            return None;
+        }
+        let is_brief = matches!(harm, Harm::Paused | Harm::Isolated | Harm::StalledDisk)
+            && step.length <= run.history.session() / 2;
+        let whom = node.map(|id| format!(" node {id}")).unwrap_or_default();
+        run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
+        self.all.borrow_mut().push(Fault { harm, node, is_brief, until: now().after(step.length) });
+        if node.is_some() && !is_brief {
+            let excuse = Excuse::all("acks=1 to a broker that fails");
+            run.excuse_recent(Excuse { broker: node, acks: Acks::One, ..excuse });
+            for topic in run.topics.iter().filter(|it| run.site().leader(it) == node) {
+                run.kafka.borrow_mut().lose_leader(topic);
+            }
+        }
+        self.advance(run);
+        Some(())
+    }
+}
+
+/// Begins a fault of the step's node, if that runs. Returns its machine.
+fn strike(run: &Run, step: Step, harm: Harm) -> Option<MachineId> {
+    let member = run.site().find(step.target, step.topic).filter(|it| run.site().runs(it.id))?;
+    run.faults.begin(run, step, harm, Some(member.id)).map(|()| member.machine)
+}
+
+pub fn kill(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::Down).map(|machine| run.control.crash(machine))
+}
+
+pub fn cut_power(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::Down).map(|machine| run.control.power_loss(machine))
+}
+
+pub fn stop(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::Down).map(|machine| run.control.terminate(machine))
+}
+
+pub fn pause(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::Paused).map(|machine| run.control.pause(machine, step.length))
+}
+
+/// Clients still reach the node.
+pub fn isolate(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::Isolated).map(drop)
+}
+
+pub fn cut_rooms(run: &Run, step: Step) -> Option<()> {
+    run.faults.begin(run, Step { length: step.length * 2, ..step }, Harm::RoomsCut, None)
+}
+
+pub fn stall_disk(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::StalledDisk).map(drop)
+}
+
+pub fn hang_metadata_log(run: &Run, step: Step) -> Option<()> {
+    strike(run, step, Harm::BrokenDisk).map(|machine| run.control.hang(machine, METADATA_LOG_DIR))
+}
+
+pub fn delay_metadata(run: &Run, step: Step) -> Option<()> {
+    let machine = strike(run, step, Harm::StaleMetadata)?;
+    run.site().voters().for_each(|it| run.control.delay(it.machine, machine, RAFT_CLIENTS));
+    Some(())
+}
+
+pub fn fail_disk(run: &Run, step: Step) -> Option<()> {
+    let machine = strike(run, step, Harm::BrokenDisk)?;
+    run.control.fail_next(machine, DiskOperation::Write, "", 1);
+    Some(())
+}
+
+pub fn fill_disk(run: &Run, step: Step) -> Option<()> {
+    let machine = strike(run, step, Harm::FullDisk)?;
+    run.control.set_capacity(machine, Some(run.control.disk_used(machine)));
+    Some(())
+}
+
+pub fn fail_store(run: &Run, step: Step) -> Option<()> {
+    run.faults.begin(run, step, Harm::FailingStore, None)
+}
+
+pub fn stop_mirror(run: &Run, step: Step) -> Option<()> {
+    run.faults.begin(run, step, Harm::StoppedMirror, None)?;
+    run.copies.stop_mirror(run);
+    Some(())
+}
+
+/// Other producers send more than the brokers' memory holds.
+pub fn flood(run: &Run, step: Step) -> Option<()> {
+    run.faults.begin(run, step, Harm::Flood, None)?;
+    clients::flood(run, run.faults.flooder);
+    Some(())
+}

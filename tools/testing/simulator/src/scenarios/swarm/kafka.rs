@@ -1,0 +1,106 @@
+//! When Apache Kafka would serve a partition. Where that is not certain, the answer is no.
+//!
+//! - Kafka replaces nodes that are silent, if a majority of the voters and a replica of its ISR are left.
+//! - A leader takes `acks=1` whatever happens to the other nodes.
+//! - Kafka does not notice a brief fault: the node stays the leader, or in the ISR.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flowstone_runtime::now;
+use flowstone_types::{Instant, NodeId};
+
+use super::faults::Harm;
+use super::ledger::Acks;
+use super::run::Run;
+
+/// A replica catches up this soon after a brief fault.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(1_500);
+
+#[derive(Default)]
+pub struct Kafka {
+    partitions: BTreeMap<&'static str, Partition>,
+    /// When each node last had a fault that Kafka notices.
+    harmed_at: BTreeMap<i32, Instant>,
+}
+
+#[derive(Default)]
+struct Partition {
+    /// The broker that would still lead.
+    leader: Option<i32>,
+    /// The ISR when the partition last had a leader.
+    isr: BTreeSet<i32>,
+    /// The replicas that were in sync, and had only brief faults since.
+    unnoticed: BTreeSet<i32>,
+    /// Those of them that have had the time to catch up.
+    caught_up: BTreeSet<i32>,
+}
+
+impl Kafka {
+    /// Follows the faults and the metadata.
+    pub fn follow(&mut self, run: &Run) {
+        let (site, faults) = (run.site(), run.faults.all());
+        for node in faults.iter().filter(|it| !it.is_brief).filter_map(|it| it.node) {
+            self.harmed_at.insert(node, now());
+        }
+        // The ISR may name a broker that has restarted, until the controller hears of that.
+        let is_trusted = |node: &i32| {
+            self.harmed_at.get(node).is_none_or(|at| now().since(*at) > run.history.session())
+        };
+        let is_cut = faults.iter().any(|it| it.harm == Harm::RoomsCut);
+        for topic in &run.topics {
+            let (it, Some(told)) =
+                (self.partitions.entry(topic).or_default(), site.partition(topic))
+            else {
+                continue;
+            };
+            if told.leader != NodeId::NONE {
+                it.isr = told.isr.iter().map(|id| id.0).collect();
+            }
+            it.isr.retain(is_trusted);
+            it.unnoticed.extend(&it.isr);
+            it.unnoticed
+                .retain(|id| is_trusted(id) && !is_cut && told.replicas.contains(&NodeId(*id)));
+            if run.moves_leaders.get() {
+                it.unnoticed.clone_from(&it.isr);
+            }
+            if now().since(run.faults.last_at()) > CAUGHT_UP_WITHIN {
+                it.caught_up.clone_from(&it.unnoticed);
+            }
+            it.caught_up.retain(|id| it.unnoticed.contains(id) && run.faults.spare(*id));
+            let may_move = run.moves_leaders.get() || run.has("eager-balance") || is_cut;
+            it.leader = it.leader.filter(|id| is_trusted(id) && !may_move);
+        }
+    }
+
+    /// A broker has acknowledged a record as the leader.
+    pub fn led_by(&mut self, topic: &'static str, broker: i32) {
+        self.partitions.entry(topic).or_default().leader = Some(broker);
+    }
+
+    /// A broker is fenced, or gets a fault that Kafka notices. Kafka might have chosen it as the leader too.
+    pub fn lose_leader(&mut self, topic: &'static str) {
+        self.partitions.entry(topic).or_default().leader = None;
+    }
+
+    /// Whether it would acknowledge a record now, or after a failover.
+    pub fn serves(&self, run: &Run, topic: &str, acks: Acks) -> bool {
+        let (Some(it), faults) = (self.partitions.get(topic), run.faults.all()) else {
+            return false;
+        };
+        if acks < Acks::All && it.leader.is_some_and(|id| run.faults.spare(id)) {
+            return true;
+        }
+        let spared = it.isr.union(&it.caught_up).filter(|id| run.faults.spare(**id)).count();
+        let is_cut = faults.iter().any(|it| it.harm == Harm::RoomsCut);
+        let needs_two = acks == Acks::All && run.site().members.len() > 1 && !run.has("min-isr-1");
+        Self::has_quorum(run) && spared > usize::from(needs_two) && !(is_cut && acks == Acks::All)
+    }
+
+    /// Whether a majority of the voters works, and no node is half dead.
+    pub fn has_quorum(run: &Run) -> bool {
+        let spared = run.site().voters().filter(|it| run.faults.spare(it.id)).count();
+        2 * spared > run.site().voters().count()
+            && run.faults.all().iter().all(|it| it.node.is_none() || it.harm.is_silence())
+    }
+}

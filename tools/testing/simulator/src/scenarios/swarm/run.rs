@@ -1,0 +1,172 @@
+//! What all tasks of a run share.
+
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_bucket::Bucket;
+use flowstone_client::{Broker, Cluster, Error};
+use flowstone_runtime::sim::{Control, MachineId, NetFaults, World};
+use flowstone_runtime::{now, random_u64, sleep};
+use flowstone_types::Instant;
+
+use super::clients::Clients;
+use super::copies::Copies;
+use super::faults::Faults;
+use super::history::History;
+use super::kafka::Kafka;
+use super::ledger::{Excuse, Ledger, Verdict};
+use super::report;
+use super::site::Site;
+use crate::network::Simulated;
+
+/// How often conditions are looked at.
+pub const TICK: Duration = Duration::from_millis(100);
+/// How long a client waits for a response.
+const TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a cluster without faults may take to settle, or to obey a command. A replica whose disk was slow waits a minute.
+const SETTLES_WITHIN: Duration = Duration::from_secs(100);
+/// A calm cluster has replicated what it acknowledged this long ago.
+const REPLICATED_WITHIN: Duration = Duration::from_secs(1);
+
+pub type Client = Cluster<Simulated>;
+
+pub struct Run {
+    pub control: Control,
+    pub history: History,
+    pub topics: Vec<&'static str>,
+    pub sites: Vec<Site>,
+    /// The index of the site that clients use.
+    pub active: Cell<usize>,
+    /// The machine of the clients.
+    pub desk: MachineId,
+    /// The tiered store.
+    pub bucket: Rc<Bucket>,
+    pub ledger: RefCell<Ledger>,
+    pub kafka: RefCell<Kafka>,
+    pub faults: Faults,
+    pub clients: Clients,
+    pub copies: Copies,
+    /// The last time at which the cluster had been settled for a while, without a fault or a command.
+    pub calm_at: Cell<Instant>,
+    /// The last time at which it was not.
+    pub disturbed_at: Cell<Instant>,
+    /// Whether the operator has asked for other leaders since the cluster was calm.
+    pub moves_leaders: Cell<bool>,
+}
+
+impl Run {
+    pub fn new(world: &World, history: History) -> Rc<Self> {
+        let (bucket, server) = (Bucket::new(), world.machine("store"));
+        let store = SocketAddr::new(world.address(server), 9000);
+        world.spawn_on(server, Rc::clone(&bucket).serve(store));
+        if history.has("slow-network") {
+            let latency = (Duration::from_millis(2), Duration::from_millis(10));
+            world.set_net_faults(NetFaults { latency, ..NetFaults::default() });
+        }
+        let sites = 0..=usize::from(history.has("second-site"));
+        Rc::new(Self {
+            control: world.control(),
+            topics: history.topics(),
+            sites: sites.map(|index| Site::new(world, &history, store, index > 0)).collect(),
+            active: Cell::new(0),
+            desk: world.machine("clients"),
+            bucket,
+            ledger: RefCell::default(),
+            kafka: RefCell::default(),
+            faults: Faults::new(world),
+            clients: Clients::default(),
+            copies: Copies::new(world),
+            calm_at: Cell::new(Instant(0)),
+            disturbed_at: Cell::new(Instant(0)),
+            moves_leaders: Cell::new(false),
+            history,
+        })
+    }
+
+    pub fn has(&self, row: &str) -> bool {
+        self.history.has(row)
+    }
+
+    /// The site that clients use.
+    pub fn site(&self) -> &Site {
+        &self.sites[self.active.get()]
+    }
+
+    /// Adds a line to the story that a failure prints.
+    pub fn tell(&self, line: impl Display) {
+        self.control.note(&line);
+        report::tell(format!("{:8.3} s  {line}", now().since(Instant(0)).as_secs_f64()));
+    }
+
+    /// Asks the ledger. A broken rule ends the run.
+    pub fn judge(&self, rule: impl FnOnce(&mut Ledger) -> Verdict) {
+        let verdict = rule(&mut self.ledger.borrow_mut());
+        verdict.unwrap_or_else(|broken| panic!("{broken}"));
+    }
+
+    /// Allows a loss, also of what is acknowledged until the cluster is calm again.
+    pub fn excuse(&self, excuse: Excuse) {
+        self.disturbed_at.set(now());
+        self.ledger.borrow_mut().excuse(excuse);
+    }
+
+    /// The same, but not for what was replicated when the cluster was last calm.
+    pub fn excuse_recent(&self, excuse: Excuse) {
+        let times = self.calm_at.get().before(REPLICATED_WITHIN)..Instant::NEVER;
+        self.excuse(Excuse { times, ..excuse });
+    }
+
+    /// A broker without a fault, if there is one. A real client would try one after the other.
+    pub fn any_broker(&self) -> i32 {
+        let mut ids: Vec<i32> = self.site().brokers().map(|it| it.id).collect();
+        if ids.iter().any(|id| self.faults.spare(*id)) {
+            ids.retain(|id| self.faults.spare(*id));
+        }
+        ids[random_u64() as usize % ids.len()]
+    }
+
+    /// A new client of the active site. It knows all brokers.
+    pub fn client(&self) -> Client {
+        let address = |id| self.site().member(id).address(&self.control).to_string();
+        let mut client = Cluster::new(Simulated, &address(self.any_broker()), TIMEOUT)
+            .expect("it is an address");
+        let broker = |id| (id, Broker { id, address: address(id), rack: None });
+        client.brokers = self.site().brokers().map(|it| broker(it.id)).collect();
+        client
+    }
+
+    /// Repeats a call until it succeeds. Once the faults have ended, it must.
+    pub async fn insist<T>(
+        &self,
+        what: &str,
+        call: impl AsyncFn(&mut Client) -> Result<T, Error>,
+    ) -> T {
+        let began = now();
+        loop {
+            self.disturbed_at.set(now());
+            match Box::pin(call(&mut self.client())).await {
+                Ok(done) => return done,
+                Err(error) => self.wait_again(began, format!("{what} fails: {error}")).await,
+            }
+        }
+    }
+
+    /// Returns once all faults have ended, and the cluster has settled.
+    pub async fn until_calm(&self) {
+        let began = now();
+        while self.calm_at.get() <= began {
+            let why = self.site().check_settled(&self.topics).err();
+            self.wait_again(began, why.unwrap_or_else(|| "leaders keep changing".to_owned())).await;
+        }
+    }
+
+    /// Pauses between two attempts, for longer as time passes.
+    pub async fn wait_again(&self, began: Instant, why: String) {
+        let waited = now().since(began.max(self.faults.last_at()));
+        assert!(waited < SETTLES_WITHIN, "Live: long after the last fault, {why}");
+        sleep(TICK + waited / 8).await;
+    }
+}

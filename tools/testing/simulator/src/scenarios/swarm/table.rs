@@ -1,0 +1,173 @@
+//! The rows from which a seed chooses. A new feature adds rows here.
+
+use std::pin::Pin;
+
+use super::clients::{self, Style};
+use super::history::Step;
+use super::run::Run;
+use super::{commands, copies, disasters, faults, guests};
+
+/// The future of a row.
+pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// Something that a run may have.
+pub struct Row {
+    /// Its name in a history.
+    pub name: &'static str,
+    /// What it is.
+    pub kind: Kind,
+    /// Its chance in percent. For a cluster or a step, its weight among the others.
+    pub chance: u64,
+    /// Earlier rows that a run must have too. With a `!`, the run must lack that row.
+    pub needs: &'static [&'static str],
+}
+
+/// The kinds of rows. A step returns `None` if it found nothing to do.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    /// The number of controllers, and whether they are the brokers too. A run has one cluster.
+    Cluster(i32, bool),
+    /// Lines of `server.properties`.
+    Properties(&'static str),
+    /// Other rows ask for it by its name.
+    Choice,
+    /// A topic with this name, one partition, and these configs. A run has at least one.
+    Topic(&'static [(&'static str, &'static str)]),
+    /// A producer for each topic. A run has at least one.
+    Producer(Style),
+    /// A client that runs from the start.
+    Work(for<'a> fn(&'a Run) -> Task<'a, ()>),
+    /// The operator does it before the first step.
+    Preparation(for<'a> fn(&'a Run) -> Task<'a, ()>),
+    /// A step that begins a fault. The next step does not wait for its end.
+    Fault(fn(&Run, Step) -> Option<()>),
+    /// A step of the operator.
+    Command(for<'a> fn(&'a Run, Step) -> Task<'a, Option<()>>),
+}
+
+macro_rules! work {
+    ($kind:ident, $function:path) => {
+        Kind::$kind(|run| Box::pin($function(run)))
+    };
+}
+
+macro_rules! command {
+    ($function:path) => {
+        Kind::Command(|run, step| Box::pin($function(run, step)))
+    };
+}
+
+const fn row(name: &'static str, chance: u64, needs: &'static [&'static str], kind: Kind) -> Row {
+    Row { name, kind, chance, needs }
+}
+
+const SHORT_TIMEOUTS: &str = "broker.heartbeat.interval.ms=500\nbroker.session.timeout.ms=3000\n\
+    controller.quorum.fetch.timeout.ms=1000\ncontroller.quorum.election.timeout.ms=500\n\
+    replica.lag.time.max.ms=4000\nreplica.socket.timeout.ms=3000\nflowstone.silence.ms=500\n";
+const COMPACTED: [(&str, &str); 4] = [
+    ("cleanup.policy", "compact"),
+    ("min.cleanable.dirty.ratio", "0"),
+    ("max.compaction.lag.ms", "1500"),
+    ("delete.retention.ms", "2000"),
+];
+/// The replicas roll at different offsets.
+const TIERED: [(&str, &str); 5] = [
+    ("remote.storage.enable", "true"),
+    ("remote.log.delete.on.disable", "true"),
+    ("segment.ms", "1200"),
+    ("segment.jitter.ms", "700"),
+    ("local.retention.ms", "1000"),
+];
+const SEVERAL: &[&str] = &["!one-node"];
+
+/// All rows.
+#[rustfmt::skip]
+pub static ROWS: &[Row] = &[
+    row("one-node", 20, &[], Kind::Cluster(1, true)),
+    row("three-nodes", 35, &[], Kind::Cluster(3, true)),
+    row("one-controller", 25, &[], Kind::Cluster(1, false)),
+    row("six-nodes", 8, &[], Kind::Cluster(3, false)),
+    row("two-rooms", 12, &[], Kind::Cluster(3, false)),
+
+    row("short-timeouts", 70, &[], Kind::Properties(SHORT_TIMEOUTS)),
+    row("min-isr-1", 30, SEVERAL, Kind::Properties("min.insync.replicas=1\n")),
+    row("eager-balance", 15, SEVERAL, Kind::Properties("leader.imbalance.check.interval.seconds=2\n")),
+    row("snapshots", 20, &[], Kind::Properties("metadata.log.max.record.bytes.between.snapshots=1000\n")),
+    row("two-shards", 25, &[], Kind::Properties("flowstone.shards=2\n")),
+    row("sixteen-shards", 10, &["one-node", "!two-shards"], Kind::Properties("flowstone.shards=16\n")),
+    row("little-memory", 20, &["!sixteen-shards"], Kind::Choice),
+    row("slow-network", 30, &[], Kind::Choice),
+    row("unclean-elections", 10, SEVERAL, Kind::Choice),
+    row("second-site", 20, &["!two-rooms", "!six-nodes", "!unclean-elections"], work!(Preparation, copies::start_mirror)),
+    row("old-records", 40, &["second-site"], Kind::Choice),
+    row("early-clients", 50, &["second-site"], Kind::Choice),
+
+    row("tiered", 40, &["!second-site"], Kind::Topic(&TIERED)),
+    row("compacted", 25, &[], Kind::Topic(&COMPACTED)),
+    row("plain", 25, &[], Kind::Topic(&[])),
+    row("copy-last-tiered", 50, &["tiered"], Kind::Properties("follower.fetch.last.tiered.offset.enable=true\n")),
+    row("many-partitions", 10, &["little-memory", "!one-node", "!second-site"], Kind::Choice),
+
+    row("acks-0", 25, &[], Kind::Producer(Style::Acks0)),
+    row("acks-1", 50, &[], Kind::Producer(Style::Acks1)),
+    row("idempotent", 25, &[], Kind::Producer(Style::Idempotent)),
+    row("transactions", 15, &["!unclean-elections"], Kind::Producer(Style::Transactional)),
+    row("acks-all", 40, &[], Kind::Producer(Style::AcksAll)),
+    row("quiet", 25, &[], Kind::Choice),
+    row("groups", 35, &[], work!(Work, clients::commit_offsets)),
+    row("monitoring", 25, &[], work!(Work, clients::monitor)),
+    row("guests", 35, &[], work!(Preparation, guests::grant)),
+    row("backup", 15, &["!second-site"], work!(Preparation, copies::back_up)),
+
+    row("kill", 20, &[], Kind::Fault(faults::kill)),
+    row("cut-power", 10, &[], Kind::Fault(faults::cut_power)),
+    row("stop", 6, &[], Kind::Fault(faults::stop)),
+    row("pause", 15, &[], Kind::Fault(faults::pause)),
+    row("isolate", 10, SEVERAL, Kind::Fault(faults::isolate)),
+    row("cut-rooms", 80, &["two-rooms"], Kind::Fault(faults::cut_rooms)),
+    row("stall-disk", 15, &[], Kind::Fault(faults::stall_disk)),
+    row("hang-metadata-log", 10, &[], Kind::Fault(faults::hang_metadata_log)),
+    row("delay-metadata", 8, SEVERAL, Kind::Fault(faults::delay_metadata)),
+    row("fail-disk", 5, &[], Kind::Fault(faults::fail_disk)),
+    row("fill-disk", 8, &[], Kind::Fault(faults::fill_disk)),
+    row("fail-store", 15, &["tiered"], Kind::Fault(faults::fail_store)),
+    row("stop-mirror", 30, &["second-site"], Kind::Fault(faults::stop_mirror)),
+    row("flood", 40, &["little-memory", "!second-site"], Kind::Fault(faults::flood)),
+
+    row("move-leader", 10, SEVERAL, command!(commands::move_leader)),
+    row("replace-replica", 8, SEVERAL, command!(commands::replace_replica)),
+    row("trim", 12, &[], command!(commands::trim)),
+    row("shorten-retention", 4, &["!second-site", "!backup"], command!(commands::shorten_retention)),
+    row("create-again", 4, &["!second-site"], command!(commands::create_again)),
+    row("switch-tiering", 25, &["tiered"], command!(commands::switch_tiering)),
+    row("revoke", 20, &["guests"], command!(guests::revoke)),
+    row("wipe-broker", 6, SEVERAL, command!(disasters::wipe_broker)),
+    row("remove-directory", 6, &["!second-site"], command!(disasters::remove_directory)),
+    row("restore-disks", 10, &["!second-site"], command!(disasters::restore_disks)),
+    row("restore-snapshots", 5, &["!second-site"], command!(disasters::restore_snapshots)),
+    row("lose-quorum", 12, SEVERAL, command!(disasters::lose_quorum)),
+    row("wipe-voters", 6, &["!one-node", "!one-controller"], command!(disasters::wipe_voters)),
+    row("lose-all-disks", 12, &["tiered"], command!(disasters::lose_all_disks)),
+    row("restore-copy", 60, &["backup"], command!(copies::restore_copy)),
+    row("fail-over", 40, &["second-site"], command!(copies::fail_over)),
+    row("lose-site", 60, &["second-site"], command!(copies::lose_site)),
+    row("rebuild-site", 30, &["second-site"], command!(copies::rebuild_site)),
+];
+
+impl Row {
+    /// The row with this name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        ROWS.iter().find(|row| row.name == name)
+    }
+
+    /// Whether it is a fault or a command.
+    pub const fn is_step(&self) -> bool {
+        matches!(self.kind, Kind::Fault(_) | Kind::Command(_))
+    }
+
+    /// Whether a run with these rows may have it.
+    pub fn fits(&self, rows: &[&Self]) -> bool {
+        let has = |name: &str| rows.iter().any(|row| row.name == name);
+        self.needs.iter().all(|need| need.strip_prefix('!').map_or(has(need), |name| !has(name)))
+    }
+}

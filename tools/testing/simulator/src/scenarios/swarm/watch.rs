@@ -1,0 +1,147 @@
+//! Looks at the active site ten times a second. It ends faults, starts nodes as systemd does, and tells the ledger what
+//! Apache Kafka would lose and serve.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_metadata::ConfigResource;
+use flowstone_runtime::{now, sleep};
+use flowstone_types::NodeId;
+
+use super::faults::{Fault, Harm};
+use super::kafka::Kafka;
+use super::ledger::{Acks, Excuse, Expected, Service};
+use super::report::{Irreversible, reached};
+use super::run::{Run, TICK};
+use super::site::Change;
+use super::table::Kind;
+use crate::scenarios::cluster::DATA;
+
+/// A cluster is calm once it has been settled for this long.
+const CALM_AFTER: Duration = Duration::from_secs(1);
+/// What a failover adds to a session: the election of a controller, and two timeouts of a client.
+const FAILOVER: Duration = Duration::from_secs(8);
+
+pub async fn watch(run: Rc<Run>) {
+    loop {
+        sleep(TICK).await;
+        run.faults.advance(&run);
+        let site = run.site();
+        for member in site.members.iter().filter(|it| !site.runs(it.id)) {
+            if site.is_supervised.get() && !run.faults.keep_down(member.id) {
+                site.boot(member);
+            }
+        }
+        for change in site.take_changes() {
+            follow(&run, &change);
+        }
+        let has_fault = !run.faults.all().is_empty();
+        if has_fault || !site.is_supervised.get() || site.check_settled(&run.topics).is_err() {
+            run.disturbed_at.set(now());
+        } else if now().since(run.disturbed_at.get()) > CALM_AFTER {
+            run.calm_at.set(now());
+            run.moves_leaders.set(false);
+            run.ledger.borrow_mut().close_excuses(now());
+            note_deletions(&run);
+        }
+        run.kafka.borrow_mut().follow(&run);
+        let expected = expected(&run);
+        run.judge(|ledger| ledger.expect(&expected, now(), run.history.session() + FAILOVER));
+    }
+}
+
+/// Excuses what Apache Kafka loses by a change of the metadata.
+fn follow(run: &Run, (before, after): &Change) {
+    let weak = |name| Excuse { acks: Acks::One, ..Excuse::all(name) };
+    for id in run.site().brokers().map(|it| NodeId(it.id)) {
+        if before.is_active(id) && !after.is_active(id) {
+            reached(Irreversible::Fencing);
+            run.excuse_recent(Excuse { broker: Some(id.0), ..weak("acks=1 to a fenced broker") });
+        }
+    }
+    for topic in &run.topics {
+        let [Some(old), Some(new)] =
+            [before, after].map(|it| it.topics.named(topic).and_then(|it| it.partition(0)))
+        else {
+            continue;
+        };
+        if new.isr.len() < old.isr.len() {
+            reached(Irreversible::IsrShrink);
+        }
+        if old.leader == new.leader {
+            continue;
+        }
+        run.tell(format_args!("  {topic} has the leader {} and the ISR {:?}", new.leader, new.isr));
+        reached(Irreversible::Election);
+        run.excuse_recent(Excuse {
+            acks: Acks::Zero,
+            ..Excuse::of(topic, "acks=0 to a former leader")
+        });
+        if !after.is_active(old.leader) {
+            run.kafka.borrow_mut().lose_leader(topic);
+        }
+        let is_asked = run.moves_leaders.get() || run.has("eager-balance");
+        if is_asked && run.faults.last_at() > run.calm_at.get() {
+            run.excuse_recent(Excuse {
+                topic: Some(topic),
+                ..weak("acks=1 and a move during a fault")
+            });
+        }
+        if new.recovering {
+            reached(Irreversible::UncleanElection);
+            run.excuse(Excuse::of(topic, "unclean election"));
+            run.ledger.borrow_mut().excuse_revival(Some(topic), "unclean election");
+        }
+    }
+}
+
+fn note_deletions(run: &Run) {
+    let site = run.site();
+    for state in run.topics.iter().filter_map(|it| site.replica(it, site.leader(it)?)) {
+        if state.start.0 > 0 {
+            reached(Irreversible::LogStartRaised);
+        }
+        if state.local_start > state.start {
+            reached(Irreversible::LocalRetention);
+        }
+    }
+}
+
+/// Whether a node leads a topic with local retention, and has a closed segment of it. An open transaction would keep that.
+fn may_delete(run: &Run, node: i32) -> bool {
+    let (site, topic) = (run.site(), "tiered");
+    let image = site.image();
+    let is_tiered =
+        image.config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true");
+    is_tiered && !run.has("transactions") && site.leader(topic) == Some(node) && {
+        let paths = run.control.image(site.member(node).machine).paths();
+        let own = paths.iter().filter(|it| it.starts_with(format!("{DATA}/{topic}-0")));
+        own.filter(|it| it.extension().is_some_and(|it| it == "log")).count() > 1
+    }
+}
+
+/// The services for which a client waits, and which it must get.
+fn expected(run: &Run) -> Vec<(Service, Expected)> {
+    let (mut all, reports) = (Vec::new(), run.clients.reports.get());
+    if run.clients.is_held() {
+        return all;
+    }
+    for row in run.history.rows.iter().filter(|_| !run.clients.is_quiet.get()) {
+        let Kind::Producer(style) = row.kind else { continue };
+        let Some(acks) = style.awaited_acks() else { continue };
+        for topic in &run.topics {
+            let service = Service::Write(topic, row.name);
+            let is_due = run.kafka.borrow().serves(run, topic, acks);
+            all.extend(is_due.then_some((service, Expected::Live)));
+            all.extend(reports.is_healthy.then_some((service, Expected::Honest)));
+        }
+    }
+    if let [Fault { harm: Harm::FullDisk, node: Some(node), .. }] = run.faults.all()[..] {
+        all.extend(may_delete(run, node).then_some((Service::Space(node), Expected::Live)));
+    }
+    if run.has("monitoring") {
+        all.extend(Kafka::has_quorum(run).then_some((Service::Change, Expected::Live)));
+        all.extend(reports.has_quorum.then_some((Service::Change, Expected::Honest)));
+    }
+    all
+}

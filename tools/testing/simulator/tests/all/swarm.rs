@@ -1,0 +1,117 @@
+//! The ledger of `swarm` sees each kind of fault, and histories keep their meaning as text.
+
+use std::time::Duration;
+
+use flowstone_simulator::scenarios::swarm::History;
+use flowstone_simulator::scenarios::swarm::ledger::{
+    Acks, Excuse, Expected, Ledger, Receipt, Service, Verdict,
+};
+use flowstone_types::Instant;
+
+fn second(number: u64) -> Instant {
+    Instant(0).after(Duration::from_secs(number))
+}
+
+/// Broker 1 acknowledges the offset `n` in the second `n`.
+fn receipt(offset: i64, acks: Acks) -> Receipt {
+    Receipt { at: second(offset as u64), acks, broker: 1, offset: Some(offset) }
+}
+
+/// Each record has a key or none, and may be a tombstone. Its id is its offset.
+fn ledger(acks: Acks, records: &[(Option<u32>, bool)]) -> Ledger {
+    let mut ledger = Ledger::default();
+    for &(key, is_tombstone) in records {
+        let id = ledger.sending("t", key, is_tombstone);
+        ledger.acknowledged(id, receipt(id as i64, acks));
+    }
+    ledger
+}
+
+#[track_caller]
+fn breaks(verdict: Verdict, rule: &str) {
+    let broken = verdict.expect_err(rule);
+    assert!(broken.starts_with(rule), "{broken}");
+}
+
+#[test]
+fn a_lost_moved_or_doubled_record_breaks_kept() {
+    let mut ledger = ledger(Acks::All, &[(None, false); 2]);
+    assert_eq!(ledger.judge_records("t", &[(0, 0), (1, 1)]), Ok(()));
+    breaks(ledger.judge_records("t", &[(1, 1)]), "Kept: a record with acks=All is lost");
+    breaks(ledger.judge_records("t", &[(0, 0), (2, 1)]), "Kept: a record with acks=All is moved");
+    breaks(ledger.judge_records("t", &[(0, 0), (1, 1), (2, 1)]), "Kept");
+}
+
+#[test]
+fn an_excuse_covers_only_its_scope_and_is_counted() {
+    let all = Excuse::all("a fault");
+    let others = [
+        Excuse::of("other", "a fault"),
+        Excuse { broker: Some(2), ..all.clone() },
+        Excuse { acks: Acks::Zero, ..all.clone() },
+        Excuse { offsets: 0..1, ..all.clone() },
+        Excuse { group: Some("g"), ..all.clone() },
+    ];
+    let mut ledger = ledger(Acks::One, &[(None, false); 2]);
+    ledger.excuse(all.clone());
+    ledger.close_excuses(second(1));
+    for other in others {
+        ledger.excuse(other);
+    }
+    breaks(ledger.judge_records("t", &[(0, 0)]), "Kept");
+    assert!(ledger.used_excuses().is_empty());
+    ledger.excuse(all);
+    assert_eq!(ledger.judge_records("t", &[(0, 0)]), Ok(()));
+    assert!(ledger.used_excuses().contains("a fault"));
+}
+
+#[test]
+fn a_committed_offset_goes_back_only_as_far_as_its_excuse() {
+    let mut ledger = Ledger::default();
+    for offset in [3, 7] {
+        ledger.committed(("t", "g"), offset, Some(receipt(offset, Acks::All)));
+    }
+    breaks(ledger.judge_offset(("t", "g"), Some(3)), "Kept: a committed offset");
+    ledger.excuse(Excuse { offsets: 5..i64::MAX, ..Excuse::all("a fork") });
+    assert_eq!(ledger.judge_offset(("t", "g"), Some(5)), Ok(()));
+    breaks(ledger.judge_offset(("t", "g"), None), "Kept: a committed offset");
+}
+
+#[test]
+fn removed_records_deleted_keys_and_refused_readers_stay_gone() {
+    let mut ledger = ledger(Acks::All, &[(Some(1), false), (Some(1), true), (Some(2), false)]);
+    assert_eq!(ledger.judge_records("t", &[(2, 2)]), Ok(()));
+    breaks(ledger.judge_records("t", &[]), "Kept");
+    breaks(ledger.judge_records("t", &[(0, 0), (2, 2)]), "Gone: a deleted key");
+    ledger.removed(&Excuse::all("a trim"));
+    breaks(ledger.judge_records("t", &[(2, 2)]), "Gone: a record is back after a trim");
+    assert_eq!(ledger.judge_reader("t", "anna", "copy"), Ok(()));
+    ledger.refuse("t", "anna", "a revocation");
+    breaks(ledger.judge_reader("t", "anna", "copy"), "Gone: a user reads");
+}
+
+#[test]
+fn a_service_must_come_within_the_bound_while_it_is_expected() {
+    for (why, rule) in [(Expected::Live, "Live"), (Expected::Honest, "Honest")] {
+        let (mut ledger, all) = (Ledger::default(), [(Service::Change, why)]);
+        let bound = Duration::from_secs(5);
+        assert_eq!(ledger.expect(&all, second(0), bound), Ok(()));
+        ledger.served(Service::Change);
+        assert_eq!(ledger.expect(&all, second(6), bound), Ok(()));
+        assert_eq!(ledger.expect(&[], second(7), bound), Ok(()));
+        assert_eq!(ledger.expect(&all, second(12), bound), Ok(()));
+        breaks(ledger.expect(&all, second(18), bound), rule);
+    }
+}
+
+#[test]
+fn the_history_of_each_seed_is_valid_and_can_be_read_back() {
+    for seed in 0..200 {
+        let text = History::of(seed).to_string();
+        assert_eq!(text.parse::<History>().map(|it| it.to_string()), Ok(text));
+    }
+    for wrong in ["plain acks-1", "one-node plain acks-1; +1 isolate leader plain 1", "one-node x"]
+    {
+        assert!(wrong.parse::<History>().is_err(), "{wrong}");
+    }
+}
