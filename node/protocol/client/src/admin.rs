@@ -32,6 +32,10 @@ const TOPIC: i8 = 2;
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 /// The value of an ACL filter's field that matches everything.
 const ANY: i8 = 1;
+/// The pattern type of a filter for the literal, prefixed and wildcard ACLs that apply to a name.
+const MATCH: i8 = 2;
+/// Kafka's resource type of a broker, for configs.
+const BROKER: i8 = 4;
 /// First version of OffsetFetch that asks for several groups.
 const GROUPS_SINCE: i16 = 8;
 
@@ -274,18 +278,27 @@ impl<N: Network> Cluster<N> {
 
     /// All ACLs. A cluster without an authorizer has none.
     pub async fn acls(&mut self) -> Result<BTreeSet<Acl>, Error> {
+        Ok(self.acls_if_enabled(None).await?.unwrap_or_default())
+    }
+
+    /// The ACLs that apply to a topic, or all ACLs. `None` if the cluster has no authorizer.
+    pub async fn acls_if_enabled(
+        &mut self,
+        topic: Option<&str>,
+    ) -> Result<Option<BTreeSet<Acl>>, Error> {
         let request = DescribeAclsRequest::default()
-            .with_resource_type_filter(ANY)
-            .with_resource_name_filter(None)
-            .with_pattern_type_filter(ANY)
+            .with_resource_type_filter(topic.map_or(ANY, |_| TOPIC))
+            .with_resource_name_filter(topic.map(string))
+            .with_pattern_type_filter(topic.map_or(ANY, |_| MATCH))
             .with_principal_filter(None)
             .with_host_filter(None)
             .with_operation(ANY)
             .with_permission_type(ANY);
         let response = self.call_any(|_| request).await?;
-        if response.error_code != ErrorCode::SecurityDisabled as i16 {
-            check(|| "ACLs".to_owned(), response.error_code, response.error_message.as_deref())?;
+        if response.error_code == ErrorCode::SecurityDisabled as i16 {
+            return Ok(None);
         }
+        check(|| "ACLs".to_owned(), response.error_code, response.error_message.as_deref())?;
         let acls = response.resources.iter().flat_map(|resource| {
             resource.acls.iter().map(|acl| Acl {
                 resource_type: resource.resource_type,
@@ -297,7 +310,22 @@ impl<N: Network> Cluster<N> {
                 permission: acl.permission_type,
             })
         });
-        Ok(acls.collect())
+        Ok(Some(acls.collect()))
+    }
+
+    /// Whether everybody may use a topic without ACLs. `None` if the cluster does not tell this principal.
+    pub async fn is_open_without_acls(&mut self) -> Result<Option<bool>, Error> {
+        const KEY: &str = "allow.everyone.if.no.acl.found";
+        self.refresh(Some(&[])).await?;
+        let Some(&broker) = self.brokers.keys().next() else { return Ok(None) };
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(BROKER)
+            .with_resource_name(string(broker.to_string()))
+            .with_configuration_keys(Some(vec![string(KEY)]));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let results = self.call(broker, |_| request).await?.results;
+        let found = results.iter().flat_map(|it| &it.configs).find(|it| &*it.name == KEY);
+        Ok(found.and_then(|it| Some(it.value.as_ref()?.trim().eq_ignore_ascii_case("true"))))
     }
 
     /// Creates ACLs. Those that exist already are no error.
