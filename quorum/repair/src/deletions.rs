@@ -1,9 +1,11 @@
 //! Counts the records that the repaired cluster deletes: by truncation at its start, and by retention once the repair is confirmed.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_types::{NodeId, Timestamp, is_internal_topic};
 
+use crate::placement::Found;
 use crate::plan::PartitionChange;
 use crate::restore::default_key;
 use crate::saved::Replica;
@@ -30,14 +32,25 @@ pub struct Deletion {
     pub truncated: i64,
 }
 
-/// `None` if there is nothing to show.
-pub fn of_topic(
+/// The log with which a partition starts.
+pub struct Leader<'a> {
+    pub placed: &'a PartitionChange,
+    pub found: Found<'a>,
+    /// The most offsets that another replica has, and that this log lacks.
+    pub truncated: i64,
+    /// See [`Deletion::expired`].
+    pub expired: i64,
+    may_expire: i64,
+    configs: [Option<String>; 3],
+}
+
+/// The partitions of a topic that have a log.
+pub fn leaders<'a>(
     image: &Image,
     sources: &Sources<'_>,
-    topic: &Chosen<'_>,
-    partitions: &[PartitionChange],
-) -> Option<Deletion> {
-    let mut row = Deletion { topic: topic.name.into(), ..Deletion::default() };
+    topic: &Chosen<'a>,
+    partitions: &'a [PartitionChange],
+) -> Vec<Leader<'a>> {
     let is_internal = is_internal_topic(topic.name);
     let value = |broker: NodeId, key: &str| {
         let brokers = [ConfigResource::broker(broker), ConfigResource::all_brokers()];
@@ -47,35 +60,35 @@ pub fn of_topic(
         let in_file = in_file.find(|it| it.key == key).map(|it| &*it.value);
         topic.configs.get(key).map(String::as_str).or_else(dynamic).or(in_file).map(String::from)
     };
-    let mut most = (0, 0);
-    for placed in partitions {
-        let Some(logs) = topic.logs.get(&placed.index) else { continue };
+    let leader = |placed: &'a PartitionChange| {
+        let logs = topic.logs.get(&placed.index)?;
         let leader = placed.eligible.first().or(placed.replicas.first()).copied();
-        let leader = logs.iter().find(|it| Some(it.broker) == leader);
-        let Some(leader) = leader.or(logs.iter().max_by_key(|it| it.rank())) else { continue };
-        row.records += leader.log.end - leader.log.start;
-        row.truncated += logs.iter().map(|other| leader.lacks(other)).max().unwrap_or(0);
+        let found = logs.iter().find(|it| Some(it.broker) == leader);
+        let found = *found.or(logs.iter().max_by_key(|it| it.rank()))?;
         // Each replica deletes by the defaults of its own broker, and any of them may lead later.
-        let by_broker = placed
-            .replicas
-            .iter()
-            .filter(|it| sources.brokers.contains_key(*it))
-            .chain([&leader.broker])
-            .map(|broker| {
-                let configs = RETENTION_KEYS.map(|key| value(*broker, key));
-                (
-                    if is_internal { (0, 0) } else { expired(leader.log, &configs, sources.time) },
-                    configs,
-                )
-            });
-        let (count, configs) = by_broker.max_by_key(|it| it.0).expect("there is a leader");
-        row.expired += count.0;
-        row.may_expire += count.1;
-        if count >= most {
-            (most, row.configs) = (count, configs);
-        }
-    }
-    let is_in_doubt = sources.may_be_outdated && !is_internal && row.records > 0;
+        let brokers = placed.replicas.iter().filter(|it| sources.brokers.contains_key(*it));
+        let by_broker = brokers.chain([&found.broker]).map(|broker| {
+            let configs = RETENTION_KEYS.map(|key| value(*broker, key));
+            (if is_internal { (0, 0) } else { expired(found.log, &configs, sources.time) }, configs)
+        });
+        let ((expired, may_expire), configs) = by_broker.max_by_key(|it| it.0)?;
+        let truncated = logs.iter().map(|other| found.lacks(other)).max().unwrap_or(0);
+        Some(Leader { placed, found, truncated, expired, may_expire, configs })
+    };
+    partitions.iter().filter_map(leader).collect()
+}
+
+/// `None` if there is nothing to show.
+pub fn of_topic(sources: &Sources<'_>, topic: &str, leaders: &[Leader<'_>]) -> Option<Deletion> {
+    let row = Deletion {
+        topic: topic.into(),
+        configs: leaders.iter().max_by_key(|it| (it.expired, it.may_expire))?.configs.clone(),
+        records: leaders.iter().map(|it| it.found.log.end - it.found.log.start).sum(),
+        expired: leaders.iter().map(|it| it.expired).sum(),
+        may_expire: leaders.iter().map(|it| it.may_expire).sum(),
+        truncated: leaders.iter().map(|it| it.truncated).sum(),
+    };
+    let is_in_doubt = sources.may_be_outdated && !is_internal_topic(topic) && row.records > 0;
     (is_in_doubt || row.expired > 0 || row.may_expire > 0 || row.truncated > 0).then_some(row)
 }
 

@@ -3,7 +3,8 @@
 //! Invariant: a log ends where the node's next start will find its end. So records count that are only in the journal.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use alloc::vec;
 use alloc::vec::Vec;
 use flowstone_config::Config;
 use flowstone_log::journal::{FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
@@ -23,6 +24,7 @@ use flowstone_types::{
 use crate::deletions::RETENTION_KEYS;
 use crate::disk::{Directory, Disk, DiskError, Segment, segments_from};
 use crate::metadata_log;
+use crate::restore::UNCLEAN_KEY;
 use crate::saved::{InternalTopic, NodeConfig, NodeState, Replica, SegmentSummary, TopicDefault};
 
 /// Why a node cannot be inspected.
@@ -99,21 +101,43 @@ fn node_config(config: &Config, host_name: &str) -> NodeConfig {
         let host = told.host.clone().unwrap_or_else(|| host_name.into());
         VoterEndpoint { name: own.listener.clone(), host, port: told.port, ..Default::default() }
     });
+    let config_of = |(key, value): (&str, String)| TopicDefault {
+        key: key.into(),
+        value,
+        ..TopicDefault::default()
+    };
     let internal = [
-        (CONSUMER_OFFSETS, settings.offsets_topic_partitions),
-        (TRANSACTION_STATE, settings.transaction_log_partitions),
-        (SHARE_GROUP_STATE, settings.share_topic_partitions),
+        (
+            CONSUMER_OFFSETS,
+            settings.offsets_topic_partitions,
+            vec![("segment.bytes", settings.offsets_topic_segment_bytes.to_string())],
+        ),
+        (
+            TRANSACTION_STATE,
+            settings.transaction_log_partitions,
+            vec![
+                ("segment.bytes", settings.transaction_log_segment_bytes.to_string()),
+                ("min.insync.replicas", settings.transaction_log_min_isr.to_string()),
+                (UNCLEAN_KEY, "false".to_string()),
+            ],
+        ),
+        (
+            SHARE_GROUP_STATE,
+            settings.share_topic_partitions,
+            vec![
+                ("segment.bytes", settings.share_topic_segment_bytes.to_string()),
+                ("min.insync.replicas", settings.share_topic_min_isr.to_string()),
+            ],
+        ),
     ];
     let internal =
-        internal.into_iter().filter(|_| config.roles.broker).map(|(name, partitions)| {
-            InternalTopic { name: name.into(), partitions, ..InternalTopic::default() }
+        internal.into_iter().filter(|_| config.roles.broker).map(|(name, partitions, configs)| {
+            let configs = configs.into_iter().map(config_of).collect();
+            InternalTopic { name: name.into(), partitions, configs, ..InternalTopic::default() }
         });
-    let default = |key: &&str| {
-        let (key, value) = (String::from(*key), config.topic_default(key)?);
-        Some(TopicDefault { key, value, ..TopicDefault::default() })
-    };
+    let default = |key: &&str| Some(config_of((key, config.topic_default(key)?)));
     NodeConfig {
-        topic_defaults: RETENTION_KEYS.iter().filter_map(default).collect(),
+        topic_defaults: RETENTION_KEYS.iter().chain([&UNCLEAN_KEY]).filter_map(default).collect(),
         node_id: settings.node_id,
         is_broker: config.roles.broker,
         controller_listeners: listeners.filter(|_| config.roles.controller).collect(),

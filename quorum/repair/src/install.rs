@@ -1,4 +1,4 @@
-//! The steps that replace a node's metadata log by the snapshot of a plan.
+//! The steps that replace a node's metadata log by the snapshot of a plan, and that raise its log starts.
 //!
 //! Invariants: the old log is renamed, never deleted. After a crash between two steps, the repair can be run again.
 
@@ -6,7 +6,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_log::{decode_offsets, encode_offsets, encode_partition_metadata, names};
+use flowstone_log::{
+    MetaProperties, decode_offsets, encode_offsets, encode_partition_metadata, names,
+};
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_types::{CLUSTER_METADATA, NodeId, Uuid};
 
@@ -100,5 +102,38 @@ pub fn install(
         }
     }
     steps.push(Step::Rename { from: new, to: current });
+    Ok(steps)
+}
+
+/// The steps that give a broker's logs the starts of [`Plan::log_starts`]. They follow the steps of [`install`], which
+/// refuses a node whose logs have changed.
+pub fn raise_log_starts(
+    disk: &dyn Disk,
+    log_dirs: &[String],
+    plan: &Plan,
+) -> Result<Vec<Step>, DiskError> {
+    let mut steps = Vec::new();
+    for path in log_dirs {
+        let dir = Directory::open(disk, path)?;
+        let Ok(owner) = MetaProperties::decode(&dir.text(names::META_PROPERTIES)?) else {
+            continue;
+        };
+        let here = (owner.node_id, owner.directory_id.unwrap_or(Uuid::ZERO));
+        let mut starts = decode_offsets(&dir.text(names::LOG_STARTS)?).unwrap_or_default();
+        // The steps of `install` remove this entry.
+        starts.remove(&(CLUSTER_METADATA.into(), 0));
+        let mut is_raised = false;
+        for it in plan.log_starts.iter().filter(|it| (it.broker, it.directory) == here) {
+            let key = (it.partition.0.as_str().into(), it.partition.1);
+            if starts.get(&key).is_none_or(|start| *start < it.start) {
+                starts.insert(key, it.start);
+                is_raised = true;
+            }
+        }
+        if is_raised {
+            let bytes = encode_offsets(&starts).into();
+            steps.push(Step::Write { path: dir.path_of(names::LOG_STARTS), bytes });
+        }
+    }
     Ok(steps)
 }

@@ -24,6 +24,7 @@ mod restore;
 mod salvage;
 mod saved;
 mod sources;
+mod topic_states;
 mod topics;
 
 pub use backup::{Controller, DownloadError, download};
@@ -33,9 +34,9 @@ pub use disk::{Disk, DiskError, Entry};
 pub use error::{Candidate, PlanError};
 pub use flowstone_controller::REPAIR_PENDING_KEY;
 pub use inspect::{InspectError, inspect};
-pub use install::{InstallError, Step, install};
+pub use install::{InstallError, Step, install, raise_log_starts};
 pub use placement::Outcome;
-pub use plan::{PartitionChange, Plan, plan};
+pub use plan::{LogStart, PartitionChange, Plan, plan};
 pub use saved::{
     Backup, InternalTopic, Metadata, NodeConfig, NodeState, NodeUser, Registration, Replica, Saved,
     SavedError, SegmentSummary, TopicDefault,

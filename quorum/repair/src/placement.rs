@@ -3,6 +3,7 @@
 //! Invariants:
 //!
 //! - Only a replica with the most complete log may lead. The others truncate their logs to the leader's.
+//! - The highest log start of any replica holds for the partition, so no trimmed record comes back.
 //! - No broker with the most complete log is left out, unless another replica has the same log.
 //! - A log that may lack committed records which another log has does not lead without a note in the plan.
 //! - If only an absent broker is known to have all records, the partition waits for that broker.
@@ -88,6 +89,8 @@ pub struct Placement {
     pub replicas: Vec<NodeId>,
     /// The replicas that may lead. The first one is the last known leader.
     pub eligible: Vec<NodeId>,
+    /// The highest log start.
+    pub start: Offset,
     /// The end of the most complete log.
     pub end: Option<Offset>,
     pub outcome: Outcome,
@@ -117,7 +120,7 @@ pub fn place(
             Some(brokers) => (brokers, Outcome::Waits),
             None => (replicas.clone(), Outcome::Empty),
         };
-        return Placement { replicas, eligible, end: None, outcome };
+        return Placement { replicas, eligible, start: Offset::ZERO, end: None, outcome };
     };
     // The ISR says nothing about records of a later epoch.
     let is_current = longest.log.last_epoch <= told.leader_epoch.0;
@@ -130,7 +133,13 @@ pub fn place(
     let (best, is_in_doubt) = committed_branch(&ranked, best, start, holders_min(found.len()));
     let mut replicas = replicas(told, &ranked, best, &is_absent);
     let is_complete = |it: &&Found<'_>| it.rank() == best.rank() && replicas.contains(&it.broker);
-    let mut eligible: Vec<NodeId> = ranked.iter().filter(is_complete).map(|it| it.broker).collect();
+    let log_start = highest_start(&ranked, best);
+    let mut complete: Vec<&Found<'_>> = ranked.iter().filter(is_complete).collect();
+    // The followers adopt the leader's log start. If no complete log has it, the command raises their starts.
+    if complete.iter().any(|it| it.log.start >= log_start) {
+        complete.retain(|it| it.log.start >= log_start);
+    }
+    let mut eligible: Vec<NodeId> = complete.iter().map(|it| it.broker).collect();
     let awaited: Vec<NodeId> = absent(&in_sync);
     let may_lack = is_current && trusted.is_none();
     let needs_absent = may_lack && !awaited.is_empty();
@@ -158,7 +167,15 @@ pub fn place(
     } else {
         Outcome::Unchanged
     };
-    Placement { replicas, eligible, end: Some(Offset(best.log.end)), outcome }
+    let end = Some(Offset(best.log.end));
+    Placement { replicas, eligible, start: Offset(log_start), end, outcome }
+}
+
+/// The highest log start among the logs that `best` continues. After an unclean election, the offsets below the start of
+/// another log may have new records.
+fn highest_start(found: &[Found<'_>], best: &Found<'_>) -> i64 {
+    let agrees = |it: &&Found<'_>| best.contains_below(it, it.log.end.min(it.log.start + 1));
+    found.iter().filter(agrees).map(|it| it.log.start).fold(best.log.start, i64::max)
 }
 
 /// Chooses between `best` and the logs of a lower rank that diverge from it. One of their brokers may have led later than any

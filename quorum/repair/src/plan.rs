@@ -33,8 +33,9 @@ use crate::metadata_log::snapshot;
 use crate::node_users;
 use crate::placement::{Found, Outcome, place};
 use crate::restore;
-use crate::saved::{Backup, Metadata, NodeState};
+use crate::saved::{Backup, Metadata, NodeState, TopicDefault};
 use crate::sources::{Choices, Sources};
+use crate::topic_states;
 use crate::topics::{self, Chosen, TopicChange};
 
 /// How far quorum, leader and partition epochs move. The step covers what only absent nodes and clients have seen, and
@@ -65,7 +66,8 @@ pub struct Plan {
     pub salvaged_records: usize,
     /// The voters.
     pub voters: Vec<NodeId>,
-    /// The nodes that need the snapshot before their start: the voters, and the nodes whose metadata log is damaged or has an unreadable end.
+    /// The nodes on which the command must run: the voters, the nodes whose metadata log is damaged or has an unreadable end,
+    /// and the brokers of `log_starts`.
     pub nodes: Vec<NodeId>,
     /// The leader epoch of all partitions.
     pub leader_epoch: LeaderEpoch,
@@ -81,10 +83,27 @@ pub struct Plan {
     pub differences: Vec<Difference>,
     /// The topics whose records the repaired cluster may delete.
     pub deletions: Vec<Deletion>,
+    /// What the repair changes in each topic.
+    pub changes: Vec<flowstone_plan::Difference>,
+    /// The logs that may lead, and that have records which another replica has trimmed.
+    pub log_starts: Vec<LogStart>,
     /// The position of the snapshot.
     pub id: SnapshotId,
     /// The snapshot file.
     pub snapshot: Bytes,
+}
+
+/// A log start that the command raises on a broker's disk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogStart {
+    /// The broker.
+    pub broker: NodeId,
+    /// The id of the log directory.
+    pub directory: Uuid,
+    /// The topic's name, and the partition's index.
+    pub partition: (String, i32),
+    /// The new log start offset.
+    pub start: Offset,
 }
 
 /// A partition of the repaired cluster.
@@ -100,6 +119,8 @@ pub struct PartitionChange {
     pub replicas: Vec<NodeId>,
     /// The replicas that may lead.
     pub eligible: Vec<NodeId>,
+    /// The highest log start of the replicas.
+    pub start: Offset,
     /// The end of the most complete log.
     pub end: Option<Offset>,
     /// What the repair means for the partition.
@@ -136,19 +157,36 @@ pub fn plan(
     for topic in &topics.kept {
         add_kept_topic(&mut image, topic, &sources, counters);
     }
-    let (mut partitions, mut deletions) = (Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
+    let mut deletions = Vec::new();
+    let mut changes = Vec::new();
+    let mut log_starts = Vec::new();
+    let has_other_acls = !image.acls.keys().eq(latest.acls.keys());
     let voter_ids: Vec<NodeId> = voters.voters.iter().map(|voter| NodeId(voter.voter_id)).collect();
+    let is_unclean = |it: &TopicDefault| {
+        it.key == restore::UNCLEAN_KEY && it.value.trim().eq_ignore_ascii_case("true")
+    };
+    let unclean_in_file: Vec<NodeId> = nodes
+        .iter()
+        .filter(|it| it.config.topic_defaults.iter().any(is_unclean))
+        .map(|it| it.id())
+        .collect();
     for topic in &topics.live {
         let name = topic.name;
         let placed = add_topic(&mut image, topic, brokers, counters);
         // Any voter may become the active controller.
-        let allows = |voter: &NodeId| unclean_enabled(&image, *voter, name) == Some(true);
+        let allows = |voter: &NodeId| {
+            unclean_enabled(&image, *voter, name).unwrap_or_else(|| unclean_in_file.contains(voter))
+        };
         let is_one_behind = placed.iter().any(|it| it.eligible.len() < it.replicas.len());
         if is_one_behind && voter_ids.iter().any(allows) {
             set(&mut image, ConfigResource::topic(name), restore::UNCLEAN_KEY, "false");
             topics.changes.push((name.to_string(), TopicChange::UncleanElection));
         }
-        deletions.extend(deletions::of_topic(&image, &sources, topic, &placed));
+        let leaders = deletions::leaders(&image, &sources, topic, &placed);
+        deletions.extend(deletions::of_topic(&sources, name, &leaders));
+        changes.extend(topic_states::compare((&sources, &image), topic, &leaders, has_other_acls));
+        log_starts.extend(placed.iter().flat_map(|it| starts_to_raise(topic, it)));
         partitions.extend(placed.into_iter().filter(|it| it.outcome != Outcome::Unchanged));
     }
     set(&mut image, ConfigResource::all_brokers(), REPAIR_PENDING_KEY, "true");
@@ -157,7 +195,10 @@ pub fn plan(
     id.end = id.end.plus((checksum(&snapshot) % CHECKSUM_OFFSETS).into());
     // A node also refuses to start with damage that its last snapshot covers.
     let is_unreadable = |it: &NodeState| it.metadata.is_damaged || it.metadata.has_unreadable_end;
-    let targets = nodes.iter().filter(|it| is_unreadable(it) || voter_ids.contains(&it.id()));
+    let is_trimmed = |node: &NodeState| log_starts.iter().any(|it| it.broker == node.id());
+    let targets = nodes
+        .iter()
+        .filter(|it| is_unreadable(it) || is_trimmed(it) || voter_ids.contains(&it.id()));
     Ok(Plan {
         nodes: targets.map(|node| node.id()).collect(),
         latest_node: sources.latest_node,
@@ -172,9 +213,23 @@ pub fn plan(
         partitions,
         differences: diff::compare(&sources, &image),
         deletions,
+        changes,
+        log_starts,
         id,
         snapshot,
     })
+}
+
+fn starts_to_raise(topic: &Chosen<'_>, placed: &PartitionChange) -> Vec<LogStart> {
+    let logs = topic.logs.get(&placed.index).into_iter().flatten();
+    logs.filter(|it| placed.eligible.contains(&it.broker) && it.log.start < placed.start.0)
+        .map(|it| LogStart {
+            broker: it.broker,
+            directory: it.log.directory,
+            partition: (topic.name.into(), placed.index),
+            start: placed.start,
+        })
+        .collect()
 }
 
 /// The `kraft.version` and the voters. In a dynamic quorum, each controller with a state file is a voter.
@@ -331,6 +386,7 @@ fn add_topic(
             before: known.map(|known| known.replicas.to_vec()).unwrap_or_default(),
             replicas: placed.replicas,
             eligible: placed.eligible,
+            start: placed.start,
             end: placed.end,
             outcome: placed.outcome,
         });

@@ -58,7 +58,7 @@ schema! {
         static_voters: Vec<i32>,
         /// The internal topics, as this broker would create them.
         internal_topics: Vec<InternalTopic>,
-        /// The retention of a topic for which the metadata sets none.
+        /// The retention and the unclean elections of a topic for which the metadata sets none.
         topic_defaults: Vec<TopicDefault> [tag(0)],
         /// The SCRAM users as which the node authenticates to other nodes.
         users: Vec<NodeUser> [tag(1)],
@@ -86,6 +86,8 @@ schema! {
         name: String,
         /// The number of partitions.
         partitions: i32,
+        /// The configs that protect its records.
+        configs: Vec<TopicDefault> [tag(0)],
     }
 
     /// The metadata at one offset of the metadata log.

@@ -265,7 +265,7 @@ fn describe<'a>(
             sources.backup.is_some().then_some(TopicChange::Newer),
         ),
         (None, None, Some(backup)) => (restore::configs_of(backup, &resource), None),
-        (None, None, None) => (keep_everything(name), Some(TopicChange::OnlyOnDisks)),
+        (None, None, None) => (keep_everything(sources, name), Some(TopicChange::OnlyOnDisks)),
     };
     if !TopicTiering::is_set(&configs) {
         // Tiered storage may have been turned on again since. With this key, the brokers would delete all remote records.
@@ -304,12 +304,21 @@ fn by_partition<'a>(logs: impl Iterator<Item = Found<'a>>) -> BTreeMap<i32, Vec<
     partitions
 }
 
-/// The configs of a topic whose own are lost. The default retention could delete its records.
-fn keep_everything(name: &str) -> Overrides {
+/// The configs of a topic whose own are lost. The default retention could delete its records. An internal topic gets
+/// the configs with which a broker would create it.
+fn keep_everything(sources: &Sources<'_>, name: &str) -> Overrides {
     let configs: &[_] = if is_compacted_internal_topic(name) {
         &[("cleanup.policy", "compact")]
     } else {
         &[("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")]
     };
-    configs.iter().map(|(key, value)| ((*key).to_string(), (*value).to_string())).collect()
+    let mut internal = sources.nodes.iter().flat_map(|node| &node.config.internal_topics);
+    let own =
+        internal.find(|topic| topic.name == name).into_iter().flat_map(|topic| &topic.configs);
+    let own = own.map(|it| (it.key.clone(), it.value.clone()));
+    configs
+        .iter()
+        .map(|(key, value)| ((*key).to_string(), (*value).to_string()))
+        .chain(own)
+        .collect()
 }

@@ -181,6 +181,30 @@ fn only_the_most_complete_log_may_lead() {
     assert_eq!(eligible(&[4], 1, &[(4, &[(1, 0)], 50), (5, &[], 1_000)]), [5]);
 }
 
+/// Broker 4 was down while the first 60 records were trimmed.
+#[test]
+fn the_highest_log_start_holds() {
+    let check = |logs: &[Log<'_>], eligible: &[i32], raised: &[i32], lost: &[i64]| {
+        let mut nodes = nodes();
+        for log in logs {
+            add_log(&mut nodes, "t", T, *log);
+        }
+        let plan = plan(Some(&backup(&cluster(&[4, 5], &[5], 2))), &nodes, &[]).unwrap();
+        let image = image_of(&plan);
+        let partition = image.topics.partition(PartitionId { topic: T, index: 0 }).unwrap();
+        assert_eq!(raw(&partition.eligible), eligible, "{logs:?}");
+        let starts = plan.log_starts.iter().map(|it| (it.broker.0, it.start.0));
+        assert!(starts.eq(raised.iter().map(|id| (*id, 60))), "{:?}", plan.log_starts);
+        assert_eq!(raw(&plan.nodes)[1..], *raised);
+        assert_eq!(plan.changes.iter().filter_map(|it| it.offsets).collect::<Vec<_>>(), lost);
+    };
+    check(&[(4, &[(1, 0)], 100), (5, &[(1, 60)], 100)], &[5], &[], &[60]);
+    // Broker 4 was the leader, and has further records.
+    check(&[(4, &[(1, 0)], 101), (5, &[(1, 60)], 100)], &[4], &[4], &[60]);
+    // After an unclean election, broker 5 has new records at offsets that broker 4 had trimmed.
+    check(&[(4, &[(1, 60)], 70), (5, &[(1, 0), (2, 50)], 100)], &[5], &[], &[10]);
+}
+
 /// Figure 8 of the Raft paper, and no metadata knows the last election. Broker 4 wrote a record in epoch 2. Broker 5 may have led
 /// after that, and committed its records of epoch 1.
 #[test]
@@ -452,8 +476,14 @@ fn topics_that_only_the_disks_have_are_kept() {
     let mut nodes = nodes();
     add_log(&mut nodes, "t", Uuid(501), (5, &[(0, 0)], 5)); // It was deleted and created again.
     add_log(&mut nodes, CONSUMER_OFFSETS, Uuid(502), (6, &[(0, 0)], 5));
-    let internal =
-        InternalTopic { name: CONSUMER_OFFSETS.into(), partitions: 3, ..Default::default() };
+    let configs =
+        vec![TopicDefault { key: "segment.bytes".into(), value: "7".into(), ..Default::default() }];
+    let internal = InternalTopic {
+        name: CONSUMER_OFFSETS.into(),
+        partitions: 3,
+        configs,
+        ..Default::default()
+    };
     nodes[3].config.internal_topics.push(internal);
     let image = image_of(&plan(Some(&backup(&cluster(&[4], &[4], 0))), &nodes, &[]).unwrap());
     assert_eq!(image.topics.named("t").unwrap().id, Uuid(501));
@@ -463,6 +493,19 @@ fn topics_that_only_the_disks_have_are_kept() {
     assert_eq!(replicas, [[6], [6], [6]]);
     let policy = image.config(&ConfigResource::topic(CONSUMER_OFFSETS), "cleanup.policy");
     assert_eq!(policy, Some("compact"));
+    assert_eq!(image.config(&ConfigResource::topic(CONSUMER_OFFSETS), "segment.bytes"), Some("7"));
+}
+
+#[test]
+fn the_file_of_a_controller_does_not_let_a_replica_that_is_behind_lead() {
+    let mut nodes = nodes();
+    let key = "unclean.leader.election.enable";
+    let default = TopicDefault { key: key.into(), value: "true".into(), ..Default::default() };
+    nodes[0].config.topic_defaults.push(default);
+    add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
+    add_log(&mut nodes, "t", T, (5, &[(0, 3)], 5));
+    let image = image_of(&plan(Some(&backup(&cluster(&[4, 5], &[4, 5], 0))), &nodes, &[]).unwrap());
+    assert_eq!(image.config(&ConfigResource::topic("t"), key), Some("false"));
 }
 
 #[test]
