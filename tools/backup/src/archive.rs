@@ -110,7 +110,9 @@ impl Archive {
 
     /// Deletes the manifests that are not kept.
     pub(crate) async fn delete_old_manifests(&self, newest: u64) -> Result<(), Error> {
-        self.delete_below(MANIFESTS, (newest + 1).saturating_sub(MANIFESTS_KEPT)).await
+        let oldest = (newest + 1).saturating_sub(MANIFESTS_KEPT);
+        assert!(oldest <= newest, "the newest manifest stays");
+        self.delete_below(MANIFESTS, oldest).await
     }
 
     /// The write of a segment or an index, with its name. It sets the hash of `entry`.

@@ -77,6 +77,9 @@ pub enum CommandError {
     /// Records are damaged or lost.
     #[error("{0}")]
     Damaged(String),
+    /// The host has not approved the plan of a restore.
+    #[error("nothing was changed. In a script, add --yes")]
+    NotApproved,
     /// Any other reason.
     #[error("{0}")]
     Failed(String),

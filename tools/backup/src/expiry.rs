@@ -43,14 +43,19 @@ impl Writer {
         if expired.is_empty() {
             return Ok(0);
         }
+        let naming = self.number;
         self.commit(now).await?;
         for key in expired {
-            let first = self.manifest.partition(key).entries.first();
-            let first = first.map_or(u64::MAX, |entry| entry.from as u64);
+            let kept = self.manifest.partition(key).entries.iter();
+            let first = kept.map(|entry| entry.from.max(0) as u64).min().unwrap_or(u64::MAX);
+            assert!(self.number > naming, "the newest manifest does not name the expired objects");
+            assert!(!self.has_unstored(key), "all objects of the partition are in that manifest");
             self.archive.delete_below(&self.manifest.directory(key), first).await?;
             // Only now, so that the deletion is repeated after a kill.
             self.manifest.partition_mut(key).log_starts.retain(|(time, _)| !is_old(*time));
         }
+        let has_ended = |generation| self.manifest.topics[generation].ended.is_some_and(is_old);
+        assert!(ended.iter().all(has_ended), "only topics that the source has deleted expire");
         self.manifest.topics.retain(|generation, _| !ended.contains(generation));
         self.commit(now).await?;
         Ok(bytes)
@@ -74,7 +79,9 @@ impl Writer {
     /// Removes the batches that end at or below `start` from the manifest. Returns their bytes.
     async fn drop_entries(&mut self, key: PartitionKey, start: i64) -> Result<u64, Error> {
         // The rest of a merged segment may get the name of a replaced object, which must not be deleted afterwards.
-        while self.delete_replaced(key, |it| it.index.from < start).await? {}
+        let number = self.number;
+        while self.delete_replaced(key, |it| it.index.from < start && it.manifest < number).await? {
+        }
         let (directory, mut bytes) = (self.manifest.directory(key), 0);
         let entries = &mut self.manifest.partition_mut(key).entries;
         while let Some(first) = entries.first() {

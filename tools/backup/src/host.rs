@@ -1,5 +1,7 @@
 //! What a backup or a restore needs from its process.
 
+use flowstone_plan::{Difference, needs_consent};
+
 /// The clock, the signals and the output of a process.
 pub trait Host {
     /// Milliseconds since 1970.
@@ -10,6 +12,11 @@ pub trait Host {
 
     /// Tells the operator.
     fn report(&self, event: Event);
+
+    /// Whether a restore with this plan may begin.
+    fn approves(&self, plan: &[Difference]) -> bool {
+        !needs_consent(plan)
+    }
 
     /// Reports a warning.
     fn warn(&self, text: String) {

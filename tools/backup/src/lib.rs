@@ -8,6 +8,7 @@
 //! No segment, index or manifest is ever changed. So a kill at any step leaves the newest manifest whole.
 
 mod archive;
+mod compacted;
 mod error;
 mod expiry;
 mod gaps;
@@ -25,7 +26,8 @@ pub use archive::{Archive, MANIFESTS_KEPT};
 pub use error::{CommandError, Error};
 pub use host::{Event, Host};
 pub use manifest::{
-    Acl, Compaction, Entry, GroupOffset, Manifest, Partition, PartitionKey, Replaced, Topic,
+    Acl, Compacted, Compaction, Entry, GroupOffset, Manifest, Partition, PartitionKey, Replaced,
+    Topic,
 };
 pub use segments::{Segment, Segments, Unreadable};
 pub use store::{

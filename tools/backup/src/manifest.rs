@@ -3,8 +3,11 @@
 //! These types are the stored format. A new field needs `#[serde(default)]`; any other change needs a new version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use flowstone_batch::BatchHeader;
+use flowstone_plan::{Rule, matches_topic};
+use flowstone_types::{AclPattern, AclResource};
 use serde::{Deserialize, Serialize};
 
 use crate::CommandError;
@@ -135,27 +138,49 @@ pub struct Acl {
 }
 
 impl Acl {
-    const TOPIC: i8 = 2;
-    const LITERAL: i8 = 3;
-    const PREFIXED: i8 = 4;
-    const DENY: i8 = 2;
+    /// The rule for the literal name of a topic.
+    pub(crate) fn on(topic: &str, Rule { permission, principal, operation, host }: Rule) -> Self {
+        Self {
+            resource_type: AclResource::Topic.number(),
+            resource_name: topic.to_owned(),
+            pattern_type: AclPattern::Literal.number(),
+            principal,
+            host,
+            operation,
+            permission,
+        }
+    }
+
+    pub(crate) fn rule(&self) -> Rule {
+        let Self { permission, principal, operation, host, .. } = self.clone();
+        Rule { permission, principal, operation, host }
+    }
+
+    pub(crate) fn applies_to(&self, topic: &str) -> bool {
+        matches_topic(self.resource_type, self.pattern_type, &self.resource_name, topic)
+    }
 
     /// Whether it has the literal name of this topic.
     pub(crate) fn is_of_topic(&self, topic: &str) -> bool {
-        (self.resource_type, self.pattern_type) == (Self::TOPIC, Self::LITERAL)
+        self.pattern_type == AclPattern::Literal.number()
             && self.resource_name == topic
+            && self.applies_to(topic)
     }
+}
 
-    /// Whether it denies something on this topic by a prefix or by the wildcard.
-    pub(crate) fn denies_by_pattern(&self, topic: &str) -> bool {
-        let is_prefix = (self.resource_type, self.pattern_type) == (Self::TOPIC, Self::PREFIXED)
-            && topic.starts_with(&self.resource_name);
-        self.permission == Self::DENY && (is_prefix || self.is_of_topic("*"))
-    }
-
-    /// The same rule for the literal name of a topic.
-    pub(crate) fn for_topic(&self, topic: &str) -> Self {
-        Self { resource_name: topic.to_owned(), pattern_type: Self::LITERAL, ..self.clone() }
+impl fmt::Display for Acl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on ", self.rule())?;
+        if let Some(resource) = AclResource::from_number(self.resource_type) {
+            write!(f, "{resource:?} ")?;
+        }
+        let is_prefix = self.pattern_type == AclPattern::Prefixed.number();
+        write!(
+            f,
+            "{}{}",
+            self.resource_name.escape_debug(),
+            if is_prefix { " (prefix)" } else { "" }
+        )
     }
 }
 
@@ -227,6 +252,18 @@ pub struct Partition {
     /// Objects that wait for their deletion after a merge.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replaced>,
+    /// What compaction had removed before it was read. `None` until the topic is seen with compaction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compacted: Option<Compacted>,
+}
+
+/// The offsets of a partition at which the backup cannot tell the latest value of each key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Compacted {
+    /// Nothing is noted below this offset.
+    pub since: i64,
+    /// Each range begins at a missing offset, and ends where the source ended when that offset was fetched.
+    pub ranges: Vec<(i64, i64)>,
 }
 
 impl Partition {

@@ -99,6 +99,7 @@ impl Writer {
     ) -> Result<bool, Error> {
         let replaced = &self.manifest.partition(key).replaced;
         let Some(at) = replaced.iter().position(is_due) else { return Ok(false) };
+        assert!(replaced[at].manifest < self.number, "a stored manifest names the merged object");
         let directory = self.manifest.directory(key);
         let mut levels = vec![vec![replaced[at].index.clone()]];
         while replaced[at].with_entries

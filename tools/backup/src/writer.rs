@@ -237,6 +237,11 @@ impl Writer {
         partition.began.get_or_insert(now);
     }
 
+    /// Whether batches of this partition wait for the store.
+    pub(crate) fn has_unstored(&self, key: PartitionKey) -> bool {
+        self.buffers.contains_key(&key)
+    }
+
     /// The next offset to fetch, and the leader epoch of the batch before it.
     pub fn position(&self, key: PartitionKey) -> (i64, Option<i32>) {
         let partition = self.manifest.partition(key);

@@ -3,18 +3,16 @@
 //! The group refuses such a process only while another one runs. So the target keeps each `topics.exclude` of a flow, in a
 //! compacted topic with the flow's group as key. All of them stay in force until a file has a higher `topics.exclude.version`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use flowstone_batch::{Codec, Limits, records};
-use flowstone_client::{Acks, Cluster, Error, Network, Outgoing, Producer};
+use flowstone_client::{Cluster, Error, Network};
 use flowstone_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::flow::Flow;
 use crate::names::Patterns;
-use crate::reader::Reader;
 use crate::survey::{Step, Surveyed};
-use crate::topics::internal_topic;
+use crate::topics::{read_internal, write_internal};
 
 /// The exclusions of all files that have run a flow.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -92,19 +90,10 @@ impl<N: Network + Clone> Flow<N> {
             return Ok(all);
         }
         let topic = config.policy.exclusions();
-        let record = Outgoing {
-            key: Some(config.group.clone().into()),
-            value: Some(json!({ "version": all.version, "lists": all.lists }).to_string().into()),
-            headers: Vec::new(),
-            timestamp: self.host.wall_clock().0,
-        };
-        let written = async {
-            internal_topic(target, &topic, 1, config.replication.offsets).await?;
-            let mut producer = Producer::new(target, &topic, Acks::All, Codec::None).await?;
-            producer.send(target, &BTreeMap::from([(0, vec![record])])).await?;
-            Ok::<_, Error>(())
-        };
-        match written.await {
+        let value = json!({ "version": all.version, "lists": all.lists }).to_string();
+        let record = vec![(config.group.clone(), value)];
+        let factor = config.replication.offsets;
+        match write_internal(target, (&topic, factor), record, self.host.wall_clock()).await {
             Err(error) if !error.may_pass() => self.warn(format_args!(
                 "topics.exclude is not stored in {topic}, so a process with an older file could copy the excluded topics: {error}"
             )),
@@ -119,17 +108,7 @@ async fn stored(
     topic: &str,
     group: &str,
 ) -> Result<Exclusions, Error> {
-    target.forget(topic);
-    target.topic(topic).await?;
-    let (mut reader, mut last) = (Reader::new(target, topic, 0), None);
-    while let Some((_, batch)) = reader.next().await? {
-        for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
-            let record = record.map_err(|it| reader.damaged(&it))?;
-            if record.key.as_deref() == Some(group.as_bytes()) {
-                last = record.value;
-            }
-        }
-    }
+    let last = read_internal(target, topic).await?.remove(group.as_bytes());
     let unreadable = || {
         Error::Invalid(format!(
             "the record of {group} in {topic} is not valid. Delete that key, and start the process with the current file first"

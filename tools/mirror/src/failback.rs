@@ -1,18 +1,23 @@
 //! The return: a topic becomes a mirror topic of the topic that was promoted in its place.
 //!
 //! The two topics share their records up to the offsets that the promotion has recorded, unless a comparison finds an
-//! earlier difference. `fork.rs` moves the records beyond that.
+//! earlier difference. `fork.rs` moves the records beyond that. A topic that only has the original's name shares none.
 
 use std::collections::BTreeMap;
 
 use flowstone_client::{Cluster, Error, Network, Topic};
+use flowstone_plan::{Difference, TopicState, differences};
 
+use crate::acls::BothAcls;
 use crate::compare::Pair;
 use crate::flow::Flow;
+use crate::fork::fork_access;
 use crate::gaps::lacks_offsets;
+use crate::groups::{groups_in, has_members};
 use crate::lane::resume::{EARLIEST, LATEST};
 use crate::mark::Stage;
-use crate::promotion::{close, open_transaction};
+use crate::names::fork_topic;
+use crate::promotion::open_transaction;
 use crate::reader::Reader;
 use crate::survey::{Step, Surveyed};
 use crate::topic_configs::is_compacted;
@@ -34,6 +39,10 @@ pub struct ReturnPlan {
     pub stale_keys: Vec<String>,
     /// Why the mirror will stop partitions after the return.
     pub gaps: Vec<String>,
+    /// All that the return changes, and all that the promoted topic's clients would find different.
+    pub differences: Vec<Difference>,
+    /// Why the topic cannot return now.
+    pub obstacles: Vec<String>,
 }
 
 impl ReturnPlan {
@@ -54,6 +63,16 @@ impl Surveyed {
     /// Whether `mirror return` has something to do. A site that was rebuilt lacks the topic.
     pub fn can_return(&self) -> bool {
         self.step == Step::Return || (self.step == Step::Create && self.returns)
+    }
+
+    /// Whether the target's topic is a mirror topic of the topic that was promoted in its place.
+    pub fn has_returned(&self) -> bool {
+        self.step == Step::Copy && self.returns
+    }
+
+    /// Whether the mirror has created the topic in a rebuilt site, so that it needs no return.
+    pub fn is_in_rebuilt_site(&self) -> bool {
+        self.has_returned() && self.is_rebuilt
     }
 
     /// Names an open transaction of the original in `target`, which prevents its return.
@@ -83,9 +102,69 @@ impl<N: Network + Clone> Flow<N> {
     pub async fn plan_return(&self, topic: &Surveyed) -> Result<ReturnPlan, Error> {
         let Some(original) = &topic.target else { return Ok(ReturnPlan::default()) };
         let (mut source, mut target) = self.clients();
+        let name = &topic.name;
+        let mut plan = self.compare_records(topic, original).await?;
+        if topic.is_unrelated() && original.partitions.len() > topic.source.partitions.len() {
+            plan.obstacles.push(format!(
+                "{name} has never had the promoted topic's records, and has more partitions. Delete it, and the mirror creates it again"
+            ));
+        }
+        let mut groups = Vec::new();
+        if plan.recreates() {
+            groups = groups_in(&mut target, |it| it == name).await?;
+            let active = groups.iter().filter(|it| it.listed.has_members);
+            plan.obstacles.extend(active.map(|it| has_members(&it.listed.name, name)));
+        }
+        plan.differences = self
+            .differences_of_return(&mut target, (topic, original), &plan.forks, &groups)
+            .await?;
+        let acls = self.acls_for_return(topic).await?;
+        let clusters = (&mut source, &mut target);
+        let mut states =
+            self.states_for_clients(clusters, (topic, original), acls.as_ref()).await?;
+        // The mirror copies the promoted topic's later records and partitions.
+        let (in_use, returned) = &mut states;
+        in_use.logs.retain(|index, _| returned.logs.contains_key(index));
+        for (index, log) in &mut returned.logs {
+            log.end = plan.forks.get(index).map_or(log.end, |(fork, _)| *fork);
+            in_use.logs.entry(*index).and_modify(|it| it.end = log.end);
+        }
+        plan.differences.extend(self.differences_for_clients(topic, &states, acls.as_ref()));
+        if plan.recreates()
+            && let Some(fork) = fork_access(&mut target, name).await?
+        {
+            let [before, after] = [fork.original, fork.after]
+                .map(|access| TopicState { access, ..TopicState::default() });
+            let rows = differences(&fork_topic(name), &before, &after);
+            plan.differences.extend(rows.into_iter().filter(|row| row.needs_consent));
+        }
+        Ok(plan)
+    }
+
+    /// `None` if the mirror may not read them.
+    pub(crate) async fn acls_for_return(
+        &self,
+        topic: &Surveyed,
+    ) -> Result<Option<BothAcls>, Error> {
+        match self.both_acls(Some(topic)).await {
+            Err(error) if !error.may_pass() => {
+                self.warn(format_args!("the ACLs cannot be compared: {error}"));
+                Ok(None)
+            }
+            acls => acls.map(Some),
+        }
+    }
+
+    /// The part of the plan that decides whether the original is created again.
+    pub(crate) async fn compare_records(
+        &self,
+        topic: &Surveyed,
+        original: &Topic,
+    ) -> Result<ReturnPlan, Error> {
+        let (mut source, mut target) = self.clients();
         let (promoted, name) = (&topic.source.name, &topic.name);
-        let mut plan =
-            ReturnPlan { forks: self.forks(topic, original).await?, ..ReturnPlan::default() };
+        let forks = self.forks(topic, original, topic.is_unrelated()).await?;
+        let mut plan = ReturnPlan { forks, ..ReturnPlan::default() };
         let starts = source.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
         let ends = target.offsets(name, &original.indices(), LATEST).await?;
         for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
@@ -181,30 +260,27 @@ impl<N: Network + Clone> Flow<N> {
         may_recreate: bool,
         progress: &dyn Fn(usize),
     ) -> Result<Forks, Error> {
-        let (mut target, name, mark) = (self.clients().1, &topic.name, topic.mark_of_copy());
+        let mut target = self.clients().1;
         if let Some(why) = topic.open_transaction(&mut target).await? {
             return Err(Error::Invalid(why));
         }
         target.refresh(None).await?;
         if topic.step == Step::Create {
+            self.deny_readers(&[topic]).await?;
             return self.create_copy(&mut target, topic).await.map(|()| Forks::new());
         }
-        if may_recreate {
-            return Box::pin(self.save_fork(&mut target, topic, progress)).await;
-        }
-        // A producer may have written since the plan.
-        close(&mut target, name, &mark.at(Stage::Saving)).await?;
-        if !self.forks(topic, &target.topic(name).await?).await?.is_empty() {
-            return Err(Error::Invalid(format!(
-                "a producer has written to {name} meanwhile, so it has a fork"
-            )));
-        }
-        target.mark_mirror(name, &mark.to_string()).await.map(|()| Forks::new())
+        Box::pin(self.perform_return(target, topic, may_recreate, progress)).await
     }
 
     /// The offsets that `original` in the target has, and that the promoted topic has not.
-    pub(crate) async fn forks(&self, topic: &Surveyed, original: &Topic) -> Result<Forks, Error> {
-        let ((mut source, mut target), promoted) = (self.clients(), &topic.source);
+    pub(crate) async fn forks(
+        &self,
+        topic: &Surveyed,
+        original: &Topic,
+        is_unrelated: bool,
+    ) -> Result<Forks, Error> {
+        let (mut source, mut target) = self.clients();
+        let promoted = &topic.source;
         let promoted_ends = source.offsets(&promoted.name, &promoted.indices(), LATEST).await?;
         let mut forks = Forks::new();
         for (index, end) in target.offsets(&original.name, &original.indices(), LATEST).await? {
@@ -222,6 +298,9 @@ impl<N: Network + Clone> Flow<N> {
                 && !is_promotion(pair.0.seek(fork)).await?
             {
                 fork = pair.first_difference(limit, true).await?.unwrap_or(limit);
+            }
+            if is_unrelated && fork > 0 && pair.are_equal(fork).await? != Some(true) {
+                fork = 0;
             }
             if fork < end {
                 let batch = pair.1.seek(fork).next().await?.filter(|it| it.0.count > 0);
@@ -243,7 +322,10 @@ async fn is_promotion(reader: &mut Reader<'_, impl Network>) -> Result<bool, Err
 }
 
 /// Whether a producer's record comes before offset `end`.
-async fn has_records(reader: &mut Reader<'_, impl Network>, end: i64) -> Result<bool, Error> {
+pub(crate) async fn has_records(
+    reader: &mut Reader<'_, impl Network>,
+    end: i64,
+) -> Result<bool, Error> {
     while let Some((header, _)) = reader.next().await?.filter(|it| it.0.base_offset.0 < end) {
         if header.count > 0 && !header.attributes.is_control() {
             return Ok(true);

@@ -14,6 +14,7 @@ use flowstone_protect::Fingerprint;
 use flowstone_types::{Instant, Timestamp};
 
 use crate::config::{FlowConfig, Mode};
+use crate::copied_acls::CopiedAcls;
 use crate::exclusions::Exclusions;
 use crate::selection::LeftOut;
 use crate::sharing::Share;
@@ -95,6 +96,8 @@ pub struct Flow<N> {
     pub(crate) left_out: RefCell<Vec<LeftOut>>,
     /// The exclusions that were in force when this process last joined the group.
     pub(crate) exclusions: RefCell<Exclusions>,
+    /// The copied ACLs that the target has refused to store.
+    pub(crate) unstored_acls: RefCell<CopiedAcls>,
     /// Why the flow has stopped itself.
     pub(crate) disagreement: RefCell<Option<Error>>,
     /// Until then, the coordinator lets no process with another file into the group.
@@ -125,6 +128,7 @@ impl<N: Network + Clone> Flow<N> {
             state: RefCell::default(),
             left_out: RefCell::default(),
             exclusions: RefCell::default(),
+            unstored_acls: RefCell::default(),
             disagreement: RefCell::default(),
             member_until: Cell::new(Instant(0)),
             share: Cell::new(None),

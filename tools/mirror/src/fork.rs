@@ -1,10 +1,4 @@
-//! The return of an original that has records which its promoted copy lacks.
-//!
-//! A log cannot be cut at the fork. So the original is copied into a fork topic, deleted, and created again with its
-//! batches before the fork. The fork topic then keeps the other records.
-//!
-//! Invariant: each batch is in one of the two topics at all times, and the original refuses producers until the end.
-//! The marks of the two topics are the progress, so the same call continues after a failure.
+//! Performs the steps of a return, which `return_steps.rs` decides.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +6,20 @@ use flowstone_batch::gap_batch;
 use flowstone_client::mirror::{MirrorState, marking};
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic, check};
+use flowstone_plan::{Access, Rule};
 use flowstone_types::Offset;
 use flowstone_wire::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
-use flowstone_wire::topic_name;
+use flowstone_wire::{ErrorCode, topic_name};
 
+use crate::acls::{access, digests, on};
 use crate::compare::Pair;
-use crate::failback::Forks;
+use crate::failback::{Forks, has_records};
 use crate::flow::Flow;
+use crate::groups::carry_offsets;
 use crate::keys::View;
 use crate::lane::batches::Fetched;
 use crate::lane::resume::LATEST;
@@ -30,6 +27,7 @@ use crate::mark::{Mark, Stage};
 use crate::names::fork_topic;
 use crate::promotion::close;
 use crate::reader::{Reader, end_of};
+use crate::return_steps::{Action, ForkTopic, Obstacle, Original, Steps};
 use crate::state::Position;
 use crate::survey::Surveyed;
 use crate::topic_configs::is_compacted;
@@ -53,151 +51,301 @@ struct Filling<'a, N: Network> {
     progress: &'a dyn Fn(usize),
 }
 
-impl<N: Network + Clone> Flow<N> {
-    /// Makes a forked original a mirror topic. Returns the offsets that its fork topic keeps. `target` knows all topics.
-    pub(crate) async fn save_fork(
-        &self,
-        target: &mut Cluster<N>,
-        topic: &Surveyed,
-        progress: &dyn Fn(usize),
-    ) -> Result<Forks, Error> {
-        let (name, saved_name) = (&topic.name, fork_topic(&topic.name));
-        let (mut source, mut reading) = self.clients();
-        let is_overridden = |key: &str| KEEPING.iter().any(|it| it.0 == key);
-        let (saved_state, saving, mut configs) = if target.topics().contains_key(&saved_name) {
-            let own = target.topic_config(&saved_name).await?.own;
-            let (state, mark) = Mark::of(&own);
-            (Some(state), mark, own)
-        } else {
-            let own = fit(&topic.target_configs.own, &topic.target_configs.effective).configs;
-            let overridden = own.clone().into_iter().filter(|it| is_overridden(&it.0)).collect();
-            let (configs, is_compacted) = (Some(overridden), is_compacted(&topic.target_configs));
-            let offsets = if self.has_token_keys(topic) {
-                topic.target_mark.offsets.clone()
-            } else {
-                Vec::new()
+/// One attempt of a return.
+struct Attempt<'a, N: Network> {
+    flow: &'a Flow<N>,
+    topic: &'a Surveyed,
+    target: Cluster<N>,
+    fork_name: String,
+    may_recreate: bool,
+    /// The mark of the closed original, and of the fork topic.
+    saving: Mark,
+    /// The configs of both topics while records move between them.
+    configs: Configs,
+    /// The final end offsets of the original. Empty if an earlier attempt has promoted the fork topic.
+    ends: BTreeMap<i32, i64>,
+    /// The offsets that the fork topic keeps.
+    kept: Forks,
+    progress: &'a dyn Fn(usize),
+}
+
+impl<N: Network + Clone> Attempt<'_, N> {
+    /// Returns the answer of a step that finds something.
+    async fn perform(&mut self, action: Action, is_recreating: bool) -> Result<bool, Error> {
+        let name = &self.topic.name;
+        match action {
+            Action::Close => self.close(is_recreating).await?,
+            Action::Compare => return self.needs_fork().await,
+            Action::CreateFork => self.target.create_topic(&self.new_fork_topic()).await?,
+            Action::Save => self.save().await?,
+            Action::DeleteOriginal => self.delete_original().await?,
+            Action::Recreate => {
+                let saved = self.target.topic_soon(&self.fork_name).await?;
+                let new = like(&saved, name, &self.configs, &self.saving.at(Stage::Filling));
+                self.target.create_topic(&new).await?;
+            }
+            Action::Fill => self.fill().await?,
+            Action::PromoteFork => drop(self.target.promote(&self.fork_name).await?),
+            Action::TrimFork => return self.trim_fork().await,
+            Action::DeleteFork => {
+                let saved = self.target.topic(&self.fork_name).await?;
+                assert!(self.kept.is_empty(), "the fork topic keeps no records");
+                delete_topic(&mut self.target, &saved).await?;
+            }
+            Action::Release => self.release(is_recreating).await?,
+        }
+        Ok(false)
+    }
+
+    fn original(&self) -> &Topic {
+        self.topic.target.as_ref().expect("these steps come before its deletion")
+    }
+
+    fn new_fork_topic(&self) -> NewTopic {
+        like(self.original(), &self.fork_name, &self.configs, &self.saving)
+    }
+
+    async fn close(&mut self, is_recreating: bool) -> Result<(), Error> {
+        if self.may_recreate && !is_recreating && !self.topic.is_half_returned() {
+            self.target.validate_topic(&self.new_fork_topic()).await?;
+        }
+        let ends = close(&mut self.target, &self.topic.name, &self.saving).await?;
+        self.ends = (0..).zip(ends).collect();
+        Ok(())
+    }
+
+    /// A producer may have written since the plan.
+    async fn needs_fork(&mut self) -> Result<bool, Error> {
+        let original = self.target.topic(&self.topic.name).await?;
+        if self.may_recreate {
+            return Ok(self.flow.compare_records(self.topic, &original).await?.recreates());
+        }
+        Ok(!self.flow.forks(self.topic, &original, self.saving.is_unrelated).await?.is_empty())
+    }
+
+    async fn save(&mut self) -> Result<(), Error> {
+        let Self { flow, topic, target, fork_name, saving, ends, progress, .. } = self;
+        let saved = target.topic_soon(fork_name).await?;
+        if let Some(fork) = fork_access(target, &topic.name).await? {
+            flow.create_acls(target, fork.missing.iter().map(|it| on(fork_name, it)).collect())
+                .await?;
+        }
+        let mut reading = flow.clients().1;
+        for (&index, &end) in &*ends {
+            let mut to = Filling {
+                cluster: target,
+                partition: (fork_name, index),
+                mark: saving.to_string(),
+                view: View::Stored,
+                progress: *progress,
             };
-            (
-                None,
-                Mark { offsets, configs, is_compacted, ..topic.mark_of_copy().at(Stage::Saving) },
-                own,
-            )
-        };
-        configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        let (filling, is_filling) =
-            (saving.at(Stage::Filling), topic.target_mark.stage == Some(Stage::Filling));
-        // A return without a fork may have left its mark beside the topic of an earlier fork.
-        if !is_filling
-            && (topic.target_mark.stage != Some(Stage::Saving)
-                || saved_state != Some(MirrorState::Following))
-        {
-            check_saved_state(topic, saved_state).map_err(Error::Invalid)?;
+            flow.copy_all(&mut Reader::new(&mut reading, &topic.name, index), &mut to, end).await?;
         }
-        if let Some(original) = topic.target.as_ref().filter(|_| !is_filling) {
-            let new = like(original, &saved_name, &configs, &saving);
-            if saved_state.is_none() {
-                target.validate_topic(&new).await?;
-            }
-            let ends = close(target, name, &saving).await?;
-            if saved_state.is_none() {
-                if topic.is_half_returned() && !self.plan_return(topic).await?.recreates() {
-                    return target
-                        .mark_mirror(name, &topic.mark_of_copy().to_string())
-                        .await
-                        .map(|()| Forks::new());
-                }
-                target.create_topic(&new).await?;
-            }
-            target.topic_soon(&saved_name).await?;
-            for (index, end) in (0..).zip(ends) {
-                let mut to = Filling {
-                    cluster: target,
-                    partition: (&saved_name, index),
-                    mark: saving.to_string(),
-                    view: View::Stored,
-                    progress,
-                };
-                self.copy_all(&mut Reader::new(&mut reading, name, index), &mut to, end).await?;
-            }
-            delete_topic(target, original).await?;
+        carry_offsets(target, &topic.name, &saved, ends).await
+    }
+
+    /// An operator may have opened the original during the copy, and an unclean election may have cut the fork topic.
+    async fn delete_original(&mut self) -> Result<(), Error> {
+        let original = self.original().clone();
+        let saved = self.end_offsets(&self.fork_name.clone()).await?;
+        let ends = self.end_offsets(&original.name).await?;
+        if !ends.iter().all(|(index, end)| saved.get(index) >= Some(end)) {
+            return Err(Error::Invalid(format!(
+                "{} lacks records of {}",
+                self.fork_name, original.name
+            )));
         }
-        let saved = target.topic_soon(&saved_name).await?;
-        if !is_filling {
-            target.create_topic(&like(&saved, name, &configs, &filling)).await?;
-        }
-        target.topic_soon(name).await?;
-        let ends = target.offsets(&saved_name, &saved.indices(), LATEST).await?;
-        if saved_state.is_none_or(|state| state == MirrorState::Following) {
-            let forks = self.forks(topic, &saved).await?;
-            for (&index, &end) in &ends {
-                let until = forks.get(&index).map_or(end, |(fork, _)| *fork);
-                let mut to = Filling {
-                    cluster: target,
-                    partition: (name, index),
-                    mark: filling.to_string(),
-                    view: saving.promoted_at(index).map_or(View::Stored, |from| {
-                        View::Tokens(&*self.host, &topic.source.name, from)
-                    }),
-                    progress,
-                };
-                let mut pair = Pair(
-                    Reader::new(&mut source, &topic.source.name, index),
-                    Reader::new(&mut reading, &saved_name, index),
-                );
-                // Records beyond the fork may have replaced values of the original, and the promoted topic may have
-                // deleted keys without a trace. So the promoted topic has the right records.
-                if until > 0 && saving.is_compacted && topic.can_refill(&mut pair, until).await? {
-                    let start = pair.0.start().await?;
-                    let next =
-                        pair.1.seek(start).next().await?.filter(|it| it.0.base_offset.0 < start);
-                    to.copy(self, &mut pair.1, next.map_or(start, |it| end_of(&it.0)).min(until))
-                        .await?;
-                    self.copy_all(&mut pair.0, &mut to, until).await?;
-                } else {
-                    self.copy_all(&mut pair.1, &mut to, until).await?;
-                }
-            }
-        }
-        if saved_state != Some(MirrorState::Promoted) {
-            target.promote(&saved_name).await?;
-        }
-        let filled = target.offsets(name, &saved.indices(), LATEST).await?;
-        // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
-        let stable = target
-            .visible_offsets(name, &saved.indices(), LATEST, IsolationLevel::ReadCommitted)
-            .await?;
-        let trim = async |target: &mut _| delete_records(target, &saved_name, &stable).await;
-        target.retry(target.timeout, trim).await?;
-        let mut set = saving.configs.clone().unwrap_or_else(|| {
-            // The mark is that of an earlier release. No retention is guessed.
-            configs.extend(
-                topic
-                    .source_configs
-                    .effective
-                    .clone()
-                    .into_iter()
-                    .filter(|it| !it.0.starts_with("retention.")),
+        assert!(!ends.is_empty(), "the two topics were compared");
+        delete_topic(&mut self.target, &original).await
+    }
+
+    async fn end_offsets(&mut self, topic: &str) -> Result<BTreeMap<i32, i64>, Error> {
+        self.target.forget(topic);
+        let indices = self.target.topic_soon(topic).await?.indices();
+        self.target.offsets(topic, &indices, LATEST).await
+    }
+
+    async fn fill(&mut self) -> Result<(), Error> {
+        self.ends = self.end_offsets(&self.fork_name.clone()).await?;
+        let Self { flow, topic, target, fork_name, saving, ends, progress, .. } = self;
+        let (mut source, mut reading) = flow.clients();
+        let forks = flow.forks(topic, &target.topic(fork_name).await?, saving.is_unrelated).await?;
+        let deleted =
+            topic.target.as_ref().filter(|_| topic.target_mark.stage != Some(Stage::Filling));
+        let created = new_topic_soon(target, &topic.name, deleted).await?;
+        let mut filled = BTreeMap::new();
+        for (&index, &end) in &*ends {
+            let until = forks.get(&index).map_or(end, |(fork, _)| *fork);
+            let tokens = |from| View::Tokens(&*flow.host, &topic.source.name, from);
+            let mut to = Filling {
+                cluster: target,
+                partition: (&topic.name, index),
+                mark: saving.at(Stage::Filling).to_string(),
+                view: saving.promoted_at(index).map_or(View::Stored, tokens),
+                progress: *progress,
+            };
+            let mut pair = Pair(
+                Reader::new(&mut source, &topic.source.name, index),
+                Reader::new(&mut reading, fork_name, index),
             );
-            configs.into_iter().filter(|it| is_overridden(&it.0)).collect()
+            // Records beyond the fork may have replaced values of the original, and the promoted topic may have
+            // deleted keys without a trace. So the promoted topic has the right records.
+            if until > 0 && saving.is_compacted && topic.can_refill(&mut pair, until).await? {
+                let start = pair.0.start().await?;
+                let next = pair.1.seek(start).next().await?.filter(|it| it.0.base_offset.0 < start);
+                to.copy(flow, &mut pair.1, next.map_or(start, |it| end_of(&it.0)).min(until))
+                    .await?;
+                flow.copy_all(&mut pair.0, &mut to, until).await?;
+            } else {
+                flow.copy_all(&mut pair.1, &mut to, until).await?;
+            }
+            filled.insert(index, until);
+        }
+        carry_offsets(target, fork_name, &created, &filled).await
+    }
+
+    /// Returns whether the fork topic keeps records.
+    async fn trim_fork(&mut self) -> Result<bool, Error> {
+        let name = &self.topic.name;
+        let is_resumed = self.ends.is_empty();
+        if is_resumed {
+            self.ends = self.end_offsets(&self.fork_name.clone()).await?;
+        }
+        let Self { target, fork_name, ends, kept, .. } = self;
+        let indices: Vec<i32> = ends.keys().copied().collect();
+        // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
+        let stable =
+            target.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
+        let filled = target.offsets(name, &indices, LATEST).await?;
+        let mut has_any = false;
+        for (((index, from), fork), end) in
+            stable.iter().zip(filled.into_values()).zip(ends.values())
+        {
+            // The ends of a promoted fork topic include the control records of that promotion.
+            let mut reader = Reader::new(target, fork_name, *index);
+            if from < end && (!is_resumed || has_records(reader.seek(*from), *end).await?) {
+                has_any = true;
+                kept.extend((fork < *end).then_some((*index, (fork, *end))));
+            }
+        }
+        assert!(stable.keys().all(|it| ends.contains_key(it)), "both topics have these partitions");
+        let trim = async |target: &mut _| delete_records(target, fork_name, &stable).await;
+        target.retry(target.timeout, trim).await?;
+        Ok(has_any)
+    }
+
+    async fn release(&mut self, is_recreated: bool) -> Result<(), Error> {
+        let mark = Mark {
+            stage: None,
+            offsets: Vec::new(),
+            configs: None,
+            is_compacted: false,
+            is_unrelated: false,
+            ..self.saving.clone()
+        };
+        if !is_recreated {
+            return self.target.mark_mirror(&self.topic.name, &mark.to_string()).await;
+        }
+        let mut set = self.saving.configs.clone().unwrap_or_else(|| {
+            // The mark is that of an earlier release. No retention is guessed.
+            let of_source = self.topic.source_configs.effective.clone().into_iter();
+            let mut configs = self.configs.clone();
+            configs.extend(of_source.filter(|it| !it.0.starts_with("retention.")));
+            overridden(configs)
         });
         let delete: Vec<_> =
             KEEPING.iter().map(|it| it.0.to_owned()).filter(|key| !set.contains_key(key)).collect();
-        set.extend(marking(
-            &Mark {
-                stage: None,
-                offsets: Vec::new(),
-                configs: None,
-                is_compacted: false,
-                ..saving
-            }
-            .to_string(),
-        ));
-        target.alter_topic_configs(name, &set, &delete).await?;
-        if stable == ends {
-            delete_topic(target, &saved).await?;
+        set.extend(marking(&mark.to_string()));
+        self.target.alter_topic_configs(&self.topic.name, &set, &delete).await
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Makes an original a mirror topic. Returns the offsets that its fork topic keeps. `target` knows all topics.
+    pub(crate) async fn perform_return(
+        &self,
+        mut target: Cluster<N>,
+        topic: &Surveyed,
+        may_recreate: bool,
+        progress: &dyn Fn(usize),
+    ) -> Result<Forks, Error> {
+        let fork_name = fork_topic(&topic.name);
+        let mut of_fork = None;
+        if target.topics().contains_key(&fork_name) {
+            of_fork = Some(target.topic_config(&fork_name).await?.own);
         }
-        let kept = filled.into_iter().zip(ends.into_values()).filter(|((_, fork), end)| fork < end);
-        Ok(kept.map(|((index, fork), end)| (index, (fork, end))).collect())
+        let fork = match of_fork.as_ref().map(|it| Mark::of(it).0) {
+            None => ForkTopic::Absent,
+            Some(MirrorState::Following) => ForkTopic::Receiving,
+            Some(MirrorState::Promoting) => ForkTopic::Promoting,
+            Some(MirrorState::Promoted | MirrorState::None) => ForkTopic::Kept,
+        };
+        let original = match topic.target_mark.stage {
+            _ if topic.target.is_none() => Original::Deleted,
+            Some(Stage::Saving) => Original::Closed,
+            Some(Stage::Filling) => Original::Filling,
+            Some(Stage::Closing | Stage::Fenced) | None => Original::Open,
+        };
+        let mut steps = Steps::new(original, fork, may_recreate);
+        let next =
+            |steps: &Steps| steps.next().map_err(|it| Error::Invalid(advice(it, &topic.name)));
+        next(&steps)?;
+        let (saving, mut configs) = if steps.is_recreating() {
+            let own = of_fork.unwrap_or_else(|| topic.target_configs.own.clone());
+            (Mark::of(&own).1.at(Stage::Saving), own)
+        } else {
+            self.first_mark(&mut target, topic).await?
+        };
+        configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        let mut attempt = Attempt {
+            flow: self,
+            topic,
+            target,
+            fork_name,
+            may_recreate,
+            saving,
+            configs,
+            ends: BTreeMap::new(),
+            kept: Forks::new(),
+            progress,
+        };
+        while let Some(action) = next(&steps)? {
+            steps.assert_safe(action);
+            let found = Box::pin(attempt.perform(action, steps.is_recreating())).await?;
+            steps.done(action, found);
+        }
+        Ok(attempt.kept)
+    }
+
+    /// The mark with which an original is closed, and its own configs. A topic that only has the original's name first gets
+    /// the promoted topic's configs and DENY rules.
+    async fn first_mark(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<(Mark, Configs), Error> {
+        let mut configs = topic.target_configs.clone();
+        if topic.is_unrelated() {
+            self.deny_readers(&[topic]).await?;
+            configs.effective = self.next_configs(target, topic).await?;
+            let decision = self.sync_configs(target, topic).await?;
+            configs.own.retain(|key, _| !decision.delete.contains(key));
+            configs.own.extend(decision.set);
+        }
+        let own = fit(&configs.own, &configs.effective).configs;
+        let mut mark = Mark {
+            configs: Some(overridden(own.clone())),
+            is_compacted: is_compacted(&configs),
+            is_unrelated: topic.is_unrelated(),
+            ..topic.mark_of_copy().at(Stage::Saving)
+        };
+        if self.has_token_keys(topic) {
+            mark.offsets.clone_from(&topic.target_mark.offsets);
+        }
+        if let Some(acls) = self.acls_for_return(topic).await? {
+            mark.revoked = digests(&self.revoked(topic, &acls));
+        }
+        Ok((mark, own))
     }
 
     /// Copies the batches before `until`. The partition then ends there, also if the last of these batches are removed.
@@ -261,16 +409,72 @@ impl<N: Network + Clone> Filling<'_, N> {
     }
 }
 
-/// An original that is not marked must have no fork topic. A deleted original must have an unfinished one.
-fn check_saved_state(topic: &Surveyed, state: Option<MirrorState>) -> Result<(), String> {
-    let (name, saved) = (&topic.name, fork_topic(&topic.name));
-    match (&topic.target, state) {
-        (Some(_), None) | (None, Some(MirrorState::Following)) => Ok(()),
-        (Some(_), Some(MirrorState::Following)) => Err(format!(
-            "a client has created {name} while its records are in {saved}. Stop the clients, delete {name}, and run the command again"
-        )),
-        _ => Err(format!("{saved} has the records of an earlier fork. Read them, and delete it")),
+/// Who may use an original and its fork topic.
+pub(crate) struct ForkAccess {
+    pub original: Access,
+    /// The rules that the fork topic needs, so that it refuses the readers whom the original refuses.
+    missing: Vec<Rule>,
+    /// The fork topic with these rules.
+    pub after: Access,
+}
+
+/// `None` if the cluster has no authorizer, or does not show its ACLs.
+pub(crate) async fn fork_access(
+    target: &mut Cluster<impl Network>,
+    topic: &str,
+) -> Result<Option<ForkAccess>, Error> {
+    let mut found = Vec::new();
+    for name in [topic, &fork_topic(topic)] {
+        match target.acls_if_enabled(Some(name)).await {
+            Ok(Some(acls)) => found.push(access(&acls, name)),
+            Err(error) if error.may_pass() => return Err(error),
+            Ok(None) | Err(_) => return Ok(None),
+        }
     }
+    let [original, mut after] = <[Access; 2]>::try_from(found).expect("both were read");
+    let is_open = target.is_open_without_acls().await?;
+    let mut missing = original.for_copy(&after, is_open.unwrap_or(true));
+    missing.retain(|rule| rule.allows() || rule.is_about_reading());
+    after.0.extend(missing.iter().cloned());
+    let [original, after] = [original, after].map(|it| it.in_cluster(is_open == Some(true)));
+    Ok(Some(ForkAccess { original, missing, after }))
+}
+
+fn advice(obstacle: Obstacle, name: &str) -> String {
+    let saved = fork_topic(name);
+    match obstacle {
+        Obstacle::CreatedByClient => format!(
+            "a client has created {name} while its records are in {saved}. Stop the clients, delete {name}, and run the command again"
+        ),
+        Obstacle::EarlierFork => {
+            format!("{saved} has the records of an earlier fork. Read them, and delete it")
+        }
+        Obstacle::NewFork => {
+            format!("a producer has written to {name} meanwhile, so it has a fork")
+        }
+    }
+}
+
+/// Those of these configs that [`KEEPING`] replaces.
+fn overridden(mut configs: Configs) -> Configs {
+    configs.retain(|key, _| KEEPING.iter().any(|it| it.0 == key));
+    configs
+}
+
+/// Waits for a topic that was created again. A broker may still list the `deleted` one.
+async fn new_topic_soon(
+    cluster: &mut Cluster<impl Network>,
+    name: &str,
+    deleted: Option<&Topic>,
+) -> Result<Topic, Error> {
+    let find = async |cluster: &mut Cluster<_>| {
+        cluster.forget(name);
+        let topic = cluster.topic_soon(name).await?;
+        let is_old = deleted.is_some_and(|it| it.id == topic.id);
+        let code = if is_old { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::None };
+        check(|| format!("topic {name}"), code as i16, None).map(|()| topic)
+    };
+    cluster.retry(cluster.timeout, find).await
 }
 
 fn like(topic: &Topic, name: &str, configs: &Configs, mark: &Mark) -> NewTopic {

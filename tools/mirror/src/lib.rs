@@ -17,12 +17,14 @@
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
 //!
-//! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it.
+//! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it, and `plan.rs`
+//! what they would lose, expose or revive. `return_steps.rs` decides the steps of a return, and `fork.rs` performs them.
 
 mod acls;
 mod agreement;
 mod compare;
 mod config;
+mod copied_acls;
 mod exclusions;
 mod failback;
 mod flow;
@@ -36,10 +38,12 @@ mod lane;
 mod mark;
 mod names;
 pub mod operations;
+mod plan;
 mod progress;
 mod promotion;
 mod reader;
 mod records;
+mod return_steps;
 mod rights;
 mod samples;
 mod selection;

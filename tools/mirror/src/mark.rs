@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use flowstone_client::Configs;
 use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::{Configs, Topic};
 use serde_json::{Value, json};
 
 /// Kafka's limit for the value of a config, less some room for a stage.
@@ -51,6 +51,10 @@ pub struct Mark {
     pub is_protected: bool,
     /// The fingerprint of the field rule that the topic was written with. It outlasts promotions and returns.
     pub rule: String,
+    /// The digests of the original's ACLs that its promoted copy lacked. The mirror does not create them there again.
+    pub revoked: Vec<String>,
+    /// During a return: the topic shares no records with the promoted topic.
+    pub is_unrelated: bool,
     /// While a fork is saved: the topic's own values of the configs that are overridden meanwhile.
     pub configs: Option<Configs>,
     /// While a fork is saved: whether the topic is compacted.
@@ -84,6 +88,8 @@ impl Mark {
             is_owner_unknown: fields["owner_unknown"] == true,
             is_protected: fields["protected"] == true,
             rule: fields["rule"].as_str().unwrap_or_default().to_owned(),
+            revoked: serde_json::from_value(fields["revoked"].clone()).unwrap_or_default(),
+            is_unrelated: fields["unrelated"] == true,
             configs: serde_json::from_value(fields["configs"].clone()).ok(),
             is_compacted: fields["compacted"] == true,
         }
@@ -92,6 +98,11 @@ impl Mark {
     /// The id of the other cluster. The origin of a restored topic is a backup, and names no cluster.
     pub fn cluster(&self) -> Option<&str> {
         self.origin.split_once('/').map(|(cluster, _)| cluster)
+    }
+
+    /// Whether this is the other topic.
+    pub fn names(&self, topic: &Topic) -> bool {
+        self.origin.ends_with(&format!("/{}", topic.id))
     }
 
     /// The offset at which a partition was promoted. A partition that was added later shares no records.
@@ -118,7 +129,9 @@ impl fmt::Display for Mark {
         write!(f, "{}{}", self.origin, stage.map_or("", |it| it.1))?;
         let offsets: Value =
             self.offsets.iter().map(|(at, next)| json!([at, (next - at).max(0)])).collect();
-        let fits = offsets.to_string().len() + self.alias.len() + self.rule.len() < BYTES_MAX;
+        let revoked = json!(self.revoked);
+        let others = self.alias.len() + self.rule.len() + revoked.to_string().len();
+        let fits = offsets.to_string().len() + others < BYTES_MAX;
         let fields = [
             ("promotion", json!(self.promotion), self.promotion > 0),
             ("alias", json!(self.alias), !self.alias.is_empty()),
@@ -127,6 +140,8 @@ impl fmt::Display for Mark {
             ("owner_unknown", json!(true), self.is_owner_unknown),
             ("protected", json!(true), self.is_protected),
             ("rule", json!(self.rule), !self.rule.is_empty()),
+            ("revoked", revoked, !self.revoked.is_empty()),
+            ("unrelated", json!(true), self.is_unrelated),
             ("configs", json!(self.configs), self.configs.is_some()),
             ("compacted", json!(true), self.is_compacted),
         ];
@@ -154,7 +169,7 @@ mod tests {
     #[test]
     fn a_promotion_is_read_as_it_was_written() {
         let mark = Mark::parse(
-            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"original":true,"configs":{}}"#,
+            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"original":true,"revoked":["0a"],"unrelated":true,"configs":{}}"#,
         );
         assert_eq!(
             (mark.promotion, mark.is_original, &*mark.offsets),

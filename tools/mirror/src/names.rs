@@ -87,6 +87,11 @@ impl Policy {
         ["mm2-exclusions", "internal"].join(&self.internal_separator)
     }
 
+    /// The topic that lists the copied ACLs of all mirror topics in a cluster.
+    pub fn copied_acls(&self) -> String {
+        ["mm2-acls", "internal"].join(&self.internal_separator)
+    }
+
     /// With an empty separator, the source's alias is empty too.
     fn keeps_name(&self, topic: &str) -> bool {
         self.separator.is_empty() || (self.is_identity && !topic.ends_with(HEARTBEATS))

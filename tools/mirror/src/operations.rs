@@ -15,11 +15,11 @@ use crate::config::Mode;
 use crate::flow::Flow;
 use crate::groups::divided;
 use crate::lane::resume::{EARLIEST, LATEST, batches_from};
-use crate::mark::Mark;
+use crate::mark::{Mark, Stage};
 use crate::progress::{Changes, ProgressReader};
 use crate::reader::Reader;
 use crate::state::Partition;
-use crate::survey::{Step, Surveyed};
+use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
 use crate::tasks::{join_all, race};
 
 /// How long a status waits for the schemas of all field rules.
@@ -227,6 +227,35 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(deleted)
+    }
+
+    /// The chosen originals in the target that are read-only, and whose promoted topic the source has deleted. Each comes
+    /// with a message.
+    pub async fn abandoned_originals(
+        &self,
+        is_chosen: impl Fn(&String) -> bool,
+    ) -> Result<Vec<(String, String)>, Error> {
+        let (mut source, mut target) = self.clients();
+        source.refresh(None).await?;
+        target.refresh(None).await?;
+        let is_selected = |name: &&String| {
+            is_chosen(name) && self.config.topics.selects(&self.name_in_source(name))
+        };
+        let names: Vec<String> = target.topics().keys().filter(is_selected).cloned().collect();
+        let aliases = (&*self.config.target.alias, &*self.config.source.alias);
+        let mut found = Vec::new();
+        for names in names.chunks(TOPICS_AT_ONCE) {
+            for (name, configs) in target.topic_configs(names).await? {
+                let (_, mark) = Mark::of(&configs.unwrap_or_default().own);
+                if mark.stage == Some(Stage::Fenced)
+                    && mark.cluster() == source.id.as_deref()
+                    && !source.topics().values().any(|it| mark.names(it))
+                {
+                    found.push((name.clone(), Self::abandoned(&name, aliases)));
+                }
+            }
+        }
+        Ok(found)
     }
 
     fn name_in_source(&self, name: &str) -> String {

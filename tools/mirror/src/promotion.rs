@@ -12,10 +12,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, Topic};
+use flowstone_plan::Difference;
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;
 
+use crate::acls::digests;
 use crate::flow::{Flow, RETRY_AFTER};
+use crate::groups::{groups_in, offsets_in};
 use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
 use crate::operations::PartitionStatus;
@@ -33,6 +36,8 @@ pub struct Promotion<'a, N> {
     fenced: BTreeMap<String, (String, Configs)>,
     /// The offsets at which the topics were promoted.
     promoted: BTreeMap<String, BTreeMap<i32, i64>>,
+    /// The digests of each original's ACLs that its source lacks, if they were compared.
+    revoked: BTreeMap<String, Vec<String>>,
     /// The operator says that the topics own their configs and ACLs.
     pub are_originals: bool,
     /// Tells the operator.
@@ -63,6 +68,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             topics: Vec::new(),
             fenced: BTreeMap::new(),
             promoted: BTreeMap::new(),
+            revoked: BTreeMap::new(),
             are_originals: false,
             note,
         }
@@ -135,6 +141,46 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             }
             flow.sleep(RETRY_AFTER).await;
         }
+    }
+
+    /// What the clients of the surveyed topics will find different in the target. The configs and the groups never need
+    /// consent, because the file says which are copied. So they are compared only for a `full` plan.
+    pub async fn plan(&self, is_full: bool) -> Result<Vec<Difference>, Error> {
+        let flow = self.flow;
+        let (mut source, mut target) = flow.clients();
+        let acls = match flow.both_acls(None).await {
+            Err(error) if !error.may_pass() => None, // The hand-over reports it.
+            acls => Some(acls?),
+        };
+        let mut groups = (Vec::new(), Vec::new());
+        if is_full {
+            groups =
+                (groups_in(&mut source, |_| true).await?, groups_in(&mut target, |_| true).await?);
+        }
+        let mut rows = Vec::new();
+        for topic in &self.topics {
+            let Some(copy) = &topic.target else { continue };
+            let clusters = (&mut source, &mut target);
+            let mut states =
+                flow.states_for_clients(clusters, (topic, copy), acls.as_ref()).await?;
+            if is_full {
+                let (before, after) = &mut states;
+                before.configs = topic.source_configs.effective.clone();
+                after.configs = flow.next_configs(&mut target, topic).await?;
+                before.configs.retain(|key, _| {
+                    after.configs.contains_key(key) && !key.starts_with("flowstone.")
+                });
+                after.configs.retain(|key, _| before.configs.contains_key(key));
+                before.offsets = offsets_in(&groups.0, &topic.source.name);
+                after.offsets = offsets_in(&groups.1, &topic.name);
+                let copied = before.offsets.clone().into_iter().filter(|((group, _), _)| {
+                    flow.config.every.group_offsets.is_some() && flow.config.groups.selects(group)
+                });
+                after.offsets.extend(copied);
+            }
+            rows.extend(flow.differences_for_clients(topic, &states, acls.as_ref()));
+        }
+        Ok(rows)
     }
 
     /// Makes the sources read-only where that is possible, and waits for the records that they have taken until then.
@@ -216,9 +262,10 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
     }
 
-    /// Copies the configs and the groups once more, and names what the clients will find different in the target.
-    pub async fn hand_over(&self) -> Result<(), Error> {
-        let (flow, mut target) = (self.flow, self.flow.clients().1);
+    /// Copies the configs, the ACLs and the groups once more, and names what the clients will find different in the target.
+    pub async fn hand_over(&mut self) -> Result<(), Error> {
+        let flow = self.flow;
+        let (mut source, mut target) = flow.clients();
         flow.hand_over_groups(&self.topics, self.note).await?;
         for topic in &self.topics {
             let differences = match flow.sync_configs(&mut target, topic).await {
@@ -229,10 +276,20 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 (self.note)(format!("{}: {difference}", topic.name));
             }
         }
-        let acls = flow.other_acls(&self.topics).await;
-        acls.unwrap_or_else(|error| vec![format!("the ACLs cannot be compared: {error}")])
-            .into_iter()
-            .for_each(self.note);
+        let routes: Vec<_> = self.topics.iter().filter_map(Surveyed::route).collect();
+        if flow.config.every.acls.is_some()
+            && let Err(error) = Box::pin(flow.sync_acls(&mut source, &mut target, &routes)).await
+        {
+            (self.note)(format!("the ACLs are not copied: {error}"));
+        }
+        match flow.both_acls(None).await {
+            Ok(acls) => {
+                flow.other_acls(&self.topics, &acls).into_iter().for_each(self.note);
+                let revoked = |it: &Surveyed| (it.name.clone(), digests(&flow.revoked(it, &acls)));
+                self.revoked = self.topics.iter().map(revoked).collect();
+            }
+            Err(error) => (self.note)(format!("the ACLs cannot be compared: {error}")),
+        }
         Ok(())
     }
 
@@ -284,6 +341,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 is_protected: mark.is_protected
                     || !mark.rule.is_empty()
                     || topic.map_or(!config.protect.is_empty(), Surveyed::is_protected),
+                revoked: self.revoked.get(name).unwrap_or(&mark.revoked).clone(),
                 ..mark
             };
             target.alter_topic_configs(name, &mark.with_state(MirrorState::Promoting), &[]).await?;

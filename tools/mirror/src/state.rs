@@ -88,6 +88,8 @@ pub struct Route {
     pub mark: String,
     /// The target's topic owns its configs and ACLs.
     pub is_to_original: bool,
+    /// The source's ACLs that the target must not get again.
+    pub revoked: Vec<String>,
     /// If the source was promoted in place of the target: the offsets of the promotion's control records in each partition.
     pub promotion: Vec<(i64, i64)>,
     pub is_protected: bool,

@@ -14,7 +14,7 @@ use crate::state::{Advice, Route};
 pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
 /// Topics in one DescribeConfigs request. Each has about 3 KB in the response.
-const TOPICS_AT_ONCE: usize = 1000;
+pub const TOPICS_AT_ONCE: usize = 1000;
 
 /// A selected topic.
 #[derive(Debug)]
@@ -39,6 +39,8 @@ pub struct Surveyed {
     pub(crate) target_mark: Mark,
     /// The source's topic was promoted in place of a topic of the target.
     pub(crate) returns: bool,
+    /// The source's topic was a copy of a cluster that the target has replaced.
+    pub(crate) is_rebuilt: bool,
     /// The target's topic owns its configs and ACLs.
     pub(crate) is_to_original: bool,
 }
@@ -76,6 +78,7 @@ impl Surveyed {
             target_id: self.target.as_ref()?.id,
             mark: state_of(&self.target_configs.own).1.to_owned(),
             is_to_original: self.is_to_original,
+            revoked: self.source_mark.revoked.clone(),
             promotion: if self.returns
                 && (self.shares_records() || self.target_mark.origin == self.identity)
             {
@@ -107,7 +110,8 @@ impl Surveyed {
         let is_source_a_copy =
             is_recorded && (!self.source_mark.is_owner_unknown || self.name != self.source.name);
         let is_known = self.target_mark.cluster().is_none()
-            && (self.target.is_some() || (is_source_a_copy && self.rule.is_none()));
+            && ((self.target.is_some() && !self.is_unrelated())
+                || (is_source_a_copy && self.rule.is_none()));
         let is_original = self.target_mark.is_original || (self.is_to_original && is_known);
         Mark {
             origin: self.identity.clone(),
@@ -116,6 +120,7 @@ impl Surveyed {
             is_owner_unknown: is_recorded && self.is_to_original && !is_original,
             is_protected: self.returns && self.source_mark.is_protected,
             rule: self.target_mark.rule.clone(),
+            revoked: self.target_mark.revoked.clone(),
             ..Mark::default()
         }
     }
@@ -133,12 +138,17 @@ impl Surveyed {
             && self.target.as_ref().is_some_and(|it| it.partitions.len() < count)
     }
 
+    /// Whether the topic that returns has only the original's name, as after a client has created it in a rebuilt site.
+    pub(crate) fn is_unrelated(&self) -> bool {
+        let mark = &self.target_mark;
+        let is_new = self.target.is_some() && mark.origin.is_empty() && !self.shares_records();
+        self.step == Step::Return && (is_new || mark.is_unrelated)
+    }
+
     /// Whether one of the two topics is or was a mirror topic of the other.
     fn shares_records(&self) -> bool {
-        let is_copy_of =
-            |mark: &Mark, original: &Topic| mark.origin.ends_with(&format!("/{}", original.id));
-        is_copy_of(&self.target_mark, &self.source)
-            || self.target.as_ref().is_some_and(|target| is_copy_of(&self.source_mark, target))
+        self.target_mark.names(&self.source)
+            || self.target.as_ref().is_some_and(|target| self.source_mark.names(target))
     }
 
     pub(crate) fn has_policy(&self, name: &str) -> bool {
@@ -219,6 +229,7 @@ impl<N: Network + Clone> Flow<N> {
                     source_mark,
                     target_mark,
                     returns,
+                    is_rebuilt: returns && !is_of_target,
                 };
                 let has_fork_topic = target.topics().contains_key(&fork_topic(&surveyed.name));
                 match (failure, self.rule_for(&surveyed)) {
@@ -226,7 +237,7 @@ impl<N: Network + Clone> Flow<N> {
                     (None, Err(why)) => surveyed.step = Step::Refused(why),
                     (None, Ok(rule)) => {
                         surveyed.rule = rule;
-                        surveyed.step = self.step(&surveyed, has_fork_topic);
+                        surveyed.step = self.step(&surveyed, has_fork_topic, is_fenced);
                     }
                 }
                 all.push(surveyed);
@@ -280,13 +291,33 @@ impl<N: Network + Clone> Flow<N> {
         config.topics.selects(topic).then(|| (original.to_owned(), true))
     }
 
-    fn step(&self, topic: &Surveyed, has_fork_topic: bool) -> Step {
+    /// Why a fenced original can neither return nor be copied.
+    pub(crate) fn abandoned(name: &str, (alias, other): (&str, &str)) -> String {
+        format!(
+            "{name} in {alias} is the read-only original of a topic that {other} has deleted since its promotion. A new topic of that name in {other} has the only copy of its records, so keep it. Delete {name} in {alias}, or set flowstone.mirror.state=promoted to use it again"
+        )
+    }
+
+    fn step(&self, topic: &Surveyed, has_fork_topic: bool, is_source_fenced: bool) -> Step {
+        let (source, target) = (&*self.config.source.alias, &*self.config.target.alias);
+        let doubts = &self.config.doubtful_exclusions;
+        if let Some((entry, _)) =
+            doubts.iter().find(|it| it.1.matches(&topic.source.name) != Some(false))
+        {
+            return Step::Refused(format!(
+                "`{entry}` of topics.exclude matches no name, and may mean this topic. Correct the entry, or remove it"
+            ));
+        }
         if self.config.is_in_ring(&topic.source.name) {
             return Step::Refused(RING.to_owned());
         }
         // The original is missing for a moment while its fork is saved. A whole copy would lack its protected fields.
         if topic.is_half_returned() || (topic.returns && has_fork_topic && topic.target.is_none()) {
             return Step::Return;
+        }
+        if is_source_fenced && !topic.target.as_ref().is_some_and(|it| topic.source_mark.names(it))
+        {
+            return Step::Refused(Self::abandoned(&topic.source.name, (source, target)));
         }
         if topic.target.is_none() {
             return Step::Create;
@@ -296,8 +327,10 @@ impl<N: Network + Clone> Flow<N> {
         let has_mirror_topics = topic.target_configs.effective.contains_key(MirrorState::KEY);
         let returns = topic.returns && topic.source_mark.promotion >= mark.promotion;
         let is_fenced = mark.stage == Some(Stage::Fenced);
-        let refused =
-            |why: &str| Step::Refused(format!("{name} in {} {why}", self.config.target.alias));
+        let is_abandoned = is_fenced
+            && mark.cluster().is_some_and(|id| topic.identity.starts_with(id))
+            && !mark.names(&topic.source);
+        let refused = |why: &str| Step::Refused(format!("{name} in {target} {why}"));
         match (self.config.mode, state) {
             // It begins at the offsets of the promotion.
             (Mode::Copy, _)
@@ -320,6 +353,9 @@ impl<N: Network + Clone> Flow<N> {
                 "cannot become a mirror topic, because its cluster has none. Set mode = copy for this flow: the mirror then copies the records that were written after the promotion",
             ),
             (Mode::Exact, _) if returns && (state.is_writable() || is_fenced) => Step::Return,
+            (Mode::Exact, _) if is_abandoned => {
+                Step::Refused(Self::abandoned(name, (target, source)))
+            }
             (Mode::Exact, _) if mark.stage == Some(Stage::Closing) || is_fenced => Step::Promoted,
             (Mode::Exact, MirrorState::Following) if mark.origin == topic.identity => Step::Copy,
             (Mode::Exact, MirrorState::Following) => refused(&format!(
@@ -327,9 +363,9 @@ impl<N: Network + Clone> Flow<N> {
                 topic.advice()
             )),
             (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => Step::Promoted,
-            (Mode::Exact, MirrorState::None) => {
-                refused("exists and is not a mirror topic. Delete it, or exclude the topic")
-            }
+            (Mode::Exact, MirrorState::None) => refused(
+                "exists and is not a mirror topic, so it may have the only copy of its records. Exclude the topic, or delete it if nobody needs them",
+            ),
         }
     }
 }

@@ -6,13 +6,19 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flowstone_batch::{Codec, Limits, records};
 use flowstone_client::mirror::marking;
-use flowstone_client::{Cluster, Configs, Error, Network, NewTopic, Topic, TopicConfigs};
+use flowstone_client::{
+    Acks, Cluster, Configs, Error, Network, NewTopic, Outgoing, Producer, Topic, TopicConfigs,
+};
 use flowstone_config::TopicTiering;
+use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER, STOPPED_FOR};
+use crate::reader::Reader;
 use crate::state::{Leaders, Name, Partition, Route, Shared};
 use crate::survey::{Step, Surveyed};
 use crate::tasks::{Tasks, race};
@@ -21,6 +27,8 @@ use crate::topic_configs::{BATCH_LIMIT, Decision, Refused, decide, is_compacted,
 /// Another process has created the topic, or its new partitions.
 const DONE_BY_ANOTHER: [ErrorCode; 2] =
     [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions];
+/// Records in one batch of an internal topic.
+const RECORDS_AT_ONCE: usize = 50;
 
 impl<N: Network + Clone> Flow<N> {
     /// Starts a task in `lanes` for each pair of leaders.
@@ -69,6 +77,11 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         topics: &[Surveyed],
     ) {
+        let new: Vec<_> = topics.iter().filter(|it| it.step == Step::Create).collect();
+        if let Err(error) = self.deny_readers(&new).await {
+            self.warn(error);
+            return self.change(|state| state.is_stale = true);
+        }
         let mut refused = BTreeMap::new();
         for topic in topics {
             let name = &topic.source.name;
@@ -140,11 +153,11 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     fn follows_configs(&self, topic: &Surveyed) -> bool {
-        self.config.syncs_configs && !topic.is_to_original
+        (self.config.syncs_configs && !topic.is_to_original) || topic.is_unrelated()
     }
 
     /// The decision, after the target has told which further keys it takes.
-    async fn plan_configs(
+    pub(crate) async fn plan_configs(
         &self,
         target: &mut Cluster<N>,
         topic: &Surveyed,
@@ -361,4 +374,43 @@ pub(crate) async fn internal_topic(
         Err(error) if !error.is(ErrorCode::TopicAlreadyExists) => Err(error),
         _ => cluster.topic_soon(name).await,
     }
+}
+
+/// The latest value of each key in a compacted topic of the mirror, which has one partition.
+pub(crate) async fn read_internal(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+) -> Result<BTreeMap<Bytes, Bytes>, Error> {
+    cluster.forget(topic);
+    cluster.topic(topic).await?;
+    let mut reader = Reader::new(cluster, topic, 0);
+    let mut latest = BTreeMap::new();
+    while let Some((_, batch)) = reader.next().await? {
+        for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
+            let record = record.map_err(|it| reader.damaged(&it))?;
+            latest.insert(record.key, record.value);
+        }
+    }
+    Ok(latest.into_iter().filter_map(|(key, value)| key.zip(value)).collect())
+}
+
+/// Writes keys and values to such a topic, and creates it if it is missing.
+pub(crate) async fn write_internal(
+    cluster: &mut Cluster<impl Network>,
+    (topic, factor): (&str, Option<i16>),
+    values: Vec<(String, String)>,
+    now: Timestamp,
+) -> Result<(), Error> {
+    internal_topic(cluster, topic, 1, factor).await?;
+    let mut producer = Producer::new(cluster, topic, Acks::All, Codec::None).await?;
+    for values in values.chunks(RECORDS_AT_ONCE) {
+        let records = values.iter().cloned().map(|(key, value)| Outgoing {
+            key: Some(key.into()),
+            value: Some(value.into()),
+            headers: Vec::new(),
+            timestamp: now.0,
+        });
+        producer.send(cluster, &BTreeMap::from([(0, records.collect())])).await?;
+    }
+    Ok(())
 }

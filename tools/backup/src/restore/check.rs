@@ -1,17 +1,16 @@
-//! What a restore checks before its first change: the topics, the backup's completeness, the groups, and the authorizer.
+//! What a restore checks before its first change: the topics, the backup's completeness, and the groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::mirror::{MirrorState, marking, state_of};
 use flowstone_client::{Cluster, Error, Network, NewTopic, check};
-use flowstone_wire::messages::{DescribeAclsRequest, ListGroupsRequest};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::ListGroupsRequest;
 
-use super::{GAPS, INCOMPLETE, SOURCE, Target, has_members, restored_configs, unmarked};
+use super::{
+    GAPS, INCOMPLETE, RestoredAcls, SOURCE, Target, has_members, restored_configs, unmarked,
+};
 use crate::{CommandError, Configs, Topic, abridged};
-
-/// In a filter of ACLs, it matches all values.
-const ANY: i8 = 1;
 
 /// What is left to do for one topic.
 pub(super) struct Plan<'a> {
@@ -22,6 +21,7 @@ pub(super) struct Plan<'a> {
     /// Its `flowstone.mirror.source`.
     pub(super) source: String,
     pub(super) stage: Stage,
+    pub(super) acls: RestoredAcls,
 }
 
 /// How far earlier attempts have come.
@@ -83,16 +83,6 @@ impl<'a, N: Network> Target<'a, N> {
                 return Err(has_members(group));
             }
         }
-        let own_acls = !options.no_acls && unwritten().any(|it| !it.acls.is_empty());
-        if own_acls || (options.all_acls && !manifest.acls.is_empty()) {
-            let acls = self.retry(async |cluster| {
-                check_authorizer(cluster).await?;
-                cluster.acls().await
-            });
-            let effect = "the backup has ACLs. Add --no-acls to restore without them";
-            let acls = acls.await.map_err(|cause| CommandError::caused(effect, cause))?;
-            self.acls = acls.into_iter().map(Into::into).collect();
-        }
         Ok(plans)
     }
 
@@ -106,13 +96,21 @@ impl<'a, N: Network> Target<'a, N> {
         let end = options.until.map(|time| format!(":{time}")).unwrap_or_default();
         let mark = if topic.shortfalls(options.until).is_empty() { "" } else { INCOMPLETE };
         let mut source = format!("{SOURCE}{}:{generation}{end}{mark}", self.manifest.id);
+        let plan = |source, stage| Plan {
+            generation,
+            topic,
+            name,
+            source,
+            stage,
+            acls: RestoredAcls::default(),
+        };
         match self.new_topic(topic, name, &source).await {
             Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {}
             Err(error) if error.is(ErrorCode::InvalidConfig) => {
                 let advice = "the target must be Flowstone. --config KEY=VALUE changes a config that it refuses, and --config KEY= leaves it out";
                 return Err(CommandError::caused(advice, error));
             }
-            stage => return Ok(Some(Plan { generation, topic, name, source, stage: stage? })),
+            stage => return Ok(Some(plan(source, stage?))),
         }
         let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?.own;
         let (state, marked) = state_of(&configs);
@@ -142,7 +140,7 @@ impl<'a, N: Network> Target<'a, N> {
             MirrorState::Promoting => Stage::Written,
             MirrorState::Promoted | MirrorState::None => Stage::Promoted,
         };
-        Ok(Some(Plan { generation, topic, name, source, stage }))
+        Ok(Some(plan(source, stage)))
     }
 
     /// A topic that the cluster would create.
@@ -194,16 +192,4 @@ async fn active_groups(cluster: &mut Cluster<impl Network>) -> Result<Vec<String
     }
     let active = listed.iter().filter(|it| !matches!(it.group_state.as_str(), "Empty" | "Dead"));
     Ok(active.map(|it| it.group_id.to_string()).collect())
-}
-
-/// Asks for the ACLs of no resource. That fails without an authorizer, and without any right on the cluster.
-async fn check_authorizer(cluster: &mut Cluster<impl Network>) -> Result<(), Error> {
-    let request = DescribeAclsRequest::default()
-        .with_resource_type_filter(ANY)
-        .with_resource_name_filter(Some(string(SOURCE)))
-        .with_pattern_type_filter(ANY)
-        .with_operation(ANY)
-        .with_permission_type(ANY);
-    let response = cluster.call_any(|_| request).await?;
-    check(|| "ACLs".to_owned(), response.error_code, response.error_message.as_deref())
 }

@@ -1,14 +1,17 @@
 //! `flowstone backup restore`: writes a topic as a mirror topic, whose source is the backup, and then promotes it.
 //!
-//! Invariant: the topic refuses producers until its records, group offsets and ACLs are all restored. The end of its log is
-//! the progress, so the same command continues after a failure.
+//! Invariant: the topic has its ACLs before its first record, and refuses producers until its records and group offsets are
+//! restored. The end of its log is the progress, so the same command continues after a failure.
 
+mod acls;
 mod check;
 mod configs;
 mod cut;
+mod plan;
 mod records;
 mod topic;
 
+pub use acls::{Authorizer, RestoredAcls};
 pub use configs::{raised_limits, restored_configs};
 pub use cut::{Cut, cut};
 
@@ -18,7 +21,7 @@ use std::time::Duration;
 use flowstone_client::mirror::state_of;
 use flowstone_client::{Cluster, Error, Network, RETRY_EVERY};
 
-use crate::{Acl, Archive, CommandError, Configs, Event, Host, Manifest, Segments, Topic};
+use crate::{Archive, CommandError, Configs, Event, Host, Manifest, Segments, Topic};
 
 /// The beginning of a restored topic's `flowstone.mirror.source`.
 const SOURCE: &str = "backup:";
@@ -28,7 +31,7 @@ const INCOMPLETE: &str = ":incomplete";
 const GAPS: &str = ":gaps";
 /// How long a request is repeated after its first failure. By default, a cluster replaces a frozen broker after 9 seconds,
 /// and a frozen follower after 30.
-const PATIENCE: Duration = Duration::from_secs(45);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What a restore does.
 #[derive(Clone, Debug, Default)]
@@ -81,10 +84,12 @@ impl Options {
         let chosen = self.chosen(manifest, host)?;
         cluster.any().await?;
         let segments = Segments::new(archive, manifest);
-        let mut target =
-            Target { options: self, manifest, host, cluster, segments, acls: BTreeSet::new() };
-        let plans = Box::pin(target.check(chosen)).await;
-        let plans = plans.map_err(|cause| CommandError::caused("nothing is restored", cause))?;
+        let mut target = Target { options: self, archive, manifest, host, cluster, segments };
+        let unchanged = |cause| CommandError::caused("nothing is restored", cause);
+        let mut plans = Box::pin(target.check(chosen)).await.map_err(unchanged)?;
+        if !host.approves(&Box::pin(target.differences(&mut plans)).await.map_err(unchanged)?) {
+            return Err(CommandError::NotApproved);
+        }
         for plan in plans.iter().filter(|plan| plan.takes_records()) {
             host.report(Event::Planned(plan.topic.sum().bytes));
             for key in manifest.keys_of(plan.generation) {
@@ -105,7 +110,9 @@ impl Options {
             });
         }
         if self.all_acls {
-            target.create_acls(manifest.acls.iter().cloned().collect()).await?;
+            let present = target.retry(async |cluster| cluster.acls().await).await;
+            let present = present.unwrap_or_default().into_iter().map(Into::into).collect();
+            target.create_acls(&(&manifest.acls - &present)).await?;
         }
         Ok(restored)
     }
@@ -157,12 +164,11 @@ impl Options {
 /// The cluster that a backup is restored to.
 struct Target<'a, N: Network> {
     options: &'a Options,
+    archive: &'a Archive,
     manifest: &'a Manifest,
     host: &'a dyn Host,
     cluster: Cluster<N>,
     segments: Segments<'a>,
-    /// The ACLs that the cluster had before, if any are restored.
-    acls: BTreeSet<Acl>,
 }
 
 impl<N: Network> Target<'_, N> {
@@ -176,10 +182,10 @@ impl<N: Network> Target<'_, N> {
             let result = Box::pin(call(&mut self.cluster)).await;
             let may_pass =
                 |error: &Error| error.may_pass() || matches!(error, Error::UnknownBroker(_));
-            let (now, patience) =
-                (self.cluster.network().now(), PATIENCE.max(self.cluster.timeout));
+            let now = self.cluster.network().now();
+            let timeout = RETRY_TIMEOUT.max(self.cluster.timeout);
             if !result.as_ref().is_err_and(may_pass)
-                || now >= *deadline.get_or_insert(now.after(patience))
+                || now >= *deadline.get_or_insert(now.after(timeout))
             {
                 return result;
             }

@@ -1,6 +1,6 @@
-//! The steps for one topic: its creation, records, group offsets, ACLs and promotion.
+//! The steps for one topic: its creation, ACLs, records, group offsets and promotion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_audit::utc;
 use flowstone_client::mirror::{marking, state_of};
@@ -27,13 +27,16 @@ impl<N: Network> Target<'_, N> {
         match plan.stage {
             Stage::Absent(..) | Stage::Begun(_) => {
                 self.prepare(plan).await?;
+                self.create_acls(&plan.acls.new).await?;
+                for acl in &plan.acls.revoked {
+                    self.host.warn(format!(
+                        "{name} does not get the ACL {acl}, which was removed after the backup"
+                    ));
+                }
                 self.warn_of_missing_records(plan);
                 ends = self.records(plan).await?;
                 if !self.options.no_groups {
                     self.groups(plan, &ends).await?;
-                }
-                if !self.options.no_acls && !plan.topic.acls.is_empty() {
-                    self.create_acls(self.acls_of(plan)).await?;
                 }
             }
             Stage::Written => {
@@ -146,29 +149,19 @@ impl<N: Network> Target<'_, N> {
         Ok(())
     }
 
-    /// The ACLs that name the topic. They must not allow what the source denied by a prefix or by the wildcard, so such a
-    /// rule is given to the topic too, unless the cluster applies it already.
-    fn acls_of(&self, Plan { name, topic, .. }: &Plan<'_>) -> Vec<Acl> {
-        let mut acls: Vec<Acl> = topic.acls.iter().map(|acl| acl.for_topic(name)).collect();
-        for acl in self.manifest.acls.iter().filter(|acl| acl.denies_by_pattern(&topic.name)) {
-            if acl.denies_by_pattern(name) && (self.options.all_acls || self.acls.contains(acl)) {
-                acls.push(acl.clone());
-            } else {
-                let Acl { principal, resource_name, .. } = acl;
-                self.host.warn(format!("{name} gets a DENY ACL for {principal}, which the source had for the pattern {resource_name}"));
-                acls.push(acl.for_topic(name));
-            }
-        }
-        acls
-    }
-
-    pub(super) async fn create_acls(&mut self, acls: Vec<Acl>) -> Result<(), CommandError> {
-        let mut acls: Vec<flowstone_client::Acl> = acls.into_iter().map(Into::into).collect();
-        acls.sort_by_key(|acl| acl.permission); // DENY comes before ALLOW.
+    /// Creates and prints them, each DENY first.
+    pub(super) async fn create_acls(&mut self, acls: &BTreeSet<Acl>) -> Result<(), CommandError> {
+        let mut acls: Vec<&Acl> = acls.iter().collect();
+        acls.sort_by_key(|acl| acl.permission);
         for acls in acls.chunks(ACLS_PER_REQUEST) {
-            let created = self.retry(async |cluster| cluster.create_acls(acls).await).await;
+            let new: Vec<flowstone_client::Acl> =
+                acls.iter().map(|it| (*it).clone().into()).collect();
+            let created = self.retry(async |cluster| cluster.create_acls(&new).await).await;
             let effect = "the ACLs are not restored. Add --no-acls to restore without them";
             created.map_err(|cause| CommandError::caused(effect, cause))?;
+            for acl in acls {
+                self.host.warn(format!("created the ACL {acl}"));
+            }
         }
         Ok(())
     }

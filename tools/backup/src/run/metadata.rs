@@ -87,7 +87,9 @@ impl<N: Network> Session<'_, N> {
         let names = selection.unlisted_names(self.cluster.topics());
         // The codes only improve the message.
         let codes = survey::ask_by_name(&mut self.cluster, &names).await.unwrap_or_default();
-        let remarks = selection.remarks(self.cluster.topics(), self.writer.manifest(), &codes);
+        let is_empty = selection.topics.is_empty() && survey::is_empty(&mut self.cluster).await;
+        let remarks =
+            selection.remarks(self.cluster.topics(), self.writer.manifest(), &codes, is_empty);
         for remark in remarks.iter().filter(|it| !self.remarks.contains(it)) {
             self.host.warn(remark.text.clone());
         }

@@ -192,6 +192,7 @@ impl<N: Network> Session<'_, N> {
             );
             return Err(self.end_generation(key.generation, &why));
         }
+        self.writer.see_compacted(key, fetched, data.high_watermark);
         match self.writer.append(key, fetched) {
             Ok(()) => {}
             Err(NotAppended::Diverged) => return Err(self.end_generation(key.generation, &lost())),

@@ -93,12 +93,14 @@ impl Selection {
         texts.filter(|it| valid_topic_name(it) && !listed.contains_key(*it)).cloned().collect()
     }
 
-    /// `codes` are the cluster's answers for [`Self::unlisted_names`]. A deleted topic that the backup has is no failure.
+    /// `codes` are the cluster's answers for [`Self::unlisted_names`]. A deleted topic that the backup has is no failure,
+    /// and neither is a cluster that `is_empty` for certain.
     pub(super) fn remarks(
         &self,
         listed: &BTreeMap<String, Topic>,
         manifest: &Manifest,
         codes: &Codes,
+        is_empty: bool,
     ) -> Vec<Remark> {
         let kept = || manifest.topics.values().map(|topic| &topic.name);
         let mut remarks = Vec::new();
@@ -134,9 +136,12 @@ impl Selection {
             }
         }
         if !kept().any(|name| self.is_included(name)) && !remarks.iter().any(|it| it.is_failure) {
-            let text =
-                "no topic is backed up. Check --topics, --exclude and the user's permissions";
-            remarks.push(Remark { text: text.to_owned(), is_failure: true });
+            let text = if is_empty {
+                "the cluster has no topics"
+            } else {
+                "no topic is backed up. Check --topics, --exclude and the user's permissions"
+            };
+            remarks.push(Remark { text: text.to_owned(), is_failure: !is_empty });
         }
         remarks
     }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::{Cluster, Committed, Error, Network, TopicConfigs, check};
+use flowstone_client::{Acl, Cluster, Committed, Error, Network, TopicConfigs, check};
+use flowstone_types::{AclPermission, AclResource};
 use flowstone_wire::messages::MetadataRequest;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::{ErrorCode, topic_name};
@@ -50,6 +51,22 @@ pub async fn metadata(
     let unlisted = current.filter(|topic| !cluster.topics().contains_key(&topic.name));
     let names: BTreeSet<String> = unlisted.map(|topic| topic.name.clone()).collect();
     ask_by_name(cluster, &Vec::from_iter(names)).await
+}
+
+/// Whether the last [`metadata`] has no topics because there are none. The user must be able to describe a topic of any
+/// name, and no ACL may hide some names.
+pub async fn is_empty(cluster: &mut Cluster<impl Network>) -> bool {
+    const ANY_NAME: &str = "flowstone-backup-probe";
+    if cluster.topics().values().any(|topic| !topic.internal) {
+        return false;
+    }
+    let codes = ask_by_name(cluster, &[ANY_NAME.to_owned()]).await;
+    let may_hide = |acl: &Acl| {
+        acl.resource_type == AclResource::Topic.number()
+            && (acl.resource_name != "*" || acl.permission == AclPermission::Deny.number())
+    };
+    codes.is_ok_and(|codes| codes.get(ANY_NAME) == Some(&DELETED))
+        && cluster.acls().await.is_ok_and(|acls| !acls.iter().any(may_hide))
 }
 
 /// The problem of the chosen topics that are neither listed nor known to be deleted. It names the first one.

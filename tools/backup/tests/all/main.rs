@@ -1,5 +1,6 @@
 //! Backups in a store in memory, which fails on command.
 
+mod acls;
 mod common;
 mod damage;
 mod history;

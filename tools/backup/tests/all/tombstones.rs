@@ -121,3 +121,30 @@ fn a_compacted_topic_does_not_continue_after_deleted_offsets() {
     assert!(!restarted("compact,delete").skip_to(FIRST, 10));
     assert!(restarted("delete").skip_to(FIRST, 10));
 }
+
+/// Offsets 4 to 7 were compacted away when the source ended at 12. The timestamp of each record is ten times its offset.
+#[test]
+fn a_restore_that_ends_before_the_successors_of_compacted_records_may_have_wrong_keys() {
+    for is_noted in [true, false] {
+        let store = Memory::default();
+        let mut writer = store.writer().unwrap();
+        see(&mut writer, "a", 0);
+        see_policy(&mut writer, "compact", "100", 0);
+        for (offsets, high_watermark) in [(0..4, 4), (8..12, 12), (12..16, 16)] {
+            if is_noted {
+                writer.see_compacted(FIRST, &log(offsets.clone()), high_watermark);
+            }
+            writer.append(FIRST, &log(offsets)).unwrap();
+            at_once(writer.commit(0)).unwrap();
+        }
+        let manifest = store.manifest().unwrap();
+        let is_wrong = |until| {
+            let ends = at_once(store.archive().end_at(&manifest, FIRST, until))?;
+            manifest.wrong_keys_from(FIRST, &ends).map(|(_, is_noted)| is_noted)
+        };
+        if is_noted {
+            assert_eq!([25, 110, 150].map(is_wrong), [None; 3]);
+        }
+        assert_eq!([50, 105].map(is_wrong), [Some(is_noted); 2]);
+    }
+}

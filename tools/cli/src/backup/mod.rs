@@ -47,6 +47,7 @@ fn failure(error: impl Into<CommandError>) -> anyhow::Error {
         CommandError::Usage(text) => Failure::Usage(text).into(),
         CommandError::Damaged(text) => Failure::Damaged(text).into(),
         CommandError::Failed(text) => anyhow::Error::msg(text),
+        error @ CommandError::NotApproved => error.into(),
         CommandError::Caused(effect, cause) => failure(*cause).context(effect),
     }
 }

@@ -1,13 +1,16 @@
 //! This process, as a backup or a restore sees it: its clock, its signals and its output.
 
+use std::cell::RefCell;
 use std::io::{Write, stderr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use flowstone_backup::{Event, Host};
+use flowstone_plan::Difference;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
+use crate::commands::change::Confirm;
 use crate::output::{bytes_text, say};
 
 /// The text of a progress bar that counts bytes.
@@ -15,6 +18,9 @@ pub const BYTES: &str = "{decimal_bytes} of {decimal_total_bytes}";
 
 pub struct Process {
     pub stop: Arc<AtomicBool>,
+    /// The options of a restore, and its plan once it is made.
+    pub confirm: Confirm,
+    pub plan: RefCell<Vec<Difference>>,
     json: bool,
     /// It is drawn only on a terminal, and is removed at the end.
     bar: ProgressBar,
@@ -27,7 +33,13 @@ impl Process {
             let style = ProgressStyle::with_template(&format!("{{wide_bar}} {text}, {{eta}} left"));
             ProgressBar::new(0).with_style(style.expect("the template is right"))
         });
-        Self { stop: Arc::default(), json, bar: bar.with_finish(ProgressFinish::AndClear) }
+        Self {
+            stop: Arc::default(),
+            confirm: Confirm { dry_run: false, yes: false },
+            plan: RefCell::default(),
+            json,
+            bar: bar.with_finish(ProgressFinish::AndClear),
+        }
     }
 }
 
@@ -38,6 +50,11 @@ impl Host for Process {
 
     fn is_stopping(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
+    }
+
+    fn approves(&self, plan: &[Difference]) -> bool {
+        self.plan.replace(plan.to_vec());
+        self.bar.suspend(|| self.confirm.ask_about(plan)).unwrap_or(false)
     }
 
     /// A closed output does not end the command.

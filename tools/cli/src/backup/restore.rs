@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use clap::Args;
+use flowstone_backup::CommandError;
 use flowstone_backup::restore::{Options, Restored};
 use serde_json::json;
 
@@ -10,6 +11,7 @@ use super::location::Location;
 use super::process::{BYTES, Process};
 use crate::Common;
 use crate::client::{Cluster, block_on};
+use crate::commands::change::{Confirm, plan_table};
 use crate::commands::key_value;
 use crate::failure::Failure;
 use crate::output::{Table, time_option};
@@ -20,7 +22,9 @@ Examples:
   flowstone backup restore /mnt/backup orders --as orders-before --until 2026-03-01T12:00Z --no-groups
   flowstone backup restore /mnt/backup --all --all-acls
 
-The target must be Flowstone, and must not have the topic. After a failure, the same command continues.";
+The target must be Flowstone, and must not have the topic. After a failure, the same command continues.
+The command asks if the topic would have a reader whom its original refuses, or if --until would give a compacted
+topic keys that it did not have.";
 
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -66,6 +70,8 @@ pub struct Restore {
     /// Also restore partitions whose backup has not reached the source's end offset
     #[arg(long)]
     allow_incomplete: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 impl Restore {
@@ -86,9 +92,14 @@ impl Restore {
             allow_incomplete: self.allow_incomplete,
         };
         let cluster = Cluster::new(common.bootstrap(), common.timeout, common.security()?)?;
-        let process = Process::new(common.json, Some(BYTES));
+        let mut process = Process::new(common.json, Some(BYTES));
+        process.confirm = self.confirm;
         let restored = block_on(options.run(cluster.into_inner(), (&archive, &manifest), &process));
+        let plan = process.plan.take();
         drop(process);
+        if self.confirm.dry_run && restored == Err(CommandError::NotApproved) {
+            return Ok(plan_table(&plan).print(common.json)?);
+        }
         let (mut table, mut with_gaps) = (Table::new(&["topic", "partition", "end"]), Vec::new());
         for Restored { name, ends, has_gaps } in restored.map_err(failure)? {
             for (index, end) in ends {

@@ -4,12 +4,16 @@ use std::io;
 
 use anyhow::bail;
 use clap::Args;
+use flowstone_plan::{Difference, Effect, needs_consent};
 use serde_json::json;
 
 use crate::Common;
 use crate::client::Cluster;
 use crate::failure::Failure;
 use crate::output::{Table, print_json, say};
+
+/// What the operator agrees to with a plan.
+pub const PLAN_CONSEQUENCE: &str = "The rows that need consent lose, expose or revive something.";
 
 /// The options of a change that cannot be undone.
 #[derive(Args, Clone, Copy, Debug)]
@@ -28,6 +32,15 @@ impl Confirm {
         Ok(rows.len() > 0 && self.ask_after(&rows.to_text(), consequence)?)
     }
 
+    /// The same for a plan. It asks only if a row needs consent, and shows such a plan also with `--yes`.
+    pub fn ask_about(self, plan: &[Difference]) -> anyhow::Result<bool> {
+        if self.dry_run {
+            return Ok(false);
+        }
+        eprint!("{}", plan_text(plan));
+        Ok(!needs_consent(plan) || self.ask_after("", PLAN_CONSEQUENCE)?)
+    }
+
     /// The same with a text in place of the rows.
     pub fn ask_after(self, plan: &str, consequence: &str) -> anyhow::Result<bool> {
         if self.dry_run {
@@ -43,6 +56,30 @@ impl Confirm {
         }
         Ok(true)
     }
+}
+
+/// The plan of a command that replaces the state of topics.
+pub fn plan_table(plan: &[Difference]) -> Table {
+    let mut table =
+        Table::new(&["topic", "item", "before", "after", "effect", "offsets", "needs_consent"]);
+    for row in plan {
+        table.push([
+            json!(row.topic),
+            json!(row.subject.to_string()),
+            json!(row.before),
+            json!(row.after),
+            json!(row.effect.name()),
+            json!(row.offsets),
+            json!(row.needs_consent),
+        ]);
+    }
+    table
+}
+
+/// The same for people. It is empty unless the plan needs consent or revives something.
+pub fn plan_text(plan: &[Difference]) -> String {
+    let is_notable = needs_consent(plan) || plan.iter().any(|row| row.effect == Effect::Revives);
+    if is_notable { plan_table(plan).to_text() + "\n" } else { String::new() }
 }
 
 /// Prints the rows of a change, and a last line such as `ACLs created: 3`.

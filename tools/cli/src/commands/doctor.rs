@@ -38,7 +38,7 @@ pub struct Doctor {
     /// Review the cluster before production instead
     #[arg(long)]
     readiness: bool,
-    /// Let warnings make the exit status 1, too
+    /// Let warnings make the exit status 1, too. Drains, cordons and mixed versions do not count
     #[arg(long)]
     strict: bool,
     /// Also write a support bundle to this tar file
@@ -93,7 +93,10 @@ impl Doctor {
             !is_denied,
             "the checks are not complete: the principal may not describe the cluster"
         );
-        ensure!(!self.strict || warnings == 0, "there are warnings, and --strict is set");
+        // A drain and an upgrade are asked for, and scripts run this check between their steps.
+        let is_planned = |check: &str| ["maintenance", "versions"].contains(&check);
+        let has_warnings = all.iter().any(|it| it.state == State::Warning && !is_planned(it.check));
+        ensure!(!self.strict || !has_warnings, "there are warnings, and --strict is set");
         Ok(())
     }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use flowstone_log::names::STRAY_DIR;
 use flowstone_repair::{Backup, Choices, NodeState, PlanError, Saved, SavedError, Step};
 use flowstone_types::{NodeId, Uuid};
 use serde_json::json;
@@ -200,9 +201,9 @@ impl Repair {
         let consequence = "The metadata log of this node will be replaced by the snapshot.";
         if !steps.is_empty() && self.confirm.ask_after(&report.to_text(), consequence)? {
             node.perform(&steps)?;
-            report.old_log = steps.iter().rev().skip(1).find_map(|step| match step {
-                Step::Rename { to, .. } => Some(to),
-                Step::Write { .. } => None,
+            report.old_log = steps.iter().find_map(|step| match step {
+                Step::Rename { to, .. } if to.ends_with(STRAY_DIR) => Some(to),
+                Step::Rename { .. } | Step::Write { .. } => None,
             });
         }
         Ok(report.print(common, Some(node.id()))?)

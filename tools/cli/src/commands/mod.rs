@@ -4,7 +4,7 @@ pub mod acls;
 mod add_scram;
 pub mod audit;
 pub mod bench;
-mod change;
+pub mod change;
 pub mod cluster;
 pub mod completions;
 pub mod configs;

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_client::{Cluster, IsolationLevel, Network, addresses};
-use flowstone_protect::patterns::{check_entry, entries};
+use flowstone_protect::patterns::{check_entry, entries, is_name};
 
 use crate::names::{Filter, Patterns, Policy};
 use keys::{Scope, Treatment};
@@ -67,6 +67,8 @@ pub struct FlowConfig {
     pub protect: Vec<(String, String)>,
     pub(crate) policy: Policy,
     pub(crate) topics: Filter,
+    /// The entries of `topics.exclude` that match no name, each with the names that it may mean.
+    pub(crate) doubtful_exclusions: Vec<(String, Patterns)>,
     pub(crate) groups: Filter,
     pub(crate) configs: Filter,
     /// `use.defaults.from`, if the file sets it.
@@ -104,6 +106,8 @@ pub(crate) struct Replication {
 pub(crate) struct Intervals {
     pub topics: Duration,
     pub acls: Option<Duration>,
+    /// Whether the opposite flow copies ACLs when it is enabled.
+    pub opposite_acls: bool,
     pub checkpoints: Option<Duration>,
     pub group_offsets: Option<Duration>,
     pub heartbeats: Option<Duration>,
@@ -295,6 +299,9 @@ impl FlowKeys<'_> {
         let every = Intervals {
             topics: self.seconds("refresh.topics", 30)?.unwrap_or(Duration::from_secs(30)),
             acls: self.interval("sync.topic.acls", true, 600)?,
+            opposite_acls: opposite
+                .interval("sync.topic.acls", true, 600)
+                .is_ok_and(|it| it.is_some()),
             checkpoints: self.interval("emit.checkpoints", is_copy, 60)?,
             group_offsets: self.interval(
                 "sync.group.offsets",
@@ -334,6 +341,10 @@ impl FlowKeys<'_> {
                 .collect(),
             policy,
             topics: self.filter(self.find("topics"), "topics", TOPICS_EXCLUDED)?,
+            doubtful_exclusions: entries(self.exclusion("topics").map_or("", |(_, list)| list))
+                .into_iter()
+                .filter_map(|entry| meant_by(&entry).map(|names| (entry, names)))
+                .collect(),
             groups: self.filter(self.find("groups"), "groups", GROUPS_EXCLUDED)?,
             configs: self.filter(
                 None,
@@ -458,11 +469,27 @@ impl FlowKeys<'_> {
             let has_comment =
                 |entry: &str| entry.split_whitespace().any(|word| word.starts_with('#'));
             for entry in entries(list).iter().filter(|it| what != "groups" || has_comment(it)) {
-                check_entry(entry).map_err(|why| format!("{key}: {why}"))?;
+                if meant_by(entry).is_none() {
+                    check_entry(entry).map_err(|why| format!("{key}: {why}"))?;
+                }
             }
         }
         Ok(Filter { include: patterns(include, ".*")?, exclude: patterns(exclude, excluded)? })
     }
+}
+
+/// The names that an exclusion may mean which separates its words as other systems do, such as `secret/.*`. It matches no
+/// name, which is harmless while no topic has one of these names. `None` for all other entries.
+fn meant_by(entry: &str) -> Option<Patterns> {
+    const SEPARATORS: [char; 3] = ['/', ':', '@'];
+    if check_entry(entry).is_ok() || entry.starts_with(SEPARATORS) || entry.contains("(?") {
+        return None;
+    }
+    let entry = entry.replace(r"\/", "/");
+    let joined = entry.replace(SEPARATORS, "[._-]");
+    check_entry(&joined).ok()?;
+    let words = entry.split(SEPARATORS).filter(|word| is_name(word));
+    Patterns::parse(&words.chain([&*joined]).collect::<Vec<_>>().join(",")).ok()
 }
 
 fn is_exclusion(key: &str) -> bool {

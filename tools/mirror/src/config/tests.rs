@@ -148,6 +148,14 @@ fn an_exclusion_that_no_name_can_match_is_refused() {
 }
 
 #[test]
+fn an_exclusion_with_a_foreign_separator_stops_only_the_topics_that_it_may_mean() {
+    let flow = flow("topics.exclude=secret/.*, hr:payroll, plain");
+    let means = |topic| flow.doubtful_exclusions.iter().any(|it| it.1.matches(topic) == Some(true));
+    assert!(["secret.keys", "secret", "hr-payroll", "payroll"].into_iter().all(means));
+    assert!(!["orders", "secrets", "plain"].into_iter().any(means));
+}
+
+#[test]
 fn an_exclusion_that_another_replaces_is_named() {
     assert!(parse("topics.exclude=payroll\ntopics.exclude=hr").unwrap_err().contains("set twice"));
     let config = parse("topics.exclude=payroll\na->b.topics.exclude=hr").unwrap();

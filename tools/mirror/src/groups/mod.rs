@@ -4,8 +4,10 @@
 //! in both directions until the promotion. In `mode = copy` it only moves forward. A group that has members in the target
 //! is left alone.
 
+mod of_topics;
 mod requests;
 
+pub(crate) use of_topics::{Group, carry_offsets, groups_in, has_members, offsets_in};
 pub(crate) use requests::following;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +138,8 @@ impl<N: Network + Clone> Flow<N> {
         for broker in source.brokers.keys().copied().collect::<Vec<_>>() {
             let groups =
                 requests::list(source, broker).await.map_err(|error| failure = Some(error));
-            for (group, is_share) in groups.into_iter().flatten().filter(|it| is_wanted(&it.0)) {
+            let wanted = groups.into_iter().flatten().filter(|it| is_wanted(&it.name));
+            for requests::Listed { name: group, is_share, .. } in wanted {
                 let offsets = match requests::offsets(source, broker, &group, is_share).await {
                     Ok(offsets) => offsets,
                     Err(error) => {
@@ -302,17 +305,5 @@ async fn commit(
     if wanted.is_empty() {
         return Ok(true);
     }
-    let committed = if is_share {
-        requests::set_start_offsets(target, coordinator, group, &wanted).await
-    } else {
-        target.commit_offsets(coordinator, group, &wanted).await
-    };
-    match committed {
-        Err(error)
-            if error.is(ErrorCode::UnknownMemberId) || error.is(ErrorCode::NonEmptyGroup) =>
-        {
-            Ok(false)
-        }
-        committed => committed.map(|()| true),
-    }
+    requests::set_offsets(target, coordinator, group, is_share, &wanted).await
 }

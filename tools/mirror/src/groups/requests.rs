@@ -26,18 +26,23 @@ const GROUP: i8 = 32;
 /// The sources of a config that is set on a topic or on a group itself.
 const OWN: [i8; 2] = [1, 8];
 
-/// The groups that a broker coordinates, and whether each is a share group.
-pub async fn list(
-    cluster: &mut Cluster<impl Network>,
-    broker: i32,
-) -> Result<Vec<(String, bool)>, Error> {
+/// A group as its coordinator lists it.
+pub struct Listed {
+    pub name: String,
+    pub is_share: bool,
+    pub has_members: bool,
+}
+
+/// The groups that a broker coordinates.
+pub async fn list(cluster: &mut Cluster<impl Network>, broker: i32) -> Result<Vec<Listed>, Error> {
     let response = cluster.call(broker, |_| ListGroupsRequest::default()).await?;
     check(|| format!("groups of broker {broker}"), response.error_code, None)?;
-    Ok(response
-        .groups
-        .iter()
-        .map(|it| (it.group_id.to_string(), it.group_type.eq_ignore_ascii_case("share")))
-        .collect())
+    let groups = response.groups.iter().map(|it| Listed {
+        name: it.group_id.to_string(),
+        is_share: it.group_type.eq_ignore_ascii_case("share"),
+        has_members: !matches!(it.group_state.as_str(), "Empty" | "Dead"),
+    });
+    Ok(groups.collect())
 }
 
 /// The committed offsets of a group, or the start offsets of a share group. A group that does not exist has none.
@@ -83,8 +88,30 @@ async fn start_offsets(
     Ok(offsets)
 }
 
-/// A share group with members refuses this with NON_EMPTY_GROUP.
-pub async fn set_start_offsets(
+/// Commits offsets, or sets the start offsets of a share group. Returns false if the group has members.
+pub async fn set_offsets(
+    cluster: &mut Cluster<impl Network>,
+    coordinator: i32,
+    group: &str,
+    is_share: bool,
+    offsets: &GroupOffsets,
+) -> Result<bool, Error> {
+    let committed = if is_share {
+        set_start_offsets(cluster, coordinator, group, offsets).await
+    } else {
+        cluster.commit_offsets(coordinator, group, offsets).await
+    };
+    match committed {
+        Err(error)
+            if error.is(ErrorCode::UnknownMemberId) || error.is(ErrorCode::NonEmptyGroup) =>
+        {
+            Ok(false)
+        }
+        committed => committed.map(|()| true),
+    }
+}
+
+async fn set_start_offsets(
     cluster: &mut Cluster<impl Network>,
     coordinator: i32,
     group: &str,

@@ -357,6 +357,53 @@ def test_a_key_whose_tombstone_has_expired_is_not_restored(open_node, user, name
     assert keys(f"{name}-copy") == {"other"}
 
 
+def test_a_restore_at_a_time_asks_if_compaction_has_removed_unread_records(open_node, user, name, place):
+    do(user, f"topics create {name} -p 1 -c cleanup.policy=compact -c max.compaction.lag.ms=100")
+
+    def write(*records):
+        for key, value, second in records:
+            produce(user, name, [json.dumps({"key": key, "value": value, "timestamp": second * 1000})], "-f json")
+
+    run, restore = f"backup run {place} --once --topics {name}", f"backup restore {place} {name} --until 1970-01-01T00:00:0"
+    write(("anna", "one", 1))
+    do(user, run)
+    write(("anna", "two", 3), ("anna", "three", 5), ("bob", "one", 6))
+    until(lambda: values(user, name) == ["three", "one"], pause=0.3)
+    do(user, run)
+    write(("bob", "two", 8))
+    do(user, run)
+    assert "keys of partition 0" in user.fails(f"{restore}4Z --as {name}-wrong", 1)
+    assert f"{name}-wrong" not in do(user, "topics list")
+    do(user, f"{restore}4Z --as {name}-wrong --yes")
+    do(user, f"{restore}7Z --as {name}-right")
+
+
+def test_a_restored_topic_has_no_reader_whom_the_original_refuses(admin, name, place):
+    def acls(topic):
+        return sorted((row["principal"], row["permission"].lower()) for row in admin(f"acls list --topic {topic}"))
+
+    payroll, orders, former = f"{name}-payroll", f"{name}-orders", f"--principal User:former --operation Read --topic {name}-orders"
+    for topic in (payroll, orders):
+        do(admin, f"topics create {topic} -p 1")
+    do(admin, f"acls add --principal User:intern --operation Read --deny --topic {name}-pay --prefixed")
+    do(admin, f"acls add {former}")
+    do(admin, f"backup run {place} --once --topics {name}-.*")
+    do(admin, f"acls remove {former} --yes")
+    assert "created the ACL DENY User:intern" in admin.fails(f"backup restore {place} {payroll} --as {name}-1", 0)
+    assert "User:former" in admin.fails(f"backup restore {place} {orders} --as {name}-2", 0)
+    assert (acls(f"{name}-1"), acls(f"{name}-2")) == ([("User:intern", "deny")], [])
+    do(admin, f"acls add --principal User:guest --operation Read --topic {name}-public --prefixed")
+    restore = f"backup restore {place} {orders} --as {name}-public"
+    assert [row["item"] for row in admin(f"{restore} --dry-run") if row["needs_consent"]] == ["ACL ALLOW User:guest Read from host *"]
+    assert "nothing was changed" in admin.fails(restore, 1)
+    do(admin, f"{restore} --yes")
+
+
+def test_a_cluster_without_topics_is_backed_up(new_broker, place):
+    command = Command(new_broker().start().bootstrap, "--timeout", "60s")
+    assert "the cluster has no topics" in command.fails(f"backup run {place} --once", 0)
+
+
 def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker):
     broker = new_broker().start()
     command = Command(broker.bootstrap, "--timeout", "60s")

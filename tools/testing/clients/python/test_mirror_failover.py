@@ -28,6 +28,7 @@ COPY = {"mode": "copy", "b->a.enabled": "false", "emit.heartbeats.enabled": "fal
 COMPACTED = "-c cleanup.policy=compact -c max.compaction.lag.ms=100 -c delete.retention.ms=100"
 CARD = '{"card":"4111"}'
 TODAY = int(time.time()) * 1000
+MONTH_MS = 30 * 86_400_000
 
 
 class Site(Flowstone):
@@ -341,6 +342,159 @@ def test_a_rebuilt_site_gets_its_topics_back(sites: Sites, new_mirror: NewMirror
     mirror.rows("return --to b --all")
     catch_up(mirror)
     assert a.read(name) == b.read(f"a.{name}") == ["one", "two", "three"]
+
+
+@pytest.mark.whole
+def test_a_topic_that_the_mirror_has_created_in_a_rebuilt_site_needs_no_return(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
+    lost = Site(tmp_path).start()
+    try:
+        lost.cli(f"topics create {name}")
+        first = catch_up(new_mirror({"a.bootstrap.servers": lost.bootstrap}))
+    finally:
+        lost.kill()
+    first.rows("promote --to b --all --force")
+    assert [(row["topic"], row["state"]) for row in catch_up(new_mirror({})).rows("return --to a --all")] == [(name, "mirrored")]
+
+
+@pytest.mark.parametrize("early", [[], ["early"]], ids=["empty", "written"])
+def test_a_topic_with_only_the_name_of_the_original_gets_the_promoted_configs(sites: Sites, new_mirror: NewMirror, name: str, early: list[str]) -> None:
+    a, b = sites
+    a.cli(f"topics create {name} -c retention.ms=-1")
+    a.write(name, "old", "old", timestamp=TODAY - MONTH_MS)
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    b.cli(f"topics trim {name} --before 1 --yes")
+    a.cli(f"topics delete {name}")
+    a.cli(f"topics create {name}")
+    a.write(name, *early)
+    assert [row["fork"] for row in mirror.rows("return --to a --all" + " --yes" * len(early))] == [0 if early else None]
+    catch_up(mirror).rows("promote --to a --all")
+    mirror.rows("return --to b --all")
+    assert (a.configs(name), a.read(name)) == ({"retention.ms": "-1"}, ["old"])
+
+
+@pytest.mark.parametrize(("config", "offsets"), [("retention.ms=86400000", "2"), ("retention.bytes=100", "3"), ("cleanup.policy=compact", "-")])
+def test_a_return_asks_before_its_configs_delete_records(sites: Sites, new_mirror: NewMirror, name: str, config: str, offsets: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name} -c retention.ms=-1")
+    a.write(name, "k=old", "k=old", timestamp=TODAY - MONTH_MS)
+    a.write(name, "k=new")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    catch_up(mirror).rows("promote --to a --all")
+    a.cli(f"configs set --topic {name} {config}")
+    (row,) = [line.split() for line in mirror.fails("return --to b --all", 1).splitlines() if " loses " in line]
+    assert row[-2] == offsets
+    mirror.rows("return --to b --all --yes")
+
+
+def test_a_return_with_a_fork_keeps_the_offsets_of_all_groups(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, behind, ahead, queue = sites[0], f"connect-{name}-behind", f"connect-{name}-ahead", f"connect-{name}-queue"
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "two")
+    a.cli(f"configs set --group {queue} share.auto.offset.reset=earliest")
+    member = ShareConsumer({"bootstrap.servers": a.bootstrap, "group.id": queue})
+    member.subscribe([name])
+    until(lambda: list(member.poll(0.1)))
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "forked")
+    committed(a, behind, name, 1)
+    committed(a, ahead, name, 3)
+    assert f"the group {queue} has members" in mirror.fails("return --to a --all --yes", 2)
+    member.close()
+    until(lambda: a.cli.run(f"groups reset-offsets {queue} --all-topics --to-offset 1 --execute").returncode == 0)
+    mirror.rows("return --to a --all --yes")
+    assert [committed(a, group, name) for group in (behind, ahead)] == [1, 2]
+    assert [row["committed"] for row in a.cli(f"groups describe {queue}")["offsets"] if row["topic"] == name] == [1]
+
+
+def test_a_revoked_acl_needs_consent_and_is_not_copied_again(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), reader = sites, f"--principal User:former --operation Read --topic {name}"
+    a.cli(f"topics create {name}")
+    for site in sites:
+        site.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
+    a.cli(f"acls add {reader}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    b.cli(f"acls remove {reader} --yes")
+    for command in ("return --to a --all", "promote --to a --all"):
+        assert "ALLOW User:former Read" in mirror.fails(command, 1)
+        mirror.rows(f"{command} --yes")
+        if command.startswith("return"):
+            catch_up(mirror)
+    mirror.rows("return --to b --all")
+    a.cli(f"acls add --principal User:new --operation Read --topic {name}")
+    mirror.start()
+    assert until(lambda: b.acls(name)) == [("User:new", "allow")]
+
+
+def test_an_acl_that_is_revoked_while_no_mirror_runs_is_removed(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), reader = sites, f"--principal User:former --operation Read --topic {name}"
+    a.cli(f"topics create {name}")
+    for site in sites:
+        site.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
+    a.cli(f"acls add {reader}")
+    b.cli(f"acls add --principal User:analyst --operation Read --topic {name}")
+    mirror = new_mirror(IDENTITY)
+    mirror.start()
+    until(lambda: f'"key":"{name}"' in b.cli.run("consume mm2-acls.internal --from beginning --exit -f json").stdout)
+    mirror.stop()
+    a.cli(f"acls remove {reader} --yes")
+    mirror.rows("promote --to b --all")
+    assert b.acls(name) == [("User:analyst", "allow")]
+
+
+def test_a_copy_and_a_fork_topic_refuse_whom_the_original_refuses(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    name += "-x"
+    (a, b), fork = sites, f"mm2-fork.{name}.internal"
+    a.cli(f"topics create {name}")
+    for site, topic in ((a, f"{name[:-1]} --prefixed"), (b, f"a.{name}"), (a, fork)):
+        site.cli(f"acls add --principal User:* --operation All --topic {topic}")
+    a.cli(f"acls add --principal User:intern --operation Read --deny --topic {name[:-1]} --prefixed")
+    mirror = catch_up(new_mirror({}))
+    assert ("User:intern", "deny") in b.acls(f"a.{name}")
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "forked")
+    mirror.rows("return --to a --all --yes")
+    assert ("User:intern", "deny") in a.acls(fork)
+
+
+def test_trimmed_records_come_back_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    a.write(name, "erased", "kept")
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.cli(f"topics trim {name} --before 1 --yes")
+    assert [(row["effect"], row["offsets"]) for row in mirror.rows("promote --to b --all --dry-run")] == [("revives", 1)]
+    assert "nothing was changed" in mirror.fails("promote --to b --all", 1)
+    a.write(name, "still writable")
+    catch_up(mirror).rows("promote --to b --all --yes")
+
+
+def test_a_topic_that_is_deleted_after_its_promotion_stays_deleted(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), gone, new = sites, f"{name}-gone", f"{name}-new"
+    for topic in (name, gone, new):
+        a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    for topic in (gone, new):
+        b.cli(f"topics delete {topic}")
+    b.cli(f"topics create {new}")
+    mirror.start()
+    until(lambda: all(mirror.has_logged(f"{topic} in a is the read-only original") for topic in (gone, new)))
+    assert gone not in b.cli.run("topics list").stdout
+    said = mirror.fails("return --to a --all", 1)
+    assert (gone in said, new in said, "so keep it" in said) == (True, True, True)
+    assert [row["state"] for row in mirror.rows(f"return --to a {name}")] == ["mirrored"]
+
+
+def test_an_exclusion_that_matches_no_name_stops_only_what_it_may_mean(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    mirror = new_mirror({"topics.exclude": f"{name}/.*"})
+    sites[0].cli(f"topics create {name}-keys")
+    assert [row["state"] for row in new_mirror({"topics.exclude": "secret/.*"}).rows("plan")] == ["new"]
+    assert "may mean this topic" in mirror.fails("plan", 1)
 
 
 def test_copied_acls_allow_no_more_than_the_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:

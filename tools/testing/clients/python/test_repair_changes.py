@@ -213,6 +213,34 @@ def test_a_broker_saves_what_it_truncates(start):
     flowstone.run(f"log dump {saved}").check_returncode()
 
 
+@pytest.mark.parametrize("is_longer", [False, pytest.param(True, marks=pytest.mark.whole)])
+def test_trimmed_records_stay_deleted(start, is_longer):
+    """The last broker misses the trim. If its log is longer, it must lead."""
+    cluster, flowstone = start(PAIR)
+    cluster.write("orders", "erased", "kept")
+    cluster.back_up()
+    if is_longer:
+        cluster.stop()
+        shutil.copytree(cluster.first.data, cluster.first.folder / "copy")
+        cluster.start()
+        cluster.write("orders", "latest")
+        cluster.stop()
+        lose_the_latest_run(cluster.first)
+        cluster.first.start()
+    else:
+        assert cluster.last.stop() == 0
+    until(lambda: flowstone.run("topics trim orders --before 1 --yes").returncode == 0)
+    cluster.stop(loses_metadata=is_longer)
+    cluster.inspect()
+    line = cluster.line("restore" if is_longer else "recover")
+    plan = flowstone(line)
+    assert rows(plan["plan"], "topic", "item", "after") == [("orders", "log start of partition 0", "1")]
+    if is_longer:
+        flowstone(line.replace(str(cluster.first.properties), str(cluster.last.properties)))
+    cluster.start()
+    assert cluster.read("orders") == ["kept", *["latest"] * is_longer]
+
+
 def delete_while_the_last_broker_is_down(cluster):
     cluster.write("orders", "deleted")
     cluster.flowstone("topics create other -p 1 -r 1")

@@ -90,7 +90,9 @@ impl StoppedNode {
     /// The steps that apply a plan to this node.
     pub fn steps(&self, states: &[NodeState], plan: &Plan) -> anyhow::Result<Vec<Step>> {
         let (dir, now) = (&self.config.metadata_dir, self.inspect()?);
-        Ok(flowstone_repair::install(&Files, dir, &now, states, plan)?)
+        let mut steps = flowstone_repair::install(&Files, dir, &now, states, plan)?;
+        steps.extend(flowstone_repair::raise_log_starts(&Files, &self.config.data_dirs, plan)?);
+        Ok(steps)
     }
 
     /// Performs the steps.

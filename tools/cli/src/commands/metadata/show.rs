@@ -1,6 +1,6 @@
 //! Shows the states of nodes, and the plan of a repair.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::io;
 
@@ -12,6 +12,7 @@ use flowstone_types::NodeId;
 use serde_json::{Value, json};
 
 use crate::Common;
+use crate::commands::change::{plan_table, plan_text};
 use crate::output::{Table, plain, print_json, say, time_text};
 
 /// One row for each node.
@@ -118,6 +119,7 @@ impl Report<'_> {
                 "salvaged_records": plan.salvaged_records,
                 "differences": self.differences().to_json(),
                 "deletions": self.deletions().to_json(),
+                "plan": plan_table(&plan.changes).to_json(),
                 "topics": self.topics().to_json(),
                 "partitions": self.partitions().to_json(),
             }));
@@ -178,6 +180,15 @@ impl Report<'_> {
         let tables = [self.topics(), self.differences(), self.deletions(), self.partitions()];
         for table in tables.iter().filter(|table| table.len() > 0) {
             let _ = writeln!(text, "{}", table.to_text());
+        }
+        text += &plan_text(&plan.changes);
+        let trimmed: BTreeSet<i32> = plan.log_starts.iter().map(|it| it.broker.0).collect();
+        if !trimmed.is_empty() {
+            let _ = writeln!(
+                text,
+                "The brokers {} have records that were trimmed. Run this command there too, or the records come back.\n",
+                plain(&json!(trimmed))
+            );
         }
         let outcomes: BTreeMap<_, _> =
             plan.partitions.iter().map(|it| outcome(it.outcome)).collect();

@@ -4,13 +4,14 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use flowstone_client::Error;
 use flowstone_mirror::{Forks, ReturnPlan, Step, Surveyed, fork_topic};
+use flowstone_plan::needs_consent;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::chosen::Chosen;
 use super::{Flow, Loaded, note};
 use crate::Common;
-use crate::commands::change::Confirm;
+use crate::commands::change::{Confirm, PLAN_CONSEQUENCE, plan_text};
 use crate::failure::Failure;
 use crate::output::Table;
 
@@ -23,7 +24,8 @@ The file must enable the flow back to the original cluster, with mode = exact. T
 records that were written after the promotion. After a forced promotion, an original may have records that
 the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal. For that, the original is copied,
 deleted and created again, so stop its clients first. After a failure, the same command continues.
-An original keeps its configs and ACLs. A site that was rebuilt gets the whole topic.
+An original keeps its configs, ACLs and group offsets. A site that was rebuilt gets the whole topic with its configs.
+The command asks before it loses, exposes or revives anything.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
@@ -34,82 +36,170 @@ pub struct Return {
     confirm: Confirm,
 }
 
+/// A topic that can return.
+struct Planned<'a> {
+    flow: &'a Flow,
+    topic: Surveyed,
+    /// `None` if an earlier attempt has begun.
+    plan: Option<ReturnPlan>,
+}
+
+impl Planned<'_> {
+    fn recreates(&self) -> bool {
+        self.plan.as_ref().is_none_or(ReturnPlan::recreates)
+    }
+}
+
+/// The chosen topics of all flows.
+#[derive(Default)]
+struct Found<'a> {
+    wanted: Vec<Planned<'a>>,
+    /// Those that are mirror topics already.
+    mirrored: Vec<Surveyed>,
+    /// Why originals cannot return.
+    abandoned: Vec<String>,
+}
+
 impl Return {
-    /// Changes nothing before the saving of all forks is confirmed, or while an original has an open transaction.
+    /// Changes nothing before the whole plan is confirmed, or while any topic cannot return.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let Loaded { events, flows, .. } = self.chosen.load()?;
         events.run(async {
-            let mut wanted = Vec::new();
-            for flow in &flows {
-                let (mut source, mut target) = flow.clients();
-                let topics = flow.survey(&mut source, &mut target).await?;
-                for topic in topics.into_iter().filter(|it| self.chosen.has(&it.name)) {
-                    match topic.step {
-                        _ if topic.can_return() => wanted.push((flow, topic)),
-                        Step::Unknown(error) => {
-                            let what = format!("the state of {} cannot be read. Nothing has returned", topic.name);
-                            return Err(Failure::from(error)).context(what);
-                        }
-                        Step::Refused(why) => eprintln!("flowstone: {} is left as it is: {why}", topic.name),
-                        Step::Create | Step::Copy | Step::Promoted | Step::Return => {}
-                    }
+            let Found { mut wanted, mirrored, abandoned } = self.find(&flows).await?;
+            let new_table = || {
+                let mut table = Table::new(&RETURN_COLUMNS);
+                for topic in &mirrored {
+                    push_rows(&mut table, topic, "mirrored", &Forks::new());
                 }
-                for why in flow.left_out(&mut source).await? {
-                    eprintln!("flowstone: {why}");
-                }
+                table
+            };
+            let mut table = new_table();
+            for it in &mut wanted {
+                plan(it, &mut table).await?;
             }
-            let found: Vec<_> = wanted.iter().map(|(_, topic)| &topic.name).collect();
-            self.chosen.check_found(&found, "the original of a promoted topic of these flows")?;
-            let (mut plan, mut is_forked) = (Table::new(&RETURN_COLUMNS), Vec::new());
-            let (mut has_gaps, mut has_stale_keys) = (false, false);
-            for (flow, topic) in &wanted {
-                let (mut target, name) = (flow.clients().1, &topic.name);
-                let found = if topic.is_half_returned() { None } else { Some(flow.plan_return(topic).await?) };
-                let open = topic.open_transaction(&mut target).await?;
-                if let Some(why) = &open {
-                    eprintln!("flowstone: {} cannot return now: {why}", topic.name);
+            let plans = || wanted.iter().filter_map(|it| it.plan.as_ref());
+            if self.is_confirmed(&wanted, &table)? {
+                let mut obstacles: Vec<String> = plans().flat_map(|it| it.obstacles.clone()).collect();
+                for it in &wanted {
+                    obstacles.extend(it.topic.open_transaction(&mut it.flow.clients().1).await?);
                 }
-                let unforked = if open.is_some() { "open transaction" } else { "can return" };
-                is_forked.push(found.as_ref().is_none_or(ReturnPlan::recreates));
-                let Some(found) = found else {
-                    push_rows(&mut plan, topic, "half returned", &Forks::new());
-                    continue;
-                };
-                push_rows(&mut plan, topic, if found.recreates() { "forked" } else { unforked }, &found.forks);
-                if found.has_deleted_keys {
-                    note(format!("{name} has keys that the promoted topic has deleted. It is created again without them"));
-                }
-                if found.has_clear_keys {
-                    note(format!("{name} has clear keys from the failover, which no tombstone of the mirror would delete. It is created again with their tokens"));
-                }
-                has_gaps |= !found.gaps.is_empty();
-                has_stale_keys |= !found.stale_keys.is_empty();
-                found.gaps.iter().chain(&found.stale_keys).for_each(note);
-                for line in flow.config_notes(&mut target, topic).await? {
-                    note(format!("{name}: {line}"));
-                }
-            }
-            let consequence = "Each forked topic is copied, deleted and created again without the records beyond its fork.";
-            if self.confirm.dry_run || (is_forked.contains(&true) && !self.confirm.ask(&plan, consequence)?) {
-                return Ok(plan.print(common.json)?);
-            }
-            for (flow, topic) in &wanted {
-                if let Some(why) = topic.open_transaction(&mut flow.clients().1).await? {
+                if let Some(why) = obstacles.first() {
                     bail!(Failure::Usage(format!("{why}. Nothing has returned")));
                 }
-            }
-            let mut table = Table::new(&RETURN_COLUMNS);
-            for ((flow, topic), is_forked) in wanted.iter().zip(is_forked) {
-                let forks = give_back(flow, topic, is_forked).await.map_err(Failure::from);
-                let forks = forks.with_context(|| format!("{} has not returned. The same command continues", topic.name))?;
-                push_rows(&mut table, topic, "mirrored", &forks);
+                table = new_table();
+                for it in &wanted {
+                    let forks = give_back(it.flow, &it.topic, it.recreates()).await.map_err(Failure::from);
+                    let forks = forks.with_context(|| format!("{} has not returned. The same command continues", it.topic.name))?;
+                    push_rows(&mut table, &it.topic, "mirrored", &forks);
+                }
             }
             table.print(common.json)?;
-            ensure!(!has_gaps, "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them");
-            ensure!(!has_stale_keys, "the topics have returned, but the partitions that are named above have outdated keys. Write or delete these keys again in the original");
+            ensure!(abandoned.is_empty(), "{}", abandoned.join("\n"));
+            if !self.confirm.dry_run {
+                ensure!(plans().all(|it| it.gaps.is_empty()), "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them");
+                ensure!(plans().all(|it| it.stale_keys.is_empty()), "the topics have returned, but the partitions that are named above have outdated keys. Write or delete these keys again in the original");
+            }
             Ok(())
         })
     }
+
+    async fn find<'a>(&self, flows: &'a [Flow]) -> anyhow::Result<Found<'a>> {
+        let mut found = Found::default();
+        for flow in flows {
+            let (mut source, mut target) = flow.clients();
+            let topics = flow.survey(&mut source, &mut target).await?;
+            let can_return =
+                |name: &String| topics.iter().any(|it| it.name == *name && it.can_return());
+            let abandoned =
+                flow.abandoned_originals(|it| self.chosen.has(it) && !can_return(it)).await?;
+            let is_due = |it: &Surveyed| {
+                self.chosen.has(&it.name) && abandoned.iter().all(|(name, _)| *name != it.name)
+            };
+            for topic in topics.into_iter().filter(is_due) {
+                match topic.step {
+                    _ if topic.can_return() => {
+                        found.wanted.push(Planned { flow, topic, plan: None });
+                    }
+                    _ if topic.has_returned() => found.mirrored.push(topic),
+                    Step::Unknown(error) => {
+                        let what = format!(
+                            "the state of {} cannot be read. Nothing has returned",
+                            topic.name
+                        );
+                        return Err(Failure::from(error)).context(what);
+                    }
+                    Step::Refused(why) => note(format!("{} is left as it is: {why}", topic.name)),
+                    Step::Create | Step::Copy | Step::Promoted | Step::Return => {}
+                }
+            }
+            found.abandoned.extend(abandoned.into_iter().map(|(_, why)| why));
+            flow.left_out(&mut source).await?.iter().for_each(|why| note(why.to_string()));
+        }
+        if self.chosen.all && !found.wanted.is_empty() {
+            // The table of a second attempt has the topics that were left.
+            found.mirrored.retain(Surveyed::is_in_rebuilt_site);
+        }
+        let topics = found.wanted.iter().map(|it| &it.topic).chain(&found.mirrored);
+        let names: Vec<_> = topics.map(|it| &it.name).collect();
+        let checked =
+            self.chosen.check_found(&names, "the original of a promoted topic of these flows");
+        ensure!(checked.is_ok() || found.abandoned.is_empty(), "{}", found.abandoned.join("\n"));
+        checked?;
+        Ok(found)
+    }
+
+    /// Shows the differences, and asks if a topic is created again or a row needs consent.
+    fn is_confirmed(&self, wanted: &[Planned<'_>], table: &Table) -> anyhow::Result<bool> {
+        let plans = wanted.iter().filter_map(|it| it.plan.as_ref());
+        let rows: Vec<_> = plans.flat_map(|it| it.differences.clone()).collect();
+        eprint!("{}", plan_text(&rows));
+        let mut consequences = Vec::new();
+        if wanted.iter().any(Planned::recreates) {
+            consequences.push("Each forked topic is copied, deleted and created again without the records beyond its fork.");
+        }
+        if needs_consent(&rows) {
+            consequences.push(PLAN_CONSEQUENCE);
+        }
+        if consequences.is_empty() {
+            return Ok(!self.confirm.dry_run);
+        }
+        self.confirm.ask(table, &consequences.join(" "))
+    }
+}
+
+/// Compares the two topics, adds their rows, and tells what the rows do not show.
+async fn plan(
+    Planned { flow, topic, plan }: &mut Planned<'_>,
+    table: &mut Table,
+) -> Result<(), Error> {
+    if topic.is_half_returned() {
+        push_rows(table, topic, "half returned", &Forks::new());
+        return Ok(());
+    }
+    let mut target = flow.clients().1;
+    let name = &topic.name;
+    let found = plan.insert(flow.plan_return(topic).await?);
+    let open = topic.open_transaction(&mut target).await?;
+    for why in open.iter().chain(&found.obstacles) {
+        note(format!("{name} cannot return now: {why}"));
+    }
+    let unforked = if open.is_some() { "open transaction" } else { "can return" };
+    push_rows(table, topic, if found.recreates() { "forked" } else { unforked }, &found.forks);
+    if found.has_deleted_keys {
+        note(format!(
+            "{name} has keys that the promoted topic has deleted. It is created again without them"
+        ));
+    }
+    if found.has_clear_keys {
+        note(format!(
+            "{name} has clear keys from the failover, which no tombstone of the mirror would delete. It is created again with their tokens"
+        ));
+    }
+    found.gaps.iter().chain(&found.stale_keys).for_each(note);
+    for line in flow.config_notes(&mut target, topic).await? {
+        note(format!("{name}: {line}"));
+    }
+    Ok(())
 }
 
 /// Makes an original a mirror topic. Returns the offsets that are saved in its fork topic.

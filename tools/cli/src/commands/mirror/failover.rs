@@ -12,6 +12,7 @@ use serde_json::json;
 use super::chosen::Chosen;
 use super::{Flow, Loaded, note};
 use crate::client::Polled;
+use crate::commands::change::{Confirm, plan_table};
 use crate::failure::Failure;
 use crate::output::Table;
 use crate::{Common, units};
@@ -24,7 +25,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 #[command(after_help = "\
 Stop the producers of the source first. The command waits until the target has all records, compares the
 last batches, and makes a source in Flowstone read-only. It copies configs and group offsets once more, and
-aborts the transactions that are still open. Without --force, the exit status is 1 if records are missing.
+aborts the transactions that are still open. Without --force, the exit status is 1 if records are missing,
+and the command asks if the target has trimmed records, or ACLs that the source has revoked.
 
 Examples:
   flowstone mirror promote -c mm2.properties plant.orders
@@ -44,6 +46,8 @@ pub struct Promote {
     /// How long to wait for a lag of 0
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = units::duration)]
     wait: Duration,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 impl Promote {
@@ -54,6 +58,15 @@ impl Promote {
             let mut target = flows[0].clients().1;
             let deadline = target.network().now().after(self.wait);
             let mut wanted = self.wanted(&flows, &mut target).await?;
+            if self.confirm.dry_run {
+                let mut plan = Vec::new();
+                for (flow, names) in wanted {
+                    let mut promotion = Promotion::new(flow, names, &note);
+                    promotion.survey().await?;
+                    plan.extend(promotion.plan(true).await?);
+                }
+                return Ok(plan_table(&plan).print(common.json)?);
+            }
             let mut is_reachable = Vec::new();
             for (flow, _) in &wanted {
                 let listed = self.wait_for_topics(flow, &mut target, deadline).await;
@@ -64,9 +77,9 @@ impl Promote {
                 // The mirror may have created topics during the wait.
                 wanted = self.wanted(&flows, &mut target).await?;
             }
-            let (mut promotions, mut result) = (Vec::new(), Ok(()));
+            let mut promotions = Vec::new();
+            let mut plan = Vec::new();
             for (flow, mut names) in wanted {
-                let asks_source = !self.force || is_reachable.contains(&flow.config.name());
                 if self.chosen.all && !self.force {
                     for (name, source) in flow.without_source(&names).await.unwrap_or_default() {
                         note(format!("{name} is not promoted, because its source {source} is deleted. Delete {name}, or name it with --force"));
@@ -75,14 +88,28 @@ impl Promote {
                 }
                 let mut promotion = Promotion::new(flow, names, &note);
                 promotion.are_originals = self.original;
-                if asks_source && result.is_ok() {
-                    result = self.tolerate(flow, self.prepare(&mut promotion, deadline).await);
+                if !self.force {
+                    let planned = async {
+                        promotion.catch_up(deadline).await?;
+                        plan.extend(promotion.plan(false).await?);
+                        Ok(())
+                    };
+                    self.tolerate(flow, planned.await)?;
                 }
-                promotions.push(promotion);
+                promotions.push((flow, promotion));
+            }
+            let asked = target.network().now();
+            self.confirm.ask_about(&plan)?;
+            let deadline = deadline.after(target.network().now().since(asked));
+            let mut result = Ok(());
+            for (flow, promotion) in &mut promotions {
+                if result.is_ok() && (!self.force || is_reachable.contains(&flow.config.name())) {
+                    result = self.tolerate(flow, self.prepare(promotion, deadline).await);
+                }
             }
             let (is_prepared, mut is_complete) = (result.is_ok(), true);
             let mut table = Table::new(&["topic", "partition", "promoted_at", "source_end", "missing"]);
-            for promotion in &mut promotions {
+            for (_, promotion) in &mut promotions {
                 if result.is_ok() {
                     if let Err((name, error)) = promotion.promote().await {
                         result = Err(Failure::from(error)).context(format!("{name} and the topics after it are not promoted"));
@@ -137,11 +164,8 @@ impl Promote {
     ) -> anyhow::Result<()> {
         if self.force {
             promotion.survey().await?;
-        } else {
-            promotion.catch_up(deadline).await?;
-            if !self.keep_source_writable {
-                promotion.fence(deadline).await?;
-            }
+        } else if !self.keep_source_writable {
+            promotion.fence(deadline).await?;
         }
         Ok(promotion.hand_over().await?)
     }

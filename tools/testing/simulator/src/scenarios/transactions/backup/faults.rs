@@ -107,7 +107,7 @@ async fn strike(control: &Control, process: MachineId, broker: &Member) {
 fn may_pass(error: &CommandError) -> bool {
     match error {
         CommandError::Caused(_, cause) => may_pass(cause),
-        CommandError::Archive(_) | CommandError::Usage(_) => false,
+        CommandError::Archive(_) | CommandError::Usage(_) | CommandError::NotApproved => false,
         CommandError::Damaged(text) => text.contains("new generation"),
         CommandError::Cluster(_) | CommandError::Failed(_) => true,
     }

@@ -154,9 +154,12 @@ fn play_with(world: &World, faults: usize) -> Stats {
             original,
             "the restored cluster differs from its source"
         );
+        // The prefix of the DENY also covers the table.
+        let [allow, deny] = acls(LITERAL);
+        let of_table = Acl { resource_name: TABLE.to_owned(), ..deny.clone() };
         assert_eq!(
             surely(async || client(&to).acls().await).await,
-            acls(LITERAL).into(),
+            [allow, deny, of_table].into(),
             "the restored ACLs differ"
         );
         Box::pin(restore_early(Process { bucket: first, ..all }, &at_start, &original)).await;

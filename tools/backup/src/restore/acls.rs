@@ -1,0 +1,90 @@
+//! Decides the ACLs of a restored topic. Pure.
+//!
+//! Invariants:
+//!
+//! - The topic gets each DENY that covers its original, in the backup or now.
+//! - In the backup's own cluster, it gets no permission that the original has lost.
+
+use std::collections::BTreeSet;
+
+use flowstone_plan::{Access, Rule};
+
+use super::Options;
+use crate::{Acl, Manifest, Topic};
+
+/// What the target says about its ACLs.
+#[derive(Debug, Default)]
+pub struct Authorizer {
+    /// All its ACLs.
+    pub acls: BTreeSet<Acl>,
+    /// Whether everybody may use a topic without ACLs. `None` if it does not tell.
+    pub is_open: Option<bool>,
+    /// Whether it is the cluster that was backed up.
+    pub is_source: bool,
+}
+
+/// The ACLs of one restored topic.
+#[derive(Debug, Default)]
+pub struct RestoredAcls {
+    /// Those to create.
+    pub new: BTreeSet<Acl>,
+    /// Those of the backup that the original has lost.
+    pub revoked: Vec<Acl>,
+    /// Who may use the original.
+    pub original: Access,
+    /// Who may use the restored topic.
+    pub after: Access,
+}
+
+impl Authorizer {
+    /// The ACLs of the topic `name`, which is restored from `topic`. `has_original` says whether the cluster has another
+    /// topic with the original's name.
+    pub fn restored(
+        &self,
+        (manifest, options): (&Manifest, &Options),
+        (topic, name): (&Topic, &str),
+        has_original: bool,
+    ) -> RestoredAcls {
+        let patterns = manifest.acls.iter().filter(|acl| !acl.is_of_topic(&topic.name));
+        let backed_up = access(patterns.chain(&topic.acls), &topic.name);
+        let present = access(self.acls.iter().filter(|_| self.is_source), &topic.name);
+        // The ACLs of a deleted topic were removed with it, unless some are left.
+        let is_current = self.is_source && (has_original || !topic.acls.is_disjoint(&self.acls));
+        let (allows, denies): (Vec<_>, Vec<_>) = backed_up.0.into_iter().partition(Rule::allows);
+        let mut original = present;
+        original.0.extend(allows.into_iter().filter(|_| !is_current));
+        // In its own cluster, a DENY that was removed since the backup no longer refuses anybody.
+        let compared = self.is_source.then(|| original.clone());
+        original.0.extend(denies);
+        let mut restored = RestoredAcls::default();
+        if !options.no_acls {
+            for acl in &topic.acls {
+                if options.all_acls || original.includes(&acl.rule()) {
+                    restored.new.insert(Acl::on(name, acl.rule()));
+                } else {
+                    restored.revoked.push(acl.clone());
+                }
+            }
+            let later: Vec<&Acl> =
+                manifest.acls.iter().filter(|it| options.all_acls && it.applies_to(name)).collect();
+            let copy =
+                access(self.acls.iter().chain(&restored.new).chain(later.iter().copied()), name);
+            let limits = original.for_copy(&copy, self.is_open.unwrap_or(true));
+            restored.new.extend(limits.into_iter().map(|rule| Acl::on(name, rule)));
+            // `--all-acls` comes last. A DENY cannot wait, and must not come without the ALLOWs that it limits.
+            if !restored.new.is_empty() || later.iter().any(|acl| !acl.rule().allows()) {
+                restored.new.extend(later.into_iter().cloned());
+            }
+            restored.new.retain(|acl| !self.acls.contains(acl));
+        }
+        let later = manifest.acls.iter().filter(|_| options.all_acls);
+        let after = access(self.acls.iter().chain(&restored.new).chain(later), name);
+        restored.after = after.in_cluster(self.is_open == Some(true));
+        restored.original = compared.unwrap_or(original).in_cluster(self.is_open == Some(true));
+        restored
+    }
+}
+
+pub(super) fn access<'a>(acls: impl IntoIterator<Item = &'a Acl>, topic: &str) -> Access {
+    acls.into_iter().filter(|acl| acl.applies_to(topic)).map(Acl::rule).collect()
+}

@@ -1,0 +1,168 @@
+//! Describes each original and its restored topic, for the plan that all commands share. Nothing is changed here.
+
+use flowstone_client::{Error, Network};
+use flowstone_plan::{Difference, Log, Subject, TopicState, differences};
+use flowstone_wire::{ErrorCode, hyphenated};
+
+use super::Target;
+use super::acls::{Authorizer, access};
+use super::check::{Plan, Stage};
+use crate::{CommandError, Entry};
+
+/// The timestamp of ListOffsets for the start of a log.
+const EARLIEST: i64 = -2;
+
+impl<N: Network> Target<'_, N> {
+    /// Decides the ACLs of the topics, and returns all that the restore changes.
+    pub(super) async fn differences(
+        &mut self,
+        plans: &mut [Plan<'_>],
+    ) -> Result<Vec<Difference>, CommandError> {
+        let (options, manifest) = (self.options, self.manifest);
+        let authorizer = self.authorizer(plans).await?;
+        let mut rows = Vec::new();
+        for plan in plans.iter_mut().filter(|it| it.takes_records()) {
+            let (mut before, mut after, unverified) = self.states(plan).await;
+            let has_original = self.read_original(plan, &mut before).await?;
+            if let Some(authorizer) = &authorizer {
+                plan.acls =
+                    authorizer.restored((manifest, options), (plan.topic, plan.name), has_original);
+                before.access = plan.acls.original.clone();
+                after.access = plan.acls.after.clone();
+            }
+            rows.extend(differences(plan.name, &before, &after).into_iter().map(|mut row| {
+                row.needs_consent &= match row.subject {
+                    // Another cluster has principals of its own.
+                    Subject::Acl(_) => self.is_source(),
+                    Subject::Keys(index) => !unverified.contains(&index),
+                    // A restore is there to bring deleted records back, and the options ask for the rest.
+                    _ => false,
+                };
+                row
+            }));
+        }
+        if let Some(Authorizer { acls, .. }) =
+            authorizer.filter(|it| it.is_source && options.all_acls)
+        {
+            self.retry(async |cluster| cluster.refresh(None).await).await?;
+            let others =
+                self.cluster.topics().keys().filter(|it| plans.iter().all(|plan| plan.name != *it));
+            for name in others {
+                let [before, after] =
+                    [access(&acls, name), access(acls.union(&manifest.acls), name)]
+                        .map(|access| TopicState { access, ..TopicState::default() });
+                rows.extend(differences(name, &before, &after));
+            }
+        }
+        Ok(rows)
+    }
+
+    fn is_source(&self) -> bool {
+        self.cluster.id.as_ref() == Some(&self.manifest.cluster_id)
+    }
+
+    /// `None` if the ACLs cannot be read, and the restore needs none.
+    async fn authorizer(&mut self, plans: &[Plan<'_>]) -> Result<Option<Authorizer>, CommandError> {
+        let (options, manifest) = (self.options, self.manifest);
+        self.retry(async |cluster| cluster.refresh(Some(&[])).await).await?;
+        let is_source = self.is_source();
+        let has_acls = |Plan { topic, name, .. }: &Plan<'_>| {
+            let mut denies =
+                manifest.acls.iter().filter(|it| !it.rule().allows() && it.applies_to(&topic.name));
+            !topic.acls.is_empty() || denies.any(|it| !is_source || !it.applies_to(name))
+        };
+        let is_needed = (!options.no_acls
+            && plans.iter().any(|it| it.takes_records() && has_acls(it)))
+            || (options.all_acls && !manifest.acls.is_empty());
+        let read = self.retry(async |cluster| {
+            let Some(acls) = cluster.acls_if_enabled(None).await? else {
+                let code = ErrorCode::SecurityDisabled as i16;
+                return Err(Error::Refused { what: "ACLs".to_owned(), code, message: None });
+            };
+            let acls = acls.into_iter().map(Into::into).collect();
+            Ok(Authorizer { acls, is_open: cluster.is_open_without_acls().await?, is_source })
+        });
+        match read.await {
+            Ok(authorizer) => Ok(Some(authorizer)),
+            Err(cause) if is_needed => Err(CommandError::caused(
+                "the backup has ACLs. Add --no-acls to restore without them",
+                cause,
+            )),
+            Err(cause) if cause.may_pass() => Err(cause.into()),
+            Err(cause) => {
+                if is_source && !cause.is(ErrorCode::SecurityDisabled) {
+                    self.host.warn(format!("the ACLs of the originals are not compared: {cause}"));
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// The topic in the backup, the restored topic, and the partitions whose wrong keys are only a guess.
+    async fn states(&self, plan: &Plan<'_>) -> (TopicState, TopicState, Vec<i32>) {
+        let (options, manifest, topic) = (self.options, self.manifest, plan.topic);
+        let mut before = TopicState { configs: topic.configs.clone(), ..TopicState::default() };
+        let mut after = before.clone();
+        if let Stage::Absent(new, _) = &plan.stage {
+            after.configs.clone_from(&new.configs);
+        }
+        let mut unverified = Vec::new();
+        for key in manifest.keys_of(plan.generation) {
+            let all = Entry::sum(&manifest.partition(key).entries).unwrap_or_default();
+            let mut log = Log::new(all.from, all.end);
+            before.logs.insert(key.index, log);
+            if let Some(until) = options.until
+                && let Some(ends) = self.archive.end_at(manifest, key, until).await
+            {
+                let wrong = manifest.wrong_keys_from(key, &ends);
+                log = Log { end: ends.start, lacks_keys_from: wrong.map(|it| it.0), ..log };
+                unverified.extend(wrong.filter(|(_, is_noted)| !is_noted).map(|_| key.index));
+            }
+            after.logs.insert(key.index, log);
+        }
+        for (group, offsets) in &topic.groups {
+            for (index, it) in offsets {
+                before.offsets.insert((group.clone(), *index), it.offset);
+                if let Some(log) = after.logs.get(index).filter(|_| !options.no_groups) {
+                    after.offsets.insert((group.clone(), *index), it.offset.min(log.end));
+                }
+            }
+        }
+        for state in [&mut before, &mut after] {
+            state.configs.retain(|key, _| !key.starts_with("flowstone.mirror."));
+        }
+        (before, after, unverified)
+    }
+
+    /// Whether the backup's own cluster has another topic with the original's name. If that is the original itself, `state`
+    /// gets its log starts.
+    async fn read_original(
+        &mut self,
+        plan: &Plan<'_>,
+        state: &mut TopicState,
+    ) -> Result<bool, Error> {
+        let name = &plan.topic.name;
+        if !self.is_source() || plan.name == name {
+            return Ok(false);
+        }
+        let original = match self.cluster.topic(name).await {
+            Ok(original) => original,
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => return Ok(false),
+            Err(error) if error.may_pass() => return Err(error),
+            Err(_) => return Ok(true), // It is hidden from this principal.
+        };
+        if hyphenated(original.id) == plan.topic.id {
+            // An original that is offline may be the reason for the restore.
+            let indices = original.led(&original.indices());
+            for (index, start) in
+                self.cluster.offsets(name, &indices, EARLIEST).await.unwrap_or_default()
+            {
+                state
+                    .logs
+                    .entry(index)
+                    .and_modify(|log| log.start = start.clamp(log.start, log.end.max(log.start)));
+            }
+        }
+        Ok(true)
+    }
+}

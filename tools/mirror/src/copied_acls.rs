@@ -1,0 +1,58 @@
+//! Which ACLs of a mirror topic the mirror has copied. It removes these when the source revokes them, and leaves the others.
+//!
+//! The target keeps the list in a compacted topic, so a revocation also arrives if no mirror was running.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_client::{Cluster, Error, Network};
+use flowstone_wire::ErrorCode;
+use serde_json::json;
+
+use crate::flow::Flow;
+use crate::topics::{read_internal, write_internal};
+
+/// The digests of the copied ALLOWs, by the name of the mirror topic.
+pub(crate) type CopiedAcls = BTreeMap<String, BTreeSet<String>>;
+
+impl<N: Network + Clone> Flow<N> {
+    /// What the target has stored. Without the permission for that topic, it is what this process has copied.
+    pub(crate) async fn copied_acls(&self, target: &mut Cluster<N>) -> Result<CopiedAcls, Error> {
+        let stored = match read_internal(target, &self.config.policy.copied_acls()).await {
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) || !error.may_pass() => {
+                BTreeMap::new()
+            }
+            stored => stored?,
+        };
+        let stored = stored.into_iter().filter_map(|(topic, value)| {
+            Some((String::from_utf8(topic.into()).ok()?, serde_json::from_slice(&value).ok()?))
+        });
+        Ok(stored.chain(self.unstored_acls.borrow().clone()).collect())
+    }
+
+    pub(crate) async fn store_copied_acls(
+        &self,
+        target: &mut Cluster<N>,
+        changed: CopiedAcls,
+    ) -> Result<(), Error> {
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let topic = self.config.policy.copied_acls();
+        let records =
+            changed.iter().map(|(name, digests)| (name.clone(), json!(digests).to_string()));
+        let factor = self.config.replication.offsets;
+        match write_internal(target, (&topic, factor), records.collect(), self.host.wall_clock())
+            .await
+        {
+            Ok(()) => self.unstored_acls.borrow_mut().retain(|name, _| !changed.contains_key(name)),
+            Err(error) if error.may_pass() => return Err(error),
+            Err(error) => {
+                self.warn(format_args!(
+                    "an ACL that the source revokes while no mirror runs would stay in the target. Allow Create, Read and Write on {topic}: {error}"
+                ));
+                self.unstored_acls.borrow_mut().extend(changed);
+            }
+        }
+        Ok(())
+    }
+}
