@@ -149,6 +149,10 @@ fn main() -> ExitCode {
             Err(why) => return fail(EXIT_USAGE, &why),
         },
     };
+    if rustix::process::getpid().is_init() {
+        // The kernel drops a signal for the first process of a container, unless that process has a handler.
+        flowstone_runtime::catch_termination();
+    }
     let Loaded { config, warnings } = match loaded {
         Ok(loaded) => loaded,
         Err(problems) => {

@@ -1,6 +1,7 @@
 //! Starts the shards of a process, after checking that they can run on this machine.
 
 mod cgroups;
+pub(crate) mod freeze;
 mod io_choice;
 mod probe;
 pub(crate) mod topology;

@@ -63,7 +63,7 @@ pub use memory::{
     set_memory_limit, set_zero_copy, touch_memory,
 };
 pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
-pub use ring::{block_on, set_disks};
+pub use ring::{block_on, catch_termination, set_disks};
 pub use task::{
     busy_nanos, deadline, give_way, hangups, now, offload, offload_costly, offload_remote,
     open_files_max, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until, spawn,

@@ -100,6 +100,29 @@ fn a_signal_reaches_all_who_wait_on_all_shards() {
     });
 }
 
+/// The signal comes from the thread that sees the handler appear, which is as early as it can be lost.
+#[test]
+fn a_signal_right_behind_the_handler_is_not_lost() {
+    if !is_child() {
+        return (0..10)
+            .for_each(|_| check_success("a_signal_right_behind_the_handler_is_not_lost"));
+    }
+    std::thread::spawn(|| {
+        // SAFETY: zeros are a valid action. The call only reads the current one into it.
+        unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            while action.sa_sigaction == libc::SIG_DFL {
+                libc::sigaction(libc::SIGTERM, std::ptr::null(), &raw mut action);
+            }
+            libc::raise(libc::SIGTERM);
+        }
+    });
+    on_shards(1, |_| async {
+        let told = deadline(now().after(Duration::from_mins(2)), termination()).await;
+        assert!(told.is_some(), "the signal was lost");
+    });
+}
+
 /// The same as a user who has no other process and no rights. The program is opened here: that user may not enter every
 /// folder that leads to it.
 fn of_an_ordinary_user(name: &str, user: u32) -> Command {

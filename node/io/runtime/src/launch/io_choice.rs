@@ -5,6 +5,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use tracing::{info, warn};
 
+use super::freeze;
 use super::probe::{ProbeError, explain, locked_memory_max, patiently, too_little_locked};
 
 /// Calls that a ring submits at once. More calls in one turn cost a second system call.
@@ -128,5 +129,11 @@ pub(super) fn announce(shards: usize) {
         warn!(io, "using io_uring with small rings, which are slower under load; {why}");
     } else {
         info!(io, "using io_uring");
+    }
+    if interface == IoInterface::Uring && freeze::blocks_submitter() {
+        warn!(
+            "kernel workers start all writes, which is slower: on this kernel, a freeze of the file system could otherwise \
+             hang the node (CVE-2024-53052). Install Linux 6.12, 6.6.60, 6.1.119, RHEL's 5.14.0-572 or later"
+        );
     }
 }

@@ -38,5 +38,6 @@ pub(crate) use shard::{
     Opened, busy_nanos, fill_random, give_way, now, shard_count, shard_index, spawn, turn_began,
     wall_clock,
 };
+pub use signal::catch_termination;
 pub(crate) use signal::termination;
 pub(crate) use timer::sleep_until;

@@ -231,6 +231,8 @@ pub(super) struct Ops {
     /// One for each notification that is to come, by the key of its operation.
     kept: HashMap<u64, Vec<Rc<dyn Notified>>>,
     generation: u32,
+    /// Whether io_uring performs the calls.
+    has_uring: bool,
 }
 
 enum Abandoned {
@@ -252,6 +254,10 @@ pub(super) enum After {
 }
 
 impl Ops {
+    pub(super) fn new(has_uring: bool) -> Self {
+        Self { has_uring, ..Self::default() }
+    }
+
     fn insert(
         &mut self,
         operation: Box<dyn ErasedOperation>,
@@ -358,6 +364,7 @@ impl Ops {
     /// Handles a completion.
     pub(super) fn completed(&mut self, user_data: u64, result: i32) -> After {
         let key = Key::from_user_data(user_data);
+        let has_uring = self.has_uring;
         let slot = self.slot(key).expect("one completion per submission");
         #[cfg(test)]
         let result = slot.bent.take().map_or(result, |error| -error);
@@ -371,9 +378,9 @@ impl Ops {
             return After::Resubmit(key);
         }
         slot.retries = 0;
-        // ECANCELED without a cancellation means that no worker thread could be created. No part of the
-        // operation was done, so any may be submitted again.
-        if error == libc::ECANCELED && !slot.is_cancelled {
+        // With io_uring, ECANCELED without a cancellation means that no worker thread could be created. No part of the
+        // operation was done, so any may be submitted again. With epoll, it is the file system's error.
+        if has_uring && error == libc::ECANCELED && !slot.is_cancelled {
             slot.is_pausing = true;
             return After::Pause(key);
         }
@@ -459,6 +466,16 @@ mod tests {
         }
         assert!(matches!(ops.completed(name, -libc::EAGAIN), After::Nothing));
         assert!(ops.take_done(key, Waker::noop()).is_some());
+    }
+
+    #[test]
+    fn only_io_uring_cancels_a_call_that_it_has_not_begun() {
+        for has_uring in [true, false] {
+            let mut ops = Ops::new(has_uring);
+            let (name, key, _) = insert::<true>(&mut ops);
+            assert_eq!(matches!(ops.completed(name, -libc::ECANCELED), After::Pause(_)), has_uring);
+            assert_eq!(ops.take_done(key, Waker::noop()).is_none(), has_uring);
+        }
     }
 
     #[test]

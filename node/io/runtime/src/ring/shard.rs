@@ -204,7 +204,7 @@ impl Shard {
             driver: RefCell::new(Some(driver)),
             has_uring,
             executor: Executor::new(index),
-            ops: RefCell::default(),
+            ops: RefCell::new(Ops::new(has_uring)),
             timers: Timers::default(),
             letterboxes: Letterboxes::default(),
             bell,

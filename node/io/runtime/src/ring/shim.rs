@@ -132,11 +132,19 @@ mod tests {
         });
     }
 
-    /// ECANCELED of what nobody cancelled: the kernel could make no worker thread, and began nothing.
+    /// ECANCELED of what nobody cancelled: with io_uring, the kernel could make no worker thread, and began nothing.
     #[test]
     fn what_finds_no_kernel_worker_waits_for_one() {
         on_a_shard(|| async {
             let canceled = Error(libc::ECANCELED);
+            if crate::io_in_use().interface == crate::IoInterface::Epoll {
+                let file = file("no-worker", false).await;
+                plan("Simple", &[canceled]);
+                file.datasync().await.expect_err("it is the answer of the file system");
+                plan("Close", &[canceled]);
+                file.close().await.expect_err("the descriptor is closed all the same");
+                return assert_eq!(submissions(), 1);
+            }
             plan("Open", &[canceled]);
             let file = file("worker", false).await;
             assert_eq!(submissions(), 2);

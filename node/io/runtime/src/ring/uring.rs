@@ -13,6 +13,7 @@ use io_uring::{IoUring, cqueue, opcode, squeue};
 
 use super::call::{Call, Completion, Driver, FileCall, PAUSE, Remark, SocketCall, Submission};
 use super::disks::workers_max;
+use crate::launch::freeze;
 
 /// Room for completions. The kernel keeps further ones (IORING_FEAT_NODROP) until there is room.
 const COMPLETIONS_PER_ENTRY: u32 = 4;
@@ -34,6 +35,8 @@ pub(super) struct Uring {
     /// Entries that did not fit into the submission queue while the kernel accepted none; in order.
     backlog: VecDeque<squeue::Entry>,
     wait_flags: u32,
+    /// Whether a write to a frozen file system would block the shard's thread.
+    writes_may_block: bool,
 }
 
 /// Opens the ring of a shard. Completions run only when its one thread asks for them. So nothing interrupts a
@@ -77,8 +80,11 @@ impl Driver for Uring {
             Call::Socket(fd, call) => socket_entry(Fd(fd), call),
             Call::File(call) => file_entry(call),
         };
-        // After EAGAIN or EINTR, the kernel should wait in a worker thread.
-        let flags = if submission.is_retry { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
+        let flags = if needs_worker(&submission, self.writes_may_block) {
+            squeue::Flags::ASYNC
+        } else {
+            squeue::Flags::empty()
+        };
         // SAFETY: the caller guarantees it.
         unsafe { self.queue(entry.flags(flags).user_data(submission.id)) }
     }
@@ -110,7 +116,8 @@ impl Uring {
         let no_iowait = ring.params().is_feature_no_iowait();
         let wait_flags =
             ENTER_GETEVENTS | ENTER_EXT_ARG | if no_iowait { ENTER_NO_IOWAIT } else { 0 };
-        Ok(Self { ring, backlog: VecDeque::new(), wait_flags })
+        let writes_may_block = freeze::blocks_submitter();
+        Ok(Self { ring, backlog: VecDeque::new(), wait_flags, writes_may_block })
     }
 
     /// Queues an entry for the next [`Uring::submit`].
@@ -189,6 +196,12 @@ impl Uring {
     }
 }
 
+/// Whether a kernel worker must start the call, because the call may wait. After EAGAIN or EINTR, any call may.
+fn needs_worker(submission: &Submission, writes_may_block: bool) -> bool {
+    let is_write = matches!(submission.call, Call::File(FileCall::Write { .. }));
+    submission.is_retry || is_write && writes_may_block
+}
+
 fn socket_entry(fd: Fd, call: SocketCall) -> squeue::Entry {
     // With MSG_WAITALL, the kernel continues after a short send.
     const SEND_FLAGS: u32 = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
@@ -249,4 +262,20 @@ fn completion(entry: &cqueue::Entry) -> Completion {
         _ => Remark::None,
     };
     Completion { id: entry.user_data(), result: entry.result(), remark }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::disks::Lane;
+
+    #[test]
+    fn on_an_old_kernel_the_shard_starts_no_write() {
+        let first = |call| Submission { id: 1, call, lane: Lane::default(), is_retry: false };
+        let write = FileCall::Write { fd: 3, vectors: null_mut(), count: 0, offset: 0, flags: 0 };
+        let read = FileCall::Read { fd: 3, to: null_mut(), len: 0, offset: 0 };
+        assert!(needs_worker(&first(Call::File(write)), true));
+        assert!(!needs_worker(&first(Call::File(write)), false));
+        assert!(!needs_worker(&first(Call::File(read)), true));
+    }
 }
