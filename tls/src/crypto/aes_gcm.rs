@@ -1,6 +1,6 @@
 //! Authenticated encryption of fields, backups and tiered segments.
 
-use super::{back_end, random};
+use super::back_end;
 
 pub const NONCE_LEN: usize = 12;
 pub const TAG_LEN: usize = 16;
@@ -16,12 +16,12 @@ impl AesGcm {
 
     /// Appends a nonce, the encrypted `data` and the tag to `out`. `context` is authenticated, but not stored.
     pub fn seal(&self, context: &[u8], data: &[u8], out: &mut Vec<u8>) {
-        let nonce = random();
         out.reserve(NONCE_LEN + data.len() + TAG_LEN);
-        out.extend_from_slice(&nonce);
+        out.extend_from_slice(&[0; NONCE_LEN]);
         let start = out.len();
         out.extend_from_slice(data);
-        let tag = self.0.seal(nonce, context, &mut out[start..]);
+        let (nonce, tag) = self.0.seal(context, &mut out[start..]);
+        out[start - NONCE_LEN..start].copy_from_slice(&nonce);
         out.extend_from_slice(&tag);
     }
 

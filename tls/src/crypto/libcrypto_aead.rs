@@ -1,12 +1,45 @@
-//! The ciphers of TLS records in the FIPS build. The tests of the other build compare them with `ring`'s.
+//! The authenticated ciphers of the FIPS build. The tests of the other build compare them with `ring`'s.
+#![expect(unsafe_code, reason = "calls into libcrypto")]
 
 use super::aes_gcm::{NONCE_LEN, TAG_LEN};
 use super::algorithms::Aead;
+use foreign_types::ForeignType;
 use openssl::cipher::Cipher;
 use openssl::cipher_ctx::CipherCtx;
 use openssl::error::ErrorStack;
+use openssl_sys::EVP_CIPHER_CTX;
+use std::ffi::{c_int, c_void};
 
-const WORKS: &str = "libcrypto has the cipher of the handshake";
+const WORKS: &str = "libcrypto has the cipher";
+
+unsafe extern "C" {
+    fn EVP_CIPHER_CTX_get_original_iv(
+        state: *mut EVP_CIPHER_CTX,
+        iv: *mut c_void,
+        len: usize,
+    ) -> c_int;
+}
+
+/// Encrypts `data` in place with AES-256-GCM. Returns the nonce and the tag.
+///
+/// Outside TLS, FIPS 140-3 requires that the module generates the nonce. It does so if it is given none.
+pub fn seal_with_own_nonce(
+    key: &[u8; 32],
+    context: &[u8],
+    data: &mut [u8],
+) -> ([u8; NONCE_LEN], [u8; TAG_LEN]) {
+    let mut key = RecordKey::new(Aead::Aes256Gcm, key);
+    key.pass(context, data).expect(WORKS);
+    let mut tag = [0; TAG_LEN];
+    key.0.tag(&mut tag).expect(WORKS);
+    let mut nonce = [0; NONCE_LEN];
+    // SAFETY: the state is alive, and the call writes at most `NONCE_LEN` bytes.
+    let result = unsafe {
+        EVP_CIPHER_CTX_get_original_iv(key.0.as_ptr(), nonce.as_mut_ptr().cast(), NONCE_LEN)
+    };
+    assert_eq!(result, 1, "libcrypto tells the nonce that it has generated");
+    (nonce, tag)
+}
 
 /// The key of one direction of a connection.
 pub struct RecordKey(CipherCtx);
@@ -57,6 +90,21 @@ impl RecordKey {
 #[cfg(all(test, feature = "ring"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn libcrypto_generates_a_new_nonce_for_each_message() {
+        let by_ring = crate::crypto::AesGcm::new(&[7; 32]);
+        let mut nonces = std::collections::BTreeSet::new();
+        for context in [&b""[..], b"here"] {
+            for len in [0, 1, 1, 70_000] {
+                let mut data = vec![9; len];
+                let (nonce, tag) = seal_with_own_nonce(&[7; 32], context, &mut data);
+                let sealed = [&nonce[..], &data, &tag].concat();
+                assert_eq!(by_ring.open(context, &sealed), Some(vec![9; len]));
+                assert!(nonces.insert(nonce));
+            }
+        }
+    }
 
     #[test]
     fn both_back_ends_make_the_same_records() {

@@ -138,12 +138,9 @@ impl GcmKey {
         Self(*key)
     }
 
-    /// Encrypts `data` in place. Returns the tag.
-    pub fn seal(&self, nonce: [u8; NONCE_LEN], context: &[u8], data: &mut [u8]) -> [u8; TAG_LEN] {
-        let (cipher, mut tag) = (symm::Cipher::aes_256_gcm(), [0; TAG_LEN]);
-        let sealed = symm::encrypt_aead(cipher, &self.0, Some(&nonce), context, data, &mut tag);
-        data.copy_from_slice(&sealed.expect(WORKS));
-        tag
+    /// Encrypts `data` in place. Returns the random nonce and the tag.
+    pub fn seal(&self, context: &[u8], data: &mut [u8]) -> ([u8; NONCE_LEN], [u8; TAG_LEN]) {
+        super::libcrypto_aead::seal_with_own_nonce(&self.0, context, data)
     }
 
     /// Decrypts `data` in place. Returns whether it is authentic.

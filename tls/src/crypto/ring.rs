@@ -120,9 +120,10 @@ impl GcmKey {
         Self(aead::LessSafeKey::new(key))
     }
 
-    /// Encrypts `data` in place. Returns the tag.
-    pub fn seal(&self, nonce: [u8; NONCE_LEN], context: &[u8], data: &mut [u8]) -> [u8; TAG_LEN] {
-        seal(&self.0, nonce, context, data)
+    /// Encrypts `data` in place. Returns the random nonce and the tag.
+    pub fn seal(&self, context: &[u8], data: &mut [u8]) -> ([u8; NONCE_LEN], [u8; TAG_LEN]) {
+        let nonce = super::random();
+        (nonce, seal(&self.0, nonce, context, data))
     }
 
     /// Decrypts `data` in place. Returns whether it is authentic.

@@ -196,6 +196,12 @@ impl Session {
         matches!(&self.stage, Stage::Traffic(traffic) if traffic.is_closed)
     }
 
+    /// Whether the owner should end the connection once it has sent what it owes. TLS 1.2 cannot change its key, and
+    /// [`Session::send`] fails at the key's limit of records.
+    pub fn is_expiring(&self) -> bool {
+        matches!(&self.stage, Stage::Traffic(traffic) if traffic.is_expiring())
+    }
+
     /// Whether the handshake goes on. Its signatures cost a shard's time, about 0.1 ms with a key of a curve and
     /// 1 ms with RSA.
     pub fn is_handshaking(&self) -> bool {

@@ -110,8 +110,16 @@ fn keys_change_on_request_and_at_their_limit() {
 }
 
 #[test]
-fn a_connection_with_tls_1_2_has_no_last_record() {
-    assert_eq!(connected(TLS12).1.stage.traffic().unwrap().records_max, u64::MAX);
+fn a_connection_with_tls_1_2_ends_before_its_limit_of_records() {
+    for suite in [TLS12, TLS13] {
+        let mut ours = connected(suite).1;
+        assert!(!ours.is_expiring());
+        assert!(replace(&mut ours.stage.traffic().unwrap().records_max, 100) <= 1 << 24);
+        assert_eq!(ours.is_expiring(), suite == TLS12);
+        let sent = (0..200).take_while(|_| ours.send(&[IoSlice::new(b"x")]).is_ok()).count();
+        // The first record of TLS 1.2 has ended the handshake, and the last one is for close_notify.
+        assert_eq!(sent, if suite == TLS12 { 98 } else { 200 });
+    }
 }
 
 #[test]

@@ -13,6 +13,8 @@ use std::ops::Range;
 
 /// A peer may send so many records in a row that have no data. They cost time, and no quota sees them.
 const RECORDS_WITHOUT_DATA_MAX: u8 = 32;
+/// A connection with TLS 1.2 should end when only so many records are left: 4 GiB, for the responses that are still owed.
+const LAST_RECORDS: u64 = 1 << 18;
 /// The type and the length of a handshake message.
 const MESSAGE_HEADER_BYTES: usize = 4;
 
@@ -36,7 +38,7 @@ pub struct Traffic {
     sending: Direction,
     receiving: Direction,
     is_tls13: bool,
-    /// The most records that are sent under one key. TLS 1.2 cannot change keys, and goes on as it does with Java.
+    /// The most records that are sent under one key. TLS 1.2 cannot change keys, so its connection ends there.
     pub records_max: u64,
     /// The peer has asked for a new key. It comes before the next data, so many requests get one answer.
     owes_update: bool,
@@ -66,13 +68,16 @@ impl Traffic {
         schedule: KeySchedule,
         suite: SupportedCipherSuite,
     ) -> Self {
-        let is_tls13 = suite.tls13().is_some();
+        let (is_tls13, common) = match suite {
+            SupportedCipherSuite::Tls13(suite) => (true, &suite.common),
+            SupportedCipherSuite::Tls12(suite) => (false, &suite.common),
+        };
         Self {
             schedule,
             sending: Direction::new(secrets.tx, is_tls13),
             receiving: Direction::new(secrets.rx, is_tls13),
             is_tls13,
-            records_max: suite.tls13().map_or(u64::MAX, |suite| suite.common.confidentiality_limit),
+            records_max: common.confidentiality_limit,
             owes_update: false,
             message: Vec::new(),
             message_left: 0,
@@ -82,18 +87,34 @@ impl Traffic {
         }
     }
 
+    /// Whether the key is near its limit of records, and cannot be changed.
+    pub fn is_expiring(&self) -> bool {
+        !self.is_tls13 && self.records_left() <= LAST_RECORDS
+    }
+
+    fn records_left(&self) -> u64 {
+        self.records_max.saturating_sub(self.sending.records())
+    }
+
     /// Appends all parts to `tls`, in records that are as full as possible.
     pub fn send(&mut self, parts: &[IoSlice<'_>], tls: &mut Vec<u8>) -> Result<(), Refusal> {
         let mut left: usize = parts.iter().map(|part| part.len()).sum();
         if self.has_ended && left > 0 {
             return Err(Refusal::Failed("this side has closed the connection".into()));
         }
-        tls.reserve(left + left.div_ceil(CONTENT_BYTES_MAX) * OVERHEAD_MAX);
+        let records = left.div_ceil(CONTENT_BYTES_MAX);
+        // One record is kept for close_notify.
+        if !self.is_tls13 && records as u64 >= self.records_left() {
+            return Err(Refusal::Failed(
+                "the connection has sent as many records as TLS 1.2 allows under one key; TLS 1.3 has no such limit".into(),
+            ));
+        }
+        tls.reserve(left + records * OVERHEAD_MAX);
         let mut parts = parts.iter();
         let mut part: &[u8] = &[];
         while left > 0 {
             // The last record of a key announces the next key.
-            if self.owes_update || self.sending.records() >= self.records_max - 1 {
+            if self.owes_update || self.records_left() <= 1 {
                 self.update_own_key(tls)?;
             }
             let mut room = left.min(CONTENT_BYTES_MAX);

@@ -64,6 +64,10 @@ impl Secured {
         self.with_session(|session| session.is_handshaking())
     }
 
+    pub fn is_expiring(&self) -> bool {
+        self.with_session(|session| session.is_expiring())
+    }
+
     pub fn peer_subject(&self) -> Option<String> {
         self.with_session(|session| session.peer_subject())
     }

@@ -47,6 +47,11 @@ impl Stream {
         self.tls.is_some()
     }
 
+    /// Whether the connection should end after the responses that it owes, because TLS 1.2 limits the records under one key.
+    pub fn is_expiring(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_expiring())
+    }
+
     /// The memory that a send of `bytes` takes besides them.
     pub fn memory_to_send(&self, bytes: usize) -> usize {
         if self.is_secured() { bytes.min(PIECE_BYTES) } else { 0 }
