@@ -41,7 +41,7 @@ const CAS_OF_HOST: [&str; 4] = [
 /// The CA certificates of this host, in PEM. `None` if it has none. `read` gives the content of a file. As in OpenSSL, the
 /// environment variable `SSL_CERT_FILE` names another file.
 pub fn cas_of_host(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> Option<String> {
-    let named = std::env::var("SSL_CERT_FILE").ok();
+    let named = std::env::var("SSL_CERT_FILE").ok().map(|path| path.trim().to_owned());
     let found = named.as_deref().into_iter().chain(CAS_OF_HOST).find_map(|path| read(path).ok())?;
     // Comments between the certificates may be in another encoding.
     Some(String::from_utf8_lossy(&found).into_owned())

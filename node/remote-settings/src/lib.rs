@@ -5,7 +5,9 @@
 
 use flowstone_config::{Backend, Config, KeyPairFiles, Tiered};
 use flowstone_host::read_secrets;
-use flowstone_objects::{BucketSettings, CredentialSource, Credentials, Location, SettingNames};
+use flowstone_objects::{
+    BucketSettings, CredentialSource, Credentials, Location, Provider, SettingNames,
+};
 use flowstone_runtime::wall_clock;
 use flowstone_segments::{Encoding, Keyring, MANIFEST_BYTES_MAX, RsaKeyPair};
 use flowstone_tls::{ClientTls, Settings};
@@ -14,16 +16,7 @@ use std::io;
 use std::time::Duration;
 
 const PROXY: &str = "flowstone.tiered.s3.proxy";
-
-/// The providers of the AWS SDK whose sources are tried if the configuration has no credentials.
-const PROVIDERS: [&str; 6] = [
-    "Container",
-    "Default",
-    "EnvironmentVariable",
-    "InstanceProfile",
-    "Profile",
-    "WebIdentityTokenFile",
-];
+const CLASS: &str = "rsm.config.storage.aws.credentials.provider.class";
 
 /// The store of a broker, and how segments are written to it.
 #[derive(Clone, Debug)]
@@ -57,6 +50,7 @@ impl RemoteSettings {
         let time = |ms: i64| Duration::from_millis(ms.unsigned_abs()).min(Duration::from_hours(24));
         let limits = &mut location.limits;
         limits.object_bytes = MANIFEST_BYTES_MAX; // All larger objects are read in ranges.
+        limits.part_bytes = plugin.part_bytes.unsigned_abs().into();
         limits.call = plugin.call_timeout_ms.map_or(limits.call, time);
         limits.silence = plugin.attempt_timeout_ms.map_or(limits.silence, time);
         Ok(Self {
@@ -82,10 +76,16 @@ fn bucket(config: &Config, tiered: &Tiered, name: &str) -> Result<BucketSettings
     let country = if region.starts_with("cn-") { ".cn" } else { "" };
     // Amazon's certificate does not cover a bucket with a dot in its name.
     let path_style = plugin.path_style.unwrap_or(plugin.endpoint.is_some() || name.contains('.'));
+    let kms_key = settings.tiered_kms_key_id.as_deref().filter(|id| !id.is_empty());
     let headers = [
-        ("x-amz-server-side-encryption", settings.tiered_sse.as_ref()),
-        ("x-amz-storage-class", Some(&plugin.storage_class).filter(|it| *it != "STANDARD")),
+        (
+            "x-amz-server-side-encryption",
+            settings.tiered_sse.as_deref().or(kms_key.and(Some("aws:kms"))),
+        ),
+        ("x-amz-server-side-encryption-aws-kms-key-id", kms_key),
+        ("x-amz-storage-class", Some(&*plugin.storage_class).filter(|it| *it != "STANDARD")),
     ];
+    let credentials = credentials(tiered);
     Ok(BucketSettings {
         endpoint: plugin
             .endpoint
@@ -95,12 +95,13 @@ fn bucket(config: &Config, tiered: &Tiered, name: &str) -> Result<BucketSettings
         prefix: plugin.prefix.clone(),
         region: region.to_owned(),
         virtual_host: !path_style,
-        credentials: credentials(tiered)?,
+        provider: provider(plugin.credentials_class.as_deref(), credentials.as_ref())?,
+        credentials,
         proxy: config.server_text(PROXY).map(str::to_owned),
         tls: settings.tiered_ca_location.as_deref().map(trust).transpose()?,
         write_headers: headers
             .into_iter()
-            .filter_map(|(name, value)| Some((name, value?.clone())))
+            .filter_map(|(name, value)| Some((name, value?.to_owned())))
             .collect(),
         names: SettingNames {
             endpoint: "rsm.config.storage.s3.endpoint.url",
@@ -113,25 +114,42 @@ fn bucket(config: &Config, tiered: &Tiered, name: &str) -> Result<BucketSettings
     })
 }
 
-/// `None` leaves the choice to the AWS variables.
-fn credentials(tiered: &Tiered) -> Result<Option<CredentialSource>, String> {
-    if let Some(key) = tiered.access_key.clone() {
-        let credentials = Credentials { id: key.id, secret: key.secret, token: key.session_token };
-        return Ok(Some(CredentialSource::Static(credentials)));
-    }
-    let is_built_in = |class: &str| {
-        PROVIDERS.iter().any(|it| {
-            class == format!("software.amazon.awssdk.auth.credentials.{it}CredentialsProvider")
+/// The credentials that the configuration names. `None` leaves the choice to the providers.
+fn credentials(tiered: &Tiered) -> Option<CredentialSource> {
+    let of_keys = tiered.access_key.clone().map(|key| {
+        CredentialSource::Static(Credentials {
+            id: key.id,
+            secret: key.secret,
+            token: key.session_token,
         })
-    };
-    if let Some(class) = tiered.plugin.credentials_class.as_deref().filter(|it| !is_built_in(it)) {
-        return Err(format!(
-            "rsm.config.storage.aws.credentials.provider.class is {class}: Java classes cannot be loaded. Use rsm.config.storage.aws.credentials.file instead"
-        ));
+    });
+    of_keys.or_else(|| {
+        Some(CredentialSource::file(tiered.plugin.credentials_file.as_ref()?, "default"))
+    })
+}
+
+/// The provider of a class. `None` stands for the default chain. A class must not contradict the `named` credentials.
+fn provider(
+    class: Option<&str>,
+    named: Option<&CredentialSource>,
+) -> Result<Option<Provider>, String> {
+    let Some(class) = class else { return Ok(None) };
+    let name = class.strip_prefix("software.amazon.awssdk.auth.credentials.");
+    let name = name.and_then(|it| it.strip_suffix("CredentialsProvider"));
+    match (name, named) {
+        (Some("Default"), _)
+        | (Some("Static"), Some(CredentialSource::Static(_)))
+        | (Some("Profile"), Some(CredentialSource::Profile(_))) => Ok(None),
+        (_, Some(_)) => Err(format!(
+            "{CLASS} is {class}, but the configuration also has an access key or a credentials file. Remove one of them"
+        )),
+        (_, None) => match Provider::CHAIN.into_iter().find(|it| Some(it.name()) == name) {
+            None => Err(format!(
+                "{CLASS} is {class}: Java classes cannot be loaded. Use rsm.config.storage.aws.credentials.file instead"
+            )),
+            found => Ok(found),
+        },
     }
-    let file = tiered.plugin.credentials_file.as_ref();
-    Ok(file
-        .map(|path| CredentialSource::File { path: path.clone(), profile: "default".to_owned() }))
 }
 
 fn trust(path: &str) -> Result<ClientTls, String> {

@@ -98,18 +98,14 @@ async fn write_data(
     Ok(manifest)
 }
 
-async fn write_batches(
-    mut pieces: Pieces<'_>,
-    bytes: u32,
-    key: &str,
-) -> Result<Encoder, RemoteError> {
+async fn write_batches(pieces: Pieces<'_>, bytes: u32, key: &str) -> Result<Encoder, RemoteError> {
     let (remote, term) = (pieces.remote, pieces.term);
     let tier = &remote.tier;
     let encoder = measured_encoder(pieces.clone(), bytes).await?;
     let (length, alignment) =
         (encoder.stored_bytes().expect("it is measured"), encoder.alignment());
     let mut at_rest = Some(encoder);
-    let next = async || {
+    let next = async |pieces: &mut Pieces<'_>| {
         wait_for_quota(remote, term, now().after(QUOTA_WAIT_MAX)).await?;
         let mut piece = pieces.next(alignment).await?;
         tier.base.node.status.throttles.remote_copy.record(piece.len());
@@ -119,11 +115,12 @@ async fn write_batches(
         }
         Ok(piece)
     };
-    let written: Result<(), RemoteError> = Box::pin(tier.store.put_stream(key, length, next)).await;
+    let written: Result<_, RemoteError> =
+        Box::pin(tier.store.put_stream(key, length, pieces, next)).await;
     if let Err(RemoteError::Store(error)) = &written {
         tier.note::<()>(&Err(error.clone()));
     }
-    written.map(|()| at_rest.expect("all pieces are encoded"))
+    written.map(|_| at_rest.expect("all pieces are encoded"))
 }
 
 /// An encoder that knows the size of its object. With compression, that takes a pass over the segment.

@@ -189,6 +189,8 @@ impl Loading {
         }
         self.warnings.extend(rules::warn_of_own_links(&config));
         self.warnings.extend(config.login_warnings());
+        self.warnings
+            .extend(config.tiered.as_ref().and_then(|_| tiered::kms_warning(&config.settings)));
         config.outside = outside;
         Ok(Loaded { config, warnings: self.warnings })
     }

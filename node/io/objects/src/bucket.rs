@@ -1,6 +1,6 @@
 //! Sends the requests that `flowstone_s3` makes.
 
-use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,13 @@ use bytes::Bytes;
 use flowstone_links::http::{Call, Head, HttpError, Request, Server};
 use flowstone_runtime::{deadline, now, offload, random_u64, sleep, wall_clock};
 use flowstone_s3::{
-    Action, Credentials, Exchange, Framing, Learned, Next, ObjectError, Outcome, Retries, Signed,
-    Wanted,
+    Action, Credentials, Exchange, Learned, Next, ObjectError, Outcome, Retries, Signed, Wanted,
 };
-use flowstone_types::Instant;
 use tracing::warn;
 
 use crate::credentials::Renewed;
 use crate::location::{BucketAccess, Limits};
+use crate::upload::Abilities;
 
 /// The most connections that are kept for later calls.
 const IDLE_MAX: usize = 64;
@@ -24,17 +23,18 @@ const IDLE_MAX: usize = 64;
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 /// A longer body is hashed beside the shard.
 const HASHED_HERE_BYTES_MAX: usize = 32 << 10;
-/// A server that has not taken a trailing checksum is tested again after this time. The cause may have been an outage.
-const TEST_AGAIN: Duration = Duration::from_mins(10);
+/// A server may store a body only once it has all of it. So the response may take so many times the usual silence, and further
+/// time for each MiB.
+const STORING_SILENCES: u32 = 3;
+const STORING_PER_MIB: Duration = Duration::from_secs(1);
 
 pub struct Bucket {
     access: Arc<BucketAccess>,
-    limits: Limits,
+    pub limits: Limits,
     server: Server,
     credentials: Rc<Renewed>,
     pub learned: Learned,
-    /// Whether the server takes trailing checksums, and until when that counts.
-    takes_trailers: Cell<(bool, Instant)>,
+    pub abilities: Abilities,
 }
 
 impl Bucket {
@@ -53,7 +53,7 @@ impl Bucket {
             server,
             credentials,
             learned: Learned::default(),
-            takes_trailers: Cell::default(),
+            abilities: Abilities::default(),
         }
     }
 
@@ -72,18 +72,42 @@ impl Bucket {
         action: Action<'_>,
         body: Bytes,
     ) -> Result<Outcome, ObjectError> {
+        self.perform_with(key, action, body, &mut Cuts::default()).await
+    }
+
+    /// Reads ranges that follow each other with one request. Each gets its own memory.
+    pub async fn get_ranges(
+        &self,
+        key: &str,
+        ranges: &[Range<u64>],
+    ) -> Result<Vec<Bytes>, ObjectError> {
+        let Some((last, before)) = ranges.split_last() else { return Ok(Vec::new()) };
+        let whole = ranges[0].start..last.end;
+        let mut cuts = Cuts { ranges: before, parts: Vec::new() };
+        match self.perform_with(key, Action::Get(Some(&whole)), Bytes::new(), &mut cuts).await? {
+            Outcome::Object(bytes) => cuts.parts.push(bytes),
+            _ => unreachable!("a read ends with an object"),
+        }
+        Ok(cuts.parts)
+    }
+
+    async fn perform_with(
+        &self,
+        key: &str,
+        action: Action<'_>,
+        body: Bytes,
+        cuts: &mut Cuts<'_>,
+    ) -> Result<Outcome, ObjectError> {
         let mut exchange = self.exchange(key, action, self.limits.retries);
         let attempts = async {
             loop {
-                let next = match self.credentials.current().await {
-                    Ok(credentials) => self.attempt(&mut exchange, &credentials, &body).await,
+                let next = match self.credentials().await {
+                    Ok(credentials) => self.attempt(&mut exchange, &credentials, &body, cuts).await,
                     Err(why) => exchange.lost(&why),
                 };
                 match next {
                     Next::End(outcome) => return outcome,
-                    Next::Request(pause) => {
-                        sleep(pause * u32::from(random_u64() as u8) / 255).await;
-                    }
+                    Next::Request(longest) => pause(longest).await,
                     Next::Renew(_) => {}
                 }
             }
@@ -92,89 +116,87 @@ impl Bucket {
         outcome.ok_or_else(|| self.late(&exchange))?
     }
 
-    pub async fn put_stream<E: From<ObjectError>>(
+    /// Completes an upload of `length` bytes. `body` lists its parts.
+    pub async fn complete(
         &self,
         key: &str,
+        upload: &str,
+        body: Bytes,
         length: u64,
-        mut next: impl AsyncFnMut() -> Result<Bytes, E>,
-    ) -> Result<(), E> {
-        let mut framing = Box::pin(self.test_trailers(key)).await?.then(|| Framing::new(length));
-        let (action, body_bytes) = match &framing {
-            Some(framing) => (Action::Framed(length), framing.body_bytes()),
-            None => (Action::Stream, length),
-        };
-        let mut exchange =
-            self.exchange(key, action, Retries { attempts: 1, ..self.limits.retries });
-        let credentials = self.credentials.current().await;
-        let credentials =
-            credentials.map_err(|why| ObjectError::Unavailable(exchange.describe(&why)))?;
-        let Signed { method, target, headers } = exchange.request(&credentials, wall_clock());
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
-        let mut begun = self
-            .server
-            .begin(&Request { method, target: &target, headers: &headers }, body_bytes)
-            .await;
-        let mut left = length;
-        while left > 0
-            && let Ok(call) = &mut begun
-        {
-            let piece = next().await?;
-            left =
-                left.checked_sub(piece.len() as u64).expect("the pieces have the announced length");
-            let parts = match &mut framing {
-                Some(framing) => framing.frame(piece),
-                None => vec![piece],
+    ) -> Result<(), ObjectError> {
+        let action = Action::CompleteUpload(upload, flowstone_tls::sha256(&body));
+        let mut exchange = self.exchange(key, action, self.limits.retries);
+        loop {
+            let next = match self.credentials().await {
+                Ok(credentials) => {
+                    let mut begun =
+                        self.begin(&mut exchange, &credentials, body.len() as u64).await;
+                    if let Ok(call) = &mut begun {
+                        call.send(vec![body.clone()]).await;
+                    }
+                    self.await_stored(&mut exchange, &credentials, begun, length).await
+                }
+                Err(why) => exchange.lost(&why),
             };
-            if !self.in_time(call.send(parts)).await.ok_or_else(|| self.late(&exchange))? {
-                break;
+            match next {
+                Next::End(outcome) => return outcome.map(drop),
+                Next::Request(longest) => pause(longest).await,
+                Next::Renew(_) => {}
             }
         }
+    }
+
+    pub fn host(&self) -> &str {
+        &self.access.bucket.host
+    }
+
+    pub async fn credentials(&self) -> Result<Credentials, String> {
+        self.credentials.current().await
+    }
+
+    pub fn exchange<'a>(
+        &'a self,
+        key: &'a str,
+        action: Action<'a>,
+        retries: Retries,
+    ) -> Exchange<'a> {
+        Exchange::new(&self.access.bucket, &self.learned, retries, key, action)
+    }
+
+    /// Begins the next request of an exchange. The caller sends its body.
+    pub async fn begin(
+        &self,
+        exchange: &mut Exchange<'_>,
+        credentials: &Credentials,
+        body_bytes: u64,
+    ) -> Result<Call<'_>, HttpError> {
+        let Signed { method, target, headers } = exchange.request(credentials, wall_clock());
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
+        self.server.begin(&Request { method, target: &target, headers: &headers }, body_bytes).await
+    }
+
+    /// Waits for the response of a server that has `length` bytes to store.
+    pub async fn await_stored(
+        &self,
+        exchange: &mut Exchange<'_>,
+        credentials: &Credentials,
+        begun: Result<Call<'_>, HttpError>,
+        length: u64,
+    ) -> Next {
+        let storing = self.limits.silence.saturating_mul(STORING_SILENCES);
+        let storing = storing.saturating_add(STORING_PER_MIB * (length >> 20) as u32);
         let end = async {
             let response = match begun {
-                Ok(mut call) => call.head().await.map(|head| (head, call)),
+                Ok(mut call) => {
+                    call.allow_silence(storing);
+                    call.head().await.map(|head| (head, call))
+                }
                 Err(why) => Err(why),
             };
-            self.take(&mut exchange, &credentials, response).await
+            self.take(exchange, credentials, response, &mut Cuts::default()).await
         };
-        let end = self.in_time(end).await;
-        match end.ok_or_else(|| self.late(&exchange))? {
-            Next::End(Ok(_)) => Ok(()),
-            Next::End(Err(error)) | Next::Renew(error) => Err(error.into()),
-            Next::Request(_) => unreachable!("a stream has one request"),
-        }
-    }
-
-    /// Whether the server takes a trailing checksum. Older servers refuse it with all kinds of errors, or store the framing as
-    /// a part of the object. So a temporary object beside `key` is written and read.
-    async fn test_trailers(&self, key: &str) -> Result<bool, ObjectError> {
-        let (takes, until) = self.takes_trailers.get();
-        if now() < until {
-            return Ok(takes);
-        }
-        let (key, content) = (format!("{key}.test.tmp"), Bytes::from_static(b"test"));
-        // A failure of all writes says nothing about checksums.
-        self.put(&key, Bytes::from_static(b"-"), true).await?;
-        let length = content.len() as u64;
-        let body = Framing::new(length).frame(content.clone()).concat();
-        let written = self.perform(&key, Action::Framed(length), body.into()).await;
-        let read = self.perform(&key, Action::Get(None), Bytes::new()).await;
-        drop(self.perform(&key, Action::Delete, Bytes::new()).await);
-        let takes = read? == Outcome::Object(content);
-        if !takes && until == Instant::default() {
-            let why = written
-                .map_or_else(|why| why.to_string(), |_| "it has stored other bytes".to_owned());
-            warn!(
-                "{} does not take trailing checksums, so only HTTPS protects uploads from damage in transit: {why}",
-                self.access.bucket.host
-            );
-        }
-        self.takes_trailers
-            .set((takes, if takes { Instant::NEVER } else { now().after(TEST_AGAIN) }));
-        Ok(takes)
-    }
-
-    fn exchange<'a>(&'a self, key: &'a str, action: Action<'a>, retries: Retries) -> Exchange<'a> {
-        Exchange::new(&self.access.bucket, &self.learned, retries, key, action)
+        let end = deadline(now().after(self.limits.call.saturating_add(storing)), end).await;
+        end.unwrap_or_else(|| Next::End(Err(self.late(exchange))))
     }
 
     async fn attempt(
@@ -182,12 +204,14 @@ impl Bucket {
         exchange: &mut Exchange<'_>,
         credentials: &Credentials,
         body: &Bytes,
+        cuts: &mut Cuts<'_>,
     ) -> Next {
         let Signed { method, target, headers } = exchange.request(credentials, wall_clock());
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
         let request = Request { method, target: &target, headers: &headers };
-        let response = self.server.send(&request, (method == "PUT").then(|| body.clone())).await;
-        self.take(exchange, credentials, response).await
+        let body = ["PUT", "POST"].contains(&method).then(|| body.clone());
+        let response = self.server.send(&request, body).await;
+        self.take(exchange, credentials, response, cuts).await
     }
 
     /// Reads the body of a response. [`Next::Renew`] means that the credentials have been renewed.
@@ -196,6 +220,7 @@ impl Bucket {
         exchange: &mut Exchange<'_>,
         credentials: &Credentials,
         response: Result<(Head, Call<'_>), HttpError>,
+        cuts: &mut Cuts<'_>,
     ) -> Next {
         let (head, call) = match response {
             Ok(response) => response,
@@ -211,12 +236,12 @@ impl Bucket {
                 body => body.map(Bytes::from),
             },
             Wanted::Document => call.body(DOCUMENT_BYTES_MAX).await.map(Bytes::from),
-            Wanted::Part(range) => call.part(range).await,
+            Wanted::Part(range) => cuts.receive(call, range).await,
             Wanted::Nothing => Ok(Bytes::new()),
         };
-        let (Learned { ignores_ranges, skew_ms, .. }, host) =
-            (&self.learned, &self.access.bucket.host);
-        let before = (ignores_ranges.get(), skew_ms.get());
+        let Learned { ignores_ranges, skew_ms, keeps_versions, .. } = &self.learned;
+        let host = self.host();
+        let before = (ignores_ranges.get(), skew_ms.get(), keeps_versions.get());
         let next = match body {
             Ok(body) => exchange.take(&head, body, wall_clock()),
             Err(why) => self.lost(exchange, &why),
@@ -230,6 +255,12 @@ impl Bucket {
             warn!(
                 "the clock of {host} differs from this host's by {} s. Requests are signed with its time",
                 skew_ms.get() / 1000
+            );
+        }
+        if keeps_versions.get() != before.2 {
+            warn!(
+                "the bucket {} has versioning, so it keeps the records that retention or a deletion removes. Add a lifecycle rule that expires noncurrent versions",
+                self.access.bucket.name
             );
         }
         if let Next::Renew(error) = &next
@@ -248,14 +279,41 @@ impl Bucket {
         exchange.lost(&why.to_string())
     }
 
-    async fn in_time<T>(&self, task: impl Future<Output = T>) -> Option<T> {
+    pub async fn in_time<T>(&self, task: impl Future<Output = T>) -> Option<T> {
         deadline(now().after(self.limits.call), task).await
     }
 
-    fn late(&self, exchange: &Exchange<'_>) -> ObjectError {
+    pub fn late(&self, exchange: &Exchange<'_>) -> ObjectError {
         self.server.give_up();
         ObjectError::Unavailable(
             exchange.describe(&HttpError::TimedOut(self.limits.call).to_string()),
         )
+    }
+}
+
+/// Waits for a random part of this time.
+pub async fn pause(longest: Duration) {
+    sleep(longest * u32::from(random_u64() as u8) / 255).await;
+}
+
+/// The first ranges of a read, which each get their own memory. The outcome has the rest.
+#[derive(Default)]
+struct Cuts<'a> {
+    ranges: &'a [Range<u64>],
+    parts: Vec<Bytes>,
+}
+
+impl Cuts<'_> {
+    /// Receives these bytes of a response's body.
+    async fn receive(&mut self, mut call: Call<'_>, body: Range<u64>) -> Result<Bytes, HttpError> {
+        self.parts.clear();
+        let mut skipped = body.start;
+        let mut left = body.end - body.start;
+        for range in self.ranges {
+            let length = range.end - range.start;
+            self.parts.push(call.next_part(std::mem::take(&mut skipped), length).await?);
+            left -= length;
+        }
+        call.part(skipped..skipped + left).await
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_client::http::escaped;
+use flowstone_host::read_secrets;
 use flowstone_links::http::{Limits, Proxy, Response, Server, Url};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, offload_remote, sleep_until, spawn, wall_clock};
@@ -99,8 +100,8 @@ impl Origin {
             CredentialSource::Static(credentials) => {
                 return Ok(Lease { credentials, length: Duration::from_hours(24) });
             }
-            CredentialSource::File { path, profile } => {
-                let credentials = offload_remote(move || read_file(&path, &profile)).await?;
+            CredentialSource::Profile(files) => {
+                let credentials = offload_remote(move || files.access_key(&read_secrets)).await?;
                 return Ok(Lease { credentials, length: INTERVAL_MIN });
             }
             CredentialSource::WebIdentity { url, form, token_file } => {
@@ -159,17 +160,8 @@ impl Origin {
     }
 }
 
-pub fn read_file(path: &str, profile: &str) -> Result<Credentials, String> {
-    Credentials::parse(&read(path)?, profile).ok_or_else(|| {
-        format!("{path}: the profile {profile} lacks aws_access_key_id or aws_secret_access_key")
-    })
-}
-
 async fn read_token(path: String) -> Result<String, String> {
-    let file = offload_remote(move || read(&path)).await?;
+    let read = move || read_secrets(&path).map_err(|why| format!("{path}: {why}"));
+    let file = offload_remote(read).await?;
     Ok(String::from_utf8_lossy(&file).trim_start_matches('\u{feff}').trim().to_owned())
-}
-
-fn read(path: &str) -> Result<Vec<u8>, String> {
-    flowstone_host::read_secrets(path).map_err(|why| format!("{path}: {why}"))
 }

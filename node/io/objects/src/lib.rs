@@ -13,8 +13,11 @@ mod location;
 mod store;
 #[cfg(test)]
 mod tests;
+mod upload;
 
-pub use flowstone_s3::{CredentialSource, Credentials, Object, ObjectError, Page, SettingNames};
+pub use flowstone_s3::{
+    CredentialSource, Credentials, Object, ObjectError, Page, Provider, SettingNames,
+};
 pub use location::{BucketSettings, Limits, Location};
 pub use store::ObjectStore;
 

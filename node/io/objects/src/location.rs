@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_client::http::escaped;
+use flowstone_host::read_secrets;
 use flowstone_links::http::{Proxy, Url};
-use flowstone_s3::{Bucket, CredentialSource, Retries, SettingNames, is_amazon};
+use flowstone_s3::{
+    Bucket, CredentialSource, Environment, Provider, Retries, SettingNames, is_amazon,
+};
 use flowstone_tls::{ClientTls, Settings, cas_of_host};
 
-use crate::credentials::{Origin, read_file};
+use crate::credentials::Origin;
 
 /// A bucket or a directory, with the prefix of all keys.
 #[derive(Clone)]
@@ -43,6 +46,8 @@ pub struct Limits {
     pub call: Duration,
     /// The largest object that is read whole.
     pub object_bytes: usize,
+    /// A larger object is streamed to a bucket in parts of this size.
+    pub part_bytes: u64,
     /// What errors call `silence`.
     pub(crate) silence_name: &'static str,
     pub(crate) retries: Retries,
@@ -55,6 +60,7 @@ impl Limits {
         silence: Duration::from_secs(10),
         call: Duration::from_mins(1),
         object_bytes: 64 << 20,
+        part_bytes: 16 << 20,
         silence_name: "rsm.config.storage.s3.api.call.attempt.timeout",
         retries: Retries { attempts: 3, first_pause: Duration::from_millis(50), has_quota: true },
         threads: 8,
@@ -90,6 +96,8 @@ pub struct BucketSettings {
     pub virtual_host: bool,
     /// Without a source, the environment names one.
     pub credentials: Option<CredentialSource>,
+    /// The only provider that looks at the environment. Without one, all do in turn.
+    pub provider: Option<Provider>,
     /// `http://[USER:PASSWORD@]HOST:PORT`.
     pub proxy: Option<String>,
     /// The hosts that are reached without the proxy, as in `NO_PROXY`.
@@ -157,22 +165,22 @@ impl BucketSettings {
         variable: &dyn Fn(&str) -> Option<String>,
         is_of_amazon: bool,
     ) -> Result<Origin, String> {
-        let source = self
-            .credentials
-            .clone()
-            .or_else(|| CredentialSource::of_environment(variable, &self.region, is_of_amazon));
-        let source = source.ok_or_else(|| {
-            format!(
-                "S3 needs credentials. Set {}, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                self.names.credentials
-            )
-        })?;
+        let environment = Environment {
+            variable,
+            read: &read_secrets,
+            region: &self.region,
+            is_amazon: is_of_amazon,
+        };
+        let source = match self.credentials.clone() {
+            Some(source) => source,
+            None => environment.source(self.provider, self.names.credentials)?,
+        };
         let parse =
             |name: &str, url: &str| url.parse::<Url>().map_err(|why| format!("{name}: {why}"));
         let (tls, proxy) = match &source {
             CredentialSource::Static(_) => (None, None),
-            CredentialSource::File { path, profile } => {
-                read_file(path, profile).map(|_| (None, None))?
+            CredentialSource::Profile(files) => {
+                files.access_key(&read_secrets).map(|_| (None, None))?
             }
             CredentialSource::WebIdentity { url, .. } => {
                 let url = parse("AWS_ENDPOINT_URL_STS", url)?;

@@ -54,6 +54,26 @@ impl ObjectStore {
         }
     }
 
+    /// Reads ranges that are not empty and follow each other. A bucket gets one request for all. Each range has its own memory.
+    pub async fn get_ranges(
+        &self,
+        key: &str,
+        ranges: &[Range<u64>],
+    ) -> Result<Vec<Bytes>, ObjectError> {
+        assert!(ranges.is_sorted_by(|one, next| one.end == next.start), "the ranges have no gap");
+        assert!(!ranges.iter().any(Range::is_empty), "S3 has no empty range");
+        match &self.0 {
+            Kind::Bucket(bucket) => bucket.get_ranges(key, ranges).await,
+            Kind::Directory(directory) => {
+                let mut parts = Vec::new();
+                for range in ranges {
+                    parts.push(directory.get(key, Some(range.clone())).await?);
+                }
+                Ok(parts)
+            }
+        }
+    }
+
     /// Writes an object, also over an existing one.
     pub async fn put(&self, key: &str, body: Bytes) -> Result<(), ObjectError> {
         self.write(key, body, true).await.map(drop)
@@ -69,18 +89,26 @@ impl ObjectStore {
         matches!(&self.0, Kind::Bucket(bucket) if bucket.learned.lacks_conditions.get())
     }
 
-    /// Writes an object of `length` bytes, which `next` returns piece by piece. It is not retried. Amazon takes up to 5 GB.
-    pub async fn put_stream<E: From<ObjectError>>(
+    /// Writes an object of `length` bytes, which `next` returns piece by piece from `position` on. Returns the last position.
+    /// A part that a bucket has not taken is read again, from a clone of its first position.
+    pub async fn put_stream<P: Clone, E: From<ObjectError>>(
         &self,
         key: &str,
         length: u64,
-        next: impl AsyncFnMut() -> Result<Bytes, E>,
-    ) -> Result<(), E> {
+        mut position: P,
+        mut next: impl AsyncFnMut(&mut P) -> Result<Bytes, E>,
+    ) -> Result<P, E> {
         match &self.0 {
-            _ if length == 0 => Ok(self.put(key, Bytes::new()).await?),
-            Kind::Bucket(bucket) => Box::pin(bucket.put_stream(key, length, next)).await,
-            Kind::Directory(directory) => Box::pin(directory.put_stream(key, length, next)).await,
+            _ if length == 0 => self.put(key, Bytes::new()).await?,
+            Kind::Bucket(bucket) => {
+                return Box::pin(bucket.put_stream(key, length, position, next)).await;
+            }
+            Kind::Directory(directory) => {
+                Box::pin(directory.put_stream(key, length, async || next(&mut position).await))
+                    .await?;
+            }
         }
+        Ok(position)
     }
 
     /// One page of the objects whose keys begin with `prefix` and follow `after`. `token` is that of the previous page.

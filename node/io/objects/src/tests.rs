@@ -3,12 +3,13 @@
 use std::cell::Cell;
 use std::fs;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_bucket::{Bucket, Fault};
+use flowstone_bucket::{Bucket, Fault, Request};
 use flowstone_runtime::sim::World;
 use flowstone_runtime::{deadline, local, now, sleep, spawn};
 use rustix::fs::{CWD, Mode, mkfifoat};
@@ -18,6 +19,8 @@ use crate::{BucketSettings, Location, ObjectError, ObjectStore};
 
 const URL: &str = "http://127.0.0.1:9000";
 const KEYS: &[(&str, &str)] = &[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+/// It is no multiple of a piece.
+const PART_BYTES: u64 = 250_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn with_bucket(
@@ -30,10 +33,11 @@ fn with_bucket(
         prefix: "p q/r".into(),
         ..BucketSettings::default()
     };
-    let location = Location::bucket(settings, &|name| {
+    let mut location = Location::bucket(settings, &|name| {
         Some(variables.iter().find(|it| it.0 == name)?.1.to_owned())
     })
     .unwrap();
+    location.limits.part_bytes = PART_BYTES;
     let (world, bucket, (done, ended)) = (World::new(7), Bucket::new(), local::oneshot());
     world.spawn_on(world.machine("host"), async move {
         spawn(Rc::clone(&bucket).serve(SocketAddr::from(([127, 0, 0, 1], 9000))));
@@ -68,8 +72,86 @@ fn content() -> Bytes {
 /// The source fails after `pieces` of the ten.
 async fn stream(store: &ObjectStore, key: &str, pieces: usize) -> Result<(), ObjectError> {
     let all = content();
-    let mut pieces = all.chunks(10_000).take(pieces).map(Bytes::copy_from_slice);
-    store.put_stream(key, 100_000, async || pieces.next().ok_or(Damaged(String::new()))).await
+    let pieces = all.chunks(10_000).take(pieces).map(Bytes::copy_from_slice);
+    let written =
+        store.put_stream(key, 100_000, pieces, async |it| it.next().ok_or(Damaged(String::new())));
+    written.await.map(drop)
+}
+
+/// Five parts of eleven pieces, which all differ. The source fails after `pieces` of them.
+async fn stream_parts(store: &ObjectStore, key: &str, pieces: u8) -> Result<(), ObjectError> {
+    let piece = |number| Bytes::from(vec![number; 100_000]);
+    let next =
+        async |numbers: &mut Range<u8>| numbers.next().map(piece).ok_or(Damaged(String::new()));
+    store.put_stream(key, 1_100_000, 0..pieces, next).await?;
+    assert!(store.get(key, None).await? == (0..11).map(piece).collect::<Vec<_>>().concat());
+    Ok(())
+}
+
+#[test]
+fn a_large_object_goes_up_in_parts_despite_each_fault() {
+    for fault in [
+        Fault::error(503, "SlowDown"),
+        Fault::LoseRequest,
+        Fault::LoseResponse,
+        Fault::Flip,
+        Fault::Delay(1000 * SECOND),
+    ] {
+        with_bucket(KEYS, async move |store, bucket| {
+            let mut count = 0;
+            bucket.on_request(move |it| {
+                assert!(it.body.len() < PART_BYTES as usize + 100, "it is not in parts");
+                count += usize::from(it.values.contains_key("partNumber"));
+                (it.values.contains_key("partNumber") && count % 2 == 1).then(|| fault.clone())
+            });
+            stream_parts(&store, "a", 11).await.unwrap();
+            assert!(bucket.uploads.borrow().is_empty());
+        });
+    }
+}
+
+#[test]
+fn an_upload_that_fails_leaves_no_object_and_no_parts() {
+    with_bucket(KEYS, async |store, bucket| {
+        assert_eq!(stream_parts(&store, "a", 7).await, Err(Damaged(String::new())));
+        bucket.on_request(|it| {
+            (it.method == "POST" && !it.body.is_empty()).then(|| Fault::error(200, "InternalError"))
+        });
+        assert!(matches!(stream_parts(&store, "a", 11).await, Err(Unavailable(_))));
+        sleep(SECOND).await;
+        assert!(bucket.uploads.borrow().is_empty() && bucket.objects.borrow().is_empty());
+    });
+}
+
+#[test]
+fn a_server_that_refuses_parts_gets_one_request() {
+    for (refused, fault) in [
+        ("uploads", Fault::error(501, "NotImplemented")),
+        ("uploads", Fault::Answer(200, String::new())),
+        ("uploads", Fault::LoseRequest),
+        ("partNumber", Fault::error(403, "AccessDenied")),
+    ] {
+        with_bucket(KEYS, async move |store, bucket| {
+            bucket.on_request(move |it| it.values.contains_key(refused).then(|| fault.clone()));
+            stream_parts(&store, "a", 11).await.unwrap();
+            assert!(bucket.uploads.borrow().is_empty());
+            bucket.on_request(|it| {
+                assert_ne!(it.method, "POST", "the refusal is remembered");
+                None
+            });
+            stream_parts(&store, "b", 11).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_server_may_take_long_to_store_a_stream() {
+    with_bucket(KEYS, async |store, bucket| {
+        let is_stored = |it: &Request| it.body.len() > 100 && it.method != "GET";
+        bucket.on_request(move |it| is_stored(it).then_some(Fault::Delay(12 * SECOND)));
+        stream(&store, "a", 10).await.unwrap();
+        stream_parts(&store, "b", 11).await.unwrap();
+    });
 }
 
 async fn check_all_calls(store: ObjectStore) {
@@ -122,6 +204,10 @@ fn a_read_gets_its_bytes_despite_each_fault() {
             let mut once = Some(fault.clone());
             bucket.on_request(move |_| once.take());
             bucket.connections.set(0);
+            let ranges = [20_001..20_002, 20_002..60_000, 60_000..100_000];
+            let parts =
+                ranges.clone().map(|it| content().slice(it.start as usize..it.end as usize));
+            assert_eq!(store.get_ranges("a", &ranges).await, Ok(parts.into()));
             for _ in 0..3 {
                 assert_eq!(
                     store.get("a", Some(20_001..100_000)).await,
@@ -136,7 +222,12 @@ fn a_read_gets_its_bytes_despite_each_fault() {
 #[test]
 fn a_stream_that_is_damaged_in_transit_is_not_stored() {
     with_bucket(KEYS, async |store, bucket| {
-        store.put_stream::<ObjectError>("a", 1_100_000, async || Ok(content())).await.unwrap();
+        // One request, so that its body has several chunks.
+        bucket.on_request(|it| (it.method == "POST").then(|| Fault::error(501, "NotImplemented")));
+        store
+            .put_stream::<_, ObjectError>("a", 1_100_000, (), async |()| Ok(content()))
+            .await
+            .unwrap();
         assert_eq!(store.get("a", Some(1_000_000..1_100_000)).await, Ok(content()));
         bucket.on_request(|_| Some(Fault::Flip));
         assert!(

@@ -14,7 +14,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use crate::framing::TRAILER;
 use crate::retries::{Attempts, Failure};
 use crate::signature::{Request, sign};
-use crate::{Bucket, Credentials, ObjectError, Page, Retries, error_code, listing};
+use crate::{Bucket, Credentials, ObjectError, Page, Retries, error_code, listing, xml};
 
 /// If a refusal's date is further from that of the request, our clock may be the cause. Amazon allows 15 minutes.
 const SKEW_MS_MAX: u64 = 4 * 60_000;
@@ -28,6 +28,8 @@ pub struct Learned {
     pub ignores_ranges: Cell<bool>,
     /// How far its clock is ahead. Requests are signed with its time.
     pub skew_ms: Cell<i64>,
+    /// Its bucket keeps the earlier versions of objects, also those of deleted ones.
+    pub keeps_versions: Cell<bool>,
     /// It has refused `x-amz-checksum-sha256`. The signature covers the body too.
     lacks_checksums: Cell<bool>,
     retry_tokens_spent: Cell<u32>,
@@ -46,6 +48,24 @@ pub enum Action<'a> {
     Stream,
     /// The same for an object of this length, in a [`crate::Framing`].
     Framed(u64),
+    /// Begins an upload in parts.
+    BeginUpload {
+        /// Whether the parts will be framed.
+        has_checksums: bool,
+    },
+    /// Writes a part that is sent as it is read.
+    Part {
+        /// The id of the upload.
+        upload: &'a str,
+        /// The first part has 1.
+        number: u32,
+        /// The length of the part, if it is in a [`crate::Framing`].
+        framed: Option<u64>,
+    },
+    /// Makes the object of an upload. The body with the [`crate::Parts`] has this SHA-256.
+    CompleteUpload(&'a str, [u8; 32]),
+    /// Deletes the parts of an upload.
+    AbortUpload(&'a str),
     /// Deletes the object, if it exists.
     Delete,
     /// Lists the keys that begin with this one.
@@ -68,9 +88,13 @@ pub enum Outcome {
     Object(Bytes),
     /// A part of the listing.
     Page(Page),
+    /// The id of an upload that has begun.
+    Upload(String),
+    /// The ETag of a part.
+    Part(String),
 }
 
-/// A signed request. A PUT has the body of the action.
+/// A signed request. A PUT or a POST has the body of the action.
 pub struct Signed {
     /// Its method.
     pub method: &'static str,
@@ -131,8 +155,11 @@ impl<'a> Exchange<'a> {
         let (method, is_conditional) = match action {
             Action::Create(_) if !learned.lacks_conditions.get() => ("PUT", true),
             Action::Get(_) | Action::List { .. } | Action::Create(_) => ("GET", false),
-            Action::Put(_) | Action::Stream | Action::Framed(_) => ("PUT", false),
-            Action::Delete => ("DELETE", false),
+            Action::Put(_) | Action::Stream | Action::Framed(_) | Action::Part { .. } => {
+                ("PUT", false)
+            }
+            Action::BeginUpload { .. } | Action::CompleteUpload(..) => ("POST", false),
+            Action::Delete | Action::AbortUpload(_) => ("DELETE", false),
         };
         let has_checksum =
             matches!(action, Action::Put(_) | Action::Create(_)) && !learned.lacks_checksums.get();
@@ -153,7 +180,7 @@ impl<'a> Exchange<'a> {
 
     /// The next request.
     pub fn request(&mut self, credentials: &Credentials, now: Timestamp) -> Signed {
-        let Bucket { host, path, prefix, region, write_headers, .. } = self.bucket;
+        let Bucket { host, path, prefix, region, .. } = self.bucket;
         let whole = |key: &str| escaped(&format!("{prefix}{key}"));
         let (method, key) = (self.method, whole(self.key));
         let query = match self.action {
@@ -164,36 +191,27 @@ impl<'a> Exchange<'a> {
                 format!("list-type=2&prefix={key}&start-after={}", whole(after))
             }
             Action::List { .. } => format!("list-type=2&prefix={key}"),
+            Action::BeginUpload { .. } => "uploads=".to_owned(),
+            Action::Part { upload, number, .. } => {
+                format!("partNumber={number}&uploadId={}", escaped(upload))
+            }
+            Action::CompleteUpload(upload, _) | Action::AbortUpload(upload) => {
+                format!("uploadId={}", escaped(upload))
+            }
             _ => String::new(),
         };
-        let path = match (&**path, &*query) {
-            (_, "") => format!("{path}/{}", key.replace("%2F", "/")),
-            ("", _) => "/".to_owned(),
-            _ => path.clone(),
+        let path = match self.action {
+            Action::List { .. } if path.is_empty() => "/".to_owned(),
+            Action::List { .. } => path.clone(),
+            _ => format!("{path}/{}", key.replace("%2F", "/")),
         };
         let body_sha256 = match self.action {
             Action::Put(sha256) | Action::Create(sha256) if method == "PUT" => Some(sha256),
-            Action::Stream | Action::Framed(_) => None,
+            Action::CompleteUpload(_, sha256) => Some(sha256),
+            Action::Stream | Action::Framed(_) | Action::Part { .. } => None,
             _ => Some(flowstone_tls::sha256(&[])),
         };
-        let mut headers = Vec::new();
-        if method == "PUT" {
-            headers.clone_from(write_headers);
-            // A bucket with Object Lock refuses a write without a checksum.
-            let checksum = body_sha256.filter(|_| self.has_checksum);
-            headers
-                .extend(checksum.map(|it| ("x-amz-checksum-sha256", BASE64_STANDARD.encode(it))));
-            headers.extend(self.is_conditional.then(|| ("if-none-match", "*".to_owned())));
-            if let Action::Framed(length) = self.action {
-                headers.extend([
-                    ("content-encoding", "aws-chunked".to_owned()),
-                    ("x-amz-decoded-content-length", length.to_string()),
-                    ("x-amz-trailer", TRAILER.to_owned()),
-                ]);
-            }
-        } else if let Action::Get(Some(range)) = self.action {
-            headers.push(("range", format!("bytes={}-{}", range.start, range.end - 1)));
-        }
+        let headers = self.headers(body_sha256);
         self.skew_ms = self.learned.skew_ms.get();
         let request =
             Request { method, host, path: &path, query: &query, headers: &headers, body_sha256 };
@@ -203,6 +221,44 @@ impl<'a> Exchange<'a> {
             target: if query.is_empty() { path } else { format!("{path}?{query}") },
             headers,
         }
+    }
+
+    fn headers(&self, body_sha256: Option<[u8; 32]>) -> Vec<(&'static str, String)> {
+        let mut headers = Vec::new();
+        match self.action {
+            Action::Get(Some(range)) => {
+                headers.push(("range", format!("bytes={}-{}", range.start, range.end - 1)));
+            }
+            Action::BeginUpload { has_checksums } => {
+                headers.clone_from(&self.bucket.write_headers);
+                headers.extend(
+                    has_checksums.then(|| ("x-amz-checksum-algorithm", "CRC32C".to_owned())),
+                );
+            }
+            Action::CompleteUpload(..) => {
+                headers.push(("content-type", "application/xml".to_owned()));
+            }
+            // Amazon refuses the headers of the object on a part.
+            Action::Part { .. } => {}
+            _ if self.method == "PUT" => {
+                headers.clone_from(&self.bucket.write_headers);
+                // A bucket with Object Lock refuses a write without a checksum.
+                let checksum = body_sha256.filter(|_| self.has_checksum);
+                headers.extend(
+                    checksum.map(|it| ("x-amz-checksum-sha256", BASE64_STANDARD.encode(it))),
+                );
+                headers.extend(self.is_conditional.then(|| ("if-none-match", "*".to_owned())));
+            }
+            _ => {}
+        }
+        if let Action::Framed(length) | Action::Part { framed: Some(length), .. } = self.action {
+            headers.extend([
+                ("content-encoding", "aws-chunked".to_owned()),
+                ("x-amz-decoded-content-length", length.to_string()),
+                ("x-amz-trailer", TRAILER.to_owned()),
+            ]);
+        }
+        headers
     }
 
     /// How much of the body that follows this head is needed.
@@ -242,6 +298,11 @@ impl<'a> Exchange<'a> {
             }
             (Action::Get(Some(range)), _) if status == 416 => return self.too_short(range),
             (Action::Delete, "NoSuchKey") => return Next::End(Ok(Outcome::Done)),
+            // An earlier attempt has completed it, or a lifecycle rule has removed it. The server does take parts.
+            (Action::CompleteUpload(..), "NoSuchUpload") => {
+                let why = self.describe("the upload has ended (NoSuchUpload)");
+                return Next::End(Err(ObjectError::Unavailable(why)));
+            }
             (Action::Create(_), "NoSuchKey") if self.method == "GET" => self.method = "PUT",
             _ if self.is_conditional && status == 412 => return Next::End(Ok(Outcome::Exists)),
             _ if is_unsupported && self.is_conditional => {
@@ -265,6 +326,11 @@ impl<'a> Exchange<'a> {
 
     fn accepted(&mut self, head: &Head, body: Bytes) -> Next {
         let Bucket { host, prefix, names, .. } = self.bucket;
+        if head.value("x-amz-version-id").is_some_and(|id| !["", "null"].contains(&id))
+            && self.method != "GET"
+        {
+            self.learned.keeps_versions.set(true);
+        }
         let outcome = match (self.action, self.wanted(head)) {
             (Action::Get(_), Wanted::Object) => Outcome::Object(body),
             (Action::Get(_), Wanted::Part(part)) => {
@@ -292,6 +358,20 @@ impl<'a> Exchange<'a> {
                 };
                 page.objects.retain(|it| it.key.starts_with(self.key) && Some(&*it.key) > after);
                 Outcome::Page(page)
+            }
+            (Action::BeginUpload { .. }, _) => match xml::upload_id(&body) {
+                Some(id) => Outcome::Upload(id),
+                None => return self.lacks("an UploadId"),
+            },
+            (Action::Part { .. }, _) => match head.value("etag") {
+                Some(etag) => Outcome::Part(etag.to_owned()),
+                None => return self.lacks("an ETag"),
+            },
+            (Action::CompleteUpload(..), _) if !xml::is_completed(&body) => {
+                return match error_code(&body) {
+                    Some(code) => self.lost(&format!("HTTP status {} {code}", head.status)),
+                    None => self.lacks("the result of the upload"),
+                };
             }
             _ => Outcome::Done,
         };
@@ -330,6 +410,10 @@ impl<'a> Exchange<'a> {
             Some(pause) => Next::Request(pause),
             None => Next::End(Err(ObjectError::Unavailable(self.describe(why)))),
         }
+    }
+
+    fn lacks(&self, what: &str) -> Next {
+        Next::End(Err(ObjectError::Refused(self.describe(&format!("the response lacks {what}")))))
     }
 
     fn too_short(&self, range: &Range<u64>) -> Next {

@@ -47,6 +47,11 @@ impl Framing {
         parts
     }
 
+    /// The checksum of the pieces so far.
+    pub fn checksum(&self) -> String {
+        BASE64_STANDARD.encode((self.crc.finalize() as u32).to_be_bytes())
+    }
+
     /// Ends the chunk before `position`, and begins the next one.
     fn head_at(&self, position: u64) -> Bytes {
         let end = if position > 0 { "\r\n" } else { "" };
@@ -54,7 +59,6 @@ impl Framing {
     }
 
     fn trailer(&self) -> Bytes {
-        let crc = BASE64_STANDARD.encode((self.crc.finalize() as u32).to_be_bytes());
-        format!("\r\n0\r\n{TRAILER}:{crc}\r\n\r\n").into()
+        format!("\r\n0\r\n{TRAILER}:{}\r\n\r\n", self.checksum()).into()
     }
 }

@@ -6,17 +6,23 @@ mod bucket;
 mod credentials;
 mod exchange;
 mod framing;
+mod multipart;
+mod profile;
 mod retries;
 mod signature;
+mod source;
 #[cfg(test)]
 mod tests;
 mod xml;
 
 pub use bucket::{Bucket, SettingNames, is_amazon};
-pub use credentials::{CredentialSource, Credentials, Lease};
+pub use credentials::{Credentials, Lease};
 pub use exchange::{Action, Exchange, Learned, Next, Outcome, Signed, Wanted};
 pub use framing::Framing;
+pub use multipart::Parts;
+pub use profile::{Profile, ProfileFile};
 pub use retries::Retries;
+pub use source::{CredentialSource, Environment, ProfileFiles, Provider, ReadFile};
 pub use xml::{Object, Page, error_code, listing};
 
 /// Why a call to an object store has failed. The text says where, and what to do.

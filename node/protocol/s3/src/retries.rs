@@ -70,8 +70,10 @@ impl<'a> Attempts<'a> {
         if self.failures >= self.retries.attempts || spent > TOKENS {
             return None;
         }
-        self.tokens_spent.set(spent);
-        self.refund = tokens;
+        if self.retries.has_quota {
+            self.tokens_spent.set(spent);
+            self.refund = tokens;
+        }
         Some(PAUSE_MAX.min(first_pause * 2_u32.saturating_pow(self.failures - 1)))
     }
 }

@@ -55,8 +55,19 @@ pub fn error_code(body: &[u8]) -> Option<String> {
     code.bytes().all(|byte| byte.is_ascii_graphic()).then(|| code.to_owned())
 }
 
+/// The id in the response to CreateMultipartUpload.
+pub(crate) fn upload_id(body: &[u8]) -> Option<String> {
+    Some(text(parse(body)?.root_element(), "UploadId")?.to_owned())
+}
+
+/// Whether the response to CompleteMultipartUpload reports success. Its status is sent before the outcome is known.
+pub(crate) fn is_completed(body: &[u8]) -> bool {
+    parse(body).is_some_and(|it| it.root_element().has_tag_name("CompleteMultipartUploadResult"))
+}
+
+/// A server may send white space while it works.
 pub(crate) fn parse(body: &[u8]) -> Option<Document<'_>> {
-    Document::parse(str::from_utf8(body).ok()?).ok()
+    Document::parse(str::from_utf8(body).ok()?.trim_start()).ok()
 }
 
 pub(crate) fn text<'a>(parent: Node<'a, '_>, name: &str) -> Option<&'a str> {

@@ -26,6 +26,10 @@ const CURSOR_KEPT: Duration = Duration::from_secs(2);
 const GROWTH: u64 = 8;
 /// The most that is read ahead in one partition. Blocks arrive out of order, so it is more than the GETs bring at once.
 const AHEAD_BYTES_MAX: u64 = 2 * GETS_AHEAD_MAX as u64 * BLOCK_BYTES_MAX;
+/// The most bytes of one GET. A GET of 1 MiB costs SeaweedFS nearly twice as much for each byte, and Amazon charges for each GET.
+const GET_BYTES_MAX: u64 = 4 << 20;
+/// GETs grow only while the read-ahead has room for so many.
+const GETS_AT_ONCE_MIN: u64 = 6;
 
 /// Where the consumers of a shard continue.
 pub struct Cursors(RefCell<Lru<ReaderKey, Cursor>>);
@@ -92,7 +96,9 @@ impl Cursors {
 /// `positions` count on into the following segments.
 async fn read_ahead(source: Source, positions: Range<u64>, below: Offset, needs_aborts: bool) {
     let (mut segment, mut bytes) = (source.segment, positions.end);
-    let mut has_room = begin(&source, positions, needs_aborts);
+    let is_slow = source.log.tier.reads.cache.is_slow();
+    let get_bytes = if is_slow { 0 } else { (positions.end - positions.start) / GETS_AT_ONCE_MIN };
+    let mut has_room = begin(&source, positions, get_bytes, needs_aborts);
     for _ in 0..GETS_AHEAD_MAX {
         bytes = bytes.saturating_sub(segment.bytes);
         if !has_room || bytes == 0 || segment.end >= below {
@@ -108,7 +114,9 @@ async fn read_ahead(source: Source, positions: Range<u64>, below: Offset, needs_
             continue;
         }
         let mut next = Box::pin(async move {
-            Source::open(&log, segment).await.is_ok_and(|it| begin(&it, 0..bytes, needs_aborts))
+            Source::open(&log, segment)
+                .await
+                .is_ok_and(|it| begin(&it, 0..bytes, get_bytes, needs_aborts))
         });
         match at_once(next.as_mut()) {
             Some(has_begun) => has_room = has_begun,
@@ -117,10 +125,47 @@ async fn read_ahead(source: Source, positions: Range<u64>, below: Offset, needs_
     }
 }
 
-/// Begins to get the blocks with these positions. Returns whether the cache had room for all.
-pub fn begin(source: &Source, positions: Range<u64>, needs_aborts: bool) -> bool {
-    let indexes = [Item::Aborted, Item::Producers].into_iter().filter(|_| needs_aborts);
-    indexes
-        .chain(source.blocks(positions))
-        .all(|item| source.log.tier.reads.cache.read_ahead(source, item))
+/// Begins to get the blocks with these positions, with GETs of about `get_bytes`. Returns whether the cache had room for all.
+pub fn begin(source: &Source, positions: Range<u64>, get_bytes: u64, needs_aborts: bool) -> bool {
+    let cache = &source.log.tier.reads.cache;
+    let mut indexes = [Item::Aborted, Item::Producers].into_iter().filter(|_| needs_aborts);
+    let segment_bytes = source.manifest.chunks.segment_bytes();
+    let mut gets = gets(positions, get_bytes, source.block_bytes, segment_bytes);
+    indexes.all(|item| cache.read_ahead(source, &[item]))
+        && gets.all(|get| cache.read_ahead(source, &source.blocks(get).collect::<Vec<_>>()))
+}
+
+/// Cuts the positions of a segment into GETs. Those begin at multiples of their size, as a store's own chunks do. The last one
+/// waits until the positions reach its last block, or a read-ahead that advances by one block would get each block alone.
+fn gets(
+    positions: Range<u64>,
+    get_bytes: u64,
+    block_bytes: u64,
+    segment_bytes: u64,
+) -> impl Iterator<Item = Range<u64>> {
+    let size = block_bytes << (get_bytes.min(GET_BYTES_MAX) / block_bytes).max(1).ilog2();
+    let end = positions.end.next_multiple_of(block_bytes);
+    let starts = (positions.start / size * size..segment_bytes).step_by(size as usize);
+    let all = starts.map(move |at| at.max(positions.start)..segment_bytes.min(at + size));
+    all.take_while(move |get| get.end <= end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The GETs in MiB, for a segment of 22 blocks.
+    fn check(positions: Range<u64>, get_mib: u64, want: &[(u64, u64)]) {
+        let got =
+            gets(positions.start << 20..positions.end << 20, get_mib << 20, 1 << 20, 22 << 20);
+        assert_eq!(got.map(|it| (it.start >> 20, it.end >> 20)).collect::<Vec<_>>(), want);
+    }
+
+    #[test]
+    fn a_long_read_ahead_makes_large_gets() {
+        check(1..4, 0, &[(1, 2), (2, 3), (3, 4)]);
+        check(1..7, 3, &[(1, 2), (2, 4), (4, 6)]);
+        check(3..15, 10, &[(3, 4), (4, 8), (8, 12)]);
+        check(15..80, 10, &[(15, 16), (16, 20), (20, 22)]);
+    }
 }

@@ -166,7 +166,7 @@ impl Source {
 
     /// Where the next step begins.
     fn scan_on(&self, end: Bookmark) -> (Offset, Option<Bookmark>) {
-        ahead::begin(self, end.position..end.position + SCAN_AHEAD_BYTES, false);
+        ahead::begin(self, end.position..end.position + SCAN_AHEAD_BYTES, 0, false);
         (end.next, Some(end))
     }
 

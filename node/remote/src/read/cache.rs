@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_base::budget::{Budget, Held};
+use flowstone_objects::ObjectError;
 use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_runtime::{now, spawn, turn_began};
 use flowstone_types::Instant;
@@ -18,8 +19,10 @@ use crate::RemoteError;
 
 /// The GETs of a shard that readers wait for.
 const GETS_MAX: usize = 16;
-/// The GETs of a shard that read ahead. With 30 ms for each MiB, they bring 1 GB a second.
+/// The GETs of a shard that read ahead. With 30 ms for each, they bring at least 1 GB a second.
 pub const GETS_AHEAD_MAX: usize = 32;
+/// After a GET that took longer, each block is read ahead with its own GET. Larger ones would run into the timeout of calls.
+const SLOW_GET: Duration = Duration::from_secs(10);
 /// The memory of an entry without its content.
 const ENTRY_BYTES: u64 = 512;
 /// Reading ahead does not evict a part for so long after its use.
@@ -38,6 +41,8 @@ pub struct Cache {
     order: RefCell<BTreeSet<(Instant, Key)>>,
     gets: Semaphore,
     gets_ahead: Semaphore,
+    /// Whether the last GET that read ahead was slow.
+    is_slow: Cell<bool>,
 }
 
 /// Any reference but that of the cache is a lease.
@@ -87,6 +92,7 @@ impl Cache {
             order: RefCell::default(),
             gets: Semaphore::new(GETS_MAX),
             gets_ahead: Semaphore::new(GETS_AHEAD_MAX),
+            is_slow: Cell::new(false),
         })
     }
 
@@ -111,7 +117,8 @@ impl Cache {
             self.make_room(bytes, Instant::NEVER);
             reserved = Some(self.memory.take(bytes).await);
         }
-        let entry = |item: &Item| find(item).unwrap_or_else(|| self.begin(source, *item, None));
+        let begin = |item: Item| self.begin(source, &[item], None).remove(0);
+        let entry = |item: &Item| find(item).unwrap_or_else(|| begin(*item));
         lease.entries.extend(items.iter().map(entry));
         drop(reserved);
         for entry in &lease.entries {
@@ -125,18 +132,28 @@ impl Cache {
         Ok(lease)
     }
 
-    /// Begins to get a part that nobody waits for yet. Returns false if there is no room for that.
-    pub fn read_ahead(self: &Rc<Self>, source: &Source, item: Item) -> bool {
-        if let Some(entry) = self.entries.borrow().get(&(source.key, item)) {
+    /// Whether the store is too slow for GETs of several blocks.
+    pub fn is_slow(&self) -> bool {
+        self.is_slow.get()
+    }
+
+    /// Begins to get parts that nobody waits for yet: one part, or blocks that follow each other. Missing neighbours share a
+    /// GET. Returns false if there is no room for that.
+    pub fn read_ahead(self: &Rc<Self>, source: &Source, items: &[Item]) -> bool {
+        let is_present = |item: &Item| {
+            let entries = self.entries.borrow();
+            let Some(entry) = entries.get(&(source.key, *item)) else { return false };
             // A slow consumer must not have its parts evicted and read again.
             if entry.kept_until.get() < turn_began().after(AHEAD_KEPT / 2) {
                 self.keep_until(entry, now().after(AHEAD_KEPT));
             }
-            return true;
-        }
-        let has_room = |_: &Permit| self.make_room(ENTRY_BYTES + source.memory(item), now());
-        let permit = self.gets_ahead.try_acquire().filter(has_room);
-        permit.map(|permit| self.begin(source, item, Some(permit))).is_some()
+            true
+        };
+        items.split(is_present).filter(|missing| !missing.is_empty()).all(|missing| {
+            let bytes = missing.iter().map(|item| ENTRY_BYTES + source.memory(*item)).sum();
+            let permit = self.gets_ahead.try_acquire().filter(|_| self.make_room(bytes, now()));
+            permit.map(|permit| self.begin(source, missing, Some(permit))).is_some()
+        })
     }
 
     /// Notes that a consumer has got all of a part. It is kept only for others.
@@ -198,37 +215,65 @@ impl Cache {
         }
     }
 
-    /// Starts the GET of a part. The caller has made room for it.
-    fn begin(self: &Rc<Self>, source: &Source, item: Item, ahead: Option<Permit>) -> Rc<Entry> {
-        let entry = Rc::new(Entry {
-            key: (source.key, item),
-            memory: RefCell::new(self.memory.hold(ENTRY_BYTES + source.memory(item))),
-            content: OnceCell::new(),
-            arrived: Notify::new(),
-            kept_until: Cell::default(),
-        });
-        self.keep_until(&entry, now().after(if ahead.is_some() { AHEAD_KEPT } else { USED_KEPT }));
-        self.entries.borrow_mut().insert(entry.key, Rc::clone(&entry));
-        let lease = Lease { cache: Rc::clone(self), entries: vec![Rc::clone(&entry)], turn: None };
+    /// Starts one GET for these parts. The caller has made room for them.
+    fn begin(
+        self: &Rc<Self>,
+        source: &Source,
+        items: &[Item],
+        ahead: Option<Permit>,
+    ) -> Vec<Rc<Entry>> {
+        let kept_until = now().after(if ahead.is_some() { AHEAD_KEPT } else { USED_KEPT });
+        let insert = |item: &Item| {
+            let entry = Rc::new(Entry {
+                key: (source.key, *item),
+                memory: RefCell::new(self.memory.hold(ENTRY_BYTES + source.memory(*item))),
+                content: OnceCell::new(),
+                arrived: Notify::new(),
+                kept_until: Cell::default(),
+            });
+            self.keep_until(&entry, kept_until);
+            self.entries.borrow_mut().insert(entry.key, Rc::clone(&entry));
+            entry
+        };
+        let entries: Vec<_> = items.iter().map(insert).collect();
+        let lease = Lease { cache: Rc::clone(self), entries: entries.clone(), turn: None };
         spawn(fill(lease, source.clone(), ahead));
-        entry
+        entries
     }
 }
 
-async fn fill(lease: Lease, source: Source, mut permit: Option<Permit>) {
-    let (cache, entry) = (&lease.cache, &lease.entries[0]);
-    if permit.is_none() {
-        permit = Some(cache.gets.acquire().await);
-        // Only the cache and this task are left if the readers have gone.
-        if Rc::strong_count(entry) == 2 {
-            return cache.remove(entry.key);
+async fn fill(lease: Lease, source: Source, ahead: Option<Permit>) {
+    let cache = &lease.cache;
+    let is_ahead = ahead.is_some();
+    let _permit = match ahead {
+        Some(permit) => permit,
+        None => cache.gets.acquire().await,
+    };
+    // Only the cache and this task are left if the readers have gone.
+    if !is_ahead && Rc::strong_count(&lease.entries[0]) == 2 {
+        return cache.remove(lease.entries[0].key);
+    }
+    let items: Vec<_> = lease.entries.iter().map(|entry| entry.key.1).collect();
+    let began = now();
+    let mut all = source.download(&items).await.map(Vec::into_iter);
+    if is_ahead {
+        cache.is_slow.set(now().since(began) > SLOW_GET);
+    }
+    for entry in &lease.entries {
+        let item = entry.key.1;
+        let stored = match &mut all {
+            Ok(all) => Ok(all.next().expect("each part has its bytes")),
+            // An object that is cut off still has its first blocks.
+            Err(RemoteError::Store(ObjectError::Damaged(_))) if items.len() > 1 => {
+                source.download(&[item]).await.map(|mut one| one.remove(0))
+            }
+            Err(error) => Err(error.clone()),
+        };
+        let content = async { source.decode(item, stored?).await }.await;
+        match entry.content.get_or_init(|| content) {
+            Ok(content) => entry.memory.borrow_mut().set(ENTRY_BYTES + content.memory() as u64),
+            Err(_) => cache.remove(entry.key),
         }
+        entry.arrived.notify_all();
     }
-    let content = source.get(entry.key.1).await;
-    drop(permit);
-    match entry.content.get_or_init(|| content) {
-        Ok(content) => entry.memory.borrow_mut().set(ENTRY_BYTES + content.memory() as u64),
-        Err(_) => cache.remove(entry.key),
-    }
-    entry.arrived.notify_all();
 }

@@ -1,4 +1,4 @@
-//! One remote segment as readers see it: blocks of records and indexes, each of which is one GET.
+//! One remote segment as readers see it: blocks of records and indexes, and their GETs.
 
 use std::cell::{OnceCell, RefCell};
 use std::fmt::Display;
@@ -41,6 +41,12 @@ pub enum Item {
     Times,
     Aborted,
     Producers,
+}
+
+impl Item {
+    const fn part(self) -> Part {
+        if matches!(self, Self::Block(_)) { Part::Log } else { Part::Indexes }
+    }
 }
 
 /// What is kept of an [`Item`].
@@ -157,19 +163,27 @@ impl Source {
         }
     }
 
-    /// Gets a part from the store.
-    pub async fn get(&self, item: Item) -> Result<Content, RemoteError> {
-        let (log, span) = (&self.log, self.span(item));
-        let part = if matches!(item, Item::Block(_)) { Part::Log } else { Part::Indexes };
-        let mut stored = Bytes::new();
-        if !span.stored.is_empty() {
-            let key = log.key(&self.segment, part);
-            let got = log.tier.call(log.tier.store.get(&key, Some(span.stored.clone()))).await;
-            if matches!(got, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
-                log.list_again(&self.segment);
-            }
-            stored = got?;
+    /// Gets the stored bytes of one part, or of blocks that follow each other, with one GET.
+    pub async fn download(&self, items: &[Item]) -> Result<Vec<Bytes>, RemoteError> {
+        let log = &self.log;
+        let ranges: Vec<_> = items.iter().map(|item| self.span(*item).stored).collect();
+        // The segment lacks this index, or its manifest is damaged.
+        if ranges.iter().any(Range::is_empty) {
+            return Ok(vec![Bytes::new(); items.len()]);
         }
+        let key = log.key(&self.segment, items[0].part());
+        let got = log.tier.call(log.tier.store.get_ranges(&key, &ranges)).await;
+        if matches!(got, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
+            log.list_again(&self.segment);
+        }
+        got
+    }
+
+    /// Decodes the stored bytes of a part.
+    pub async fn decode(&self, item: Item, stored: Bytes) -> Result<Content, RemoteError> {
+        let log = &self.log;
+        let span = self.span(item);
+        let part = item.part();
         let (decoder, bytes) = (Arc::clone(&self.decoder), self.manifest.chunks.segment_bytes());
         let offsets = self.segment.base..self.manifest.metadata.end;
         let decode = move || decode(&decoder, item, &span, stored, &offsets, bytes);

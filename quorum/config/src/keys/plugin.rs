@@ -26,6 +26,8 @@ typed_keys! {
         "Whether the bucket is named in the path instead of the host; by default, it is if the endpoint is set.";
     "rsm.config.storage.s3.storage.class" storage_class: String = "STANDARD", ANY, ReadOnly,
         "Storage class of new objects.";
+    "rsm.config.storage.s3.multipart.upload.part.size" part_bytes: i32 = "16777216", at_least(5_242_880), ReadOnly,
+        "A larger segment is uploaded in parts of so many bytes.";
     "rsm.config.storage.s3.api.call.timeout" call_timeout_ms: Option<i64> = none, at_least(1), ReadOnly,
         "Milliseconds after which a call to the store is given up.";
     "rsm.config.storage.s3.api.call.attempt.timeout" attempt_timeout_ms: Option<i64> = none, at_least(1), ReadOnly,
@@ -33,7 +35,7 @@ typed_keys! {
     "rsm.config.storage.aws.credentials.file" credentials_file: Option<String> = none, ANY, ReadOnly,
         "File with the credentials; it may be replaced while the broker runs.";
     "rsm.config.storage.aws.credentials.provider.class" credentials_class: Option<String> = none, ANY, ReadOnly,
-        "Class of the AWS SDK that names the source of the credentials.";
+        "Class of the AWS SDK that names the only source of the credentials; all are tried where not set.";
     "rsm.config.key.prefix" prefix: String = "", ANY, ReadOnly,
         "Start of the name of each object, such as plant/.";
     "rsm.config.chunk.size" chunk_bytes: i32 = "262144", between(1, 1_073_741_823), ReadOnly,

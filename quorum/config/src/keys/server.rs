@@ -535,7 +535,9 @@ typed_keys! {
     "flowstone.tiered.s3.ca.location" tiered_ca_location: Option<String> = none, ANY, ReadOnly,
         "PEM file with the CAs of the S3 server; the system's CAs where not set.";
     "flowstone.tiered.s3.sse" tiered_sse: Option<String> = none, Range::OneOf(&["AES256", "aws:kms"]), ReadOnly,
-        "Server-side encryption that uploads ask for.";
+        "Server-side encryption that uploads ask for; the bucket's default where not set.";
+    "flowstone.tiered.s3.sse.kms.key.id" tiered_kms_key_id: Option<String> = none, ANY, ReadOnly,
+        "Id or ARN of the KMS key for uploads, which implies aws:kms. Without it, aws:kms uses Amazon's key aws/s3.";
     "flowstone.audit.dir" audit_dir: String = "", ANY, ReadOnly,
         "Directory of the audit log; empty is off.";
     "flowstone.audit.topic" audit_topic: Option<String> = none, ANY, ReadOnly,

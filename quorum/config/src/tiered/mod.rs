@@ -6,6 +6,6 @@ mod tests;
 mod topic;
 
 pub use plugin::{AccessKey, Backend, KeyPairFiles, Tiered};
-pub(crate) use plugin::{PREFIX, not_needed, read};
+pub(crate) use plugin::{PREFIX, kms_warning, not_needed, read};
 pub use topic::{TopicTiering, is_tiering_key};
 pub(crate) use topic::{check_defaults, check_topic};

@@ -20,6 +20,7 @@ const BUCKET: &str = "rsm.config.storage.s3.bucket.name";
 const ROOT: &str = "rsm.config.storage.root";
 const ENCRYPTS: &str = "rsm.config.encryption.enabled";
 const PAIRS: &str = "rsm.config.encryption.key.pairs";
+const KMS_KEY: &str = "flowstone.tiered.s3.sse.kms.key.id";
 
 /// The store of a broker with tiered storage.
 #[derive(Clone, PartialEq, Debug)]
@@ -128,6 +129,19 @@ pub(crate) fn not_needed<'a>(
     layers.fixed.keys().filter(|name| name.starts_with(prefix)).map(|name| (name, why)).collect()
 }
 
+/// The warning for uploads that would not use the bucket's own KMS key.
+pub(crate) fn kms_warning(settings: &Settings) -> Option<String> {
+    (settings.tiered_sse.as_deref() == Some("aws:kms") && !has_kms_key(settings)).then(|| {
+        format!(
+            "with flowstone.tiered.s3.sse=aws:kms alone, Amazon uses its key aws/s3, and not the bucket's default key. Set {KMS_KEY}"
+        )
+    })
+}
+
+fn has_kms_key(settings: &Settings) -> bool {
+    settings.tiered_kms_key_id.as_ref().is_some_and(|id| !id.is_empty())
+}
+
 /// `name` has no prefix. The plugin ignores the keys that it does not know, so a file that works may have any.
 fn why_not_needed(name: &str) -> Option<&'static str> {
     if let Some(key) = plugin_keys().find(|key| key.name.strip_prefix(PREFIX) == Some(name)) {
@@ -157,6 +171,12 @@ fn store(settings: &Settings, keys: Keys<'_>) -> Result<Tiered, Wrong> {
     if ["GLACIER", "DEEP_ARCHIVE"].contains(&plugin.storage_class.as_str()) {
         let key = "rsm.config.storage.s3.storage.class";
         return Err((key, format!("{key}: archived objects cannot be read; choose another class")));
+    }
+    if settings.tiered_sse.as_deref() == Some("AES256") && has_kms_key(settings) {
+        return Err((
+            KMS_KEY,
+            format!("{KMS_KEY} needs flowstone.tiered.s3.sse=aws:kms, not AES256"),
+        ));
     }
     let backend = backend(&plugin)?;
     if let Backend::Directory(root) = &backend {
@@ -237,9 +257,13 @@ fn key_pairs(plugin: &PluginSettings, keys: Keys<'_>) -> Result<Vec<KeyPairFiles
         Ok(KeyPairFiles { id: id.clone(), public: file("public")?, private: file("private")? })
     });
     if !plugin.encrypts {
-        // Ignoring a misspelled key would upload records in clear.
-        let mut unknown = keys.without_effect().map(|(name, _)| name);
-        return match unknown.find(|name| name[keys.prefix.len()..].starts_with("encr")) {
+        // Ignoring a misspelled or misplaced key would upload records in clear.
+        let asks_for_it = |name: &&String| {
+            let key = &name[keys.prefix.len()..];
+            let is_true = keys.layers.fixed[*name].eq_ignore_ascii_case("true");
+            key.starts_with("encr") || key.to_ascii_lowercase().contains("encrypt") && is_true
+        };
+        return match keys.without_effect().map(|(name, _)| name).find(asks_for_it) {
             Some(name) => Err((ENCRYPTS, format!("unknown key {name}; did you mean {ENCRYPTS}?"))),
             None => Ok(pairs.flatten().collect()),
         };

@@ -76,6 +76,8 @@ fn a_store_that_cannot_work_is_refused() {
         ("rsm.config.chunk.size=0", "server.properties:11: Invalid value 0"),
         ("rsm.config.storage.aws.access.key.id=a", "set both"),
         ("rsm.config.encryption.enable=true", "did you mean"),
+        ("rsm.config.storage.encryption.enabled=true", "did you mean"),
+        ("flowstone.tiered.s3.sse=AES256\nflowstone.tiered.s3.sse.kms.key.id=k", "not AES256"),
         ("rsm.config.encryption.enabled=true", "key.pair.id"),
         ("rsm.config.chunk.size=1rsm.config.storage.aws.secret.access.key=a", "missing line end"),
         ("log.local.retention.ms=-1", "must not be -1 as log.retention.ms"),

@@ -3,6 +3,8 @@
 use clap::Args;
 use flowstone_objects::{BucketSettings, CredentialSource, Location, SettingNames};
 
+use crate::units::trimmed;
+
 const NAMES: SettingNames = SettingNames {
     endpoint: "--s3-endpoint",
     region: "--s3-region",
@@ -14,18 +16,19 @@ const NAMES: SettingNames = SettingNames {
 #[derive(Args, Debug)]
 pub struct S3Options {
     /// The S3 server, such as `https://s3.eu-central-1.amazonaws.com`
-    #[arg(long = "s3-endpoint", value_name = "URL", env = "AWS_ENDPOINT_URL")]
+    #[arg(long = "s3-endpoint", value_name = "URL", env = "AWS_ENDPOINT_URL", value_parser = trimmed::<String>)]
     endpoint: Option<String>,
     /// The region of the bucket
     #[arg(
         long = "s3-region",
         value_name = "REGION",
         env = "AWS_REGION",
+        value_parser = trimmed::<String>,
         default_value = "us-east-1"
     )]
     region: String,
     /// A credentials file of the AWS tools. Without it, the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are read
-    #[arg(long = "s3-credentials", value_name = "FILE", env = "AWS_SHARED_CREDENTIALS_FILE")]
+    #[arg(long = "s3-credentials", value_name = "FILE", env = "AWS_SHARED_CREDENTIALS_FILE", value_parser = trimmed::<String>)]
     credentials: Option<String>,
     /// Name the bucket in the host, not in the path. Amazon's FIPS endpoints get that without this option
     #[arg(long = "s3-virtual-host")]
@@ -35,6 +38,7 @@ pub struct S3Options {
         long = "s3-proxy",
         value_name = "URL",
         env = "FLOWSTONE_S3_PROXY",
+        value_parser = trimmed::<String>,
         hide_env_values = true
     )]
     proxy: Option<String>,
@@ -50,7 +54,8 @@ impl S3Options {
     /// `place` is BUCKET/PREFIX.
     pub fn location(&self, place: &str) -> Result<Location, String> {
         let variable = |name: &str| std::env::var(name).ok();
-        let profile = variable("AWS_PROFILE").unwrap_or("default".to_owned());
+        let profile = variable("AWS_PROFILE").unwrap_or_default();
+        let profile = Some(profile.trim()).filter(|it| !it.is_empty()).unwrap_or("default");
         let mut parts = place.split('/').filter(|part| !part.is_empty());
         let encryption = [
             ("x-amz-server-side-encryption", &self.sse),
@@ -67,8 +72,8 @@ impl S3Options {
             virtual_host: self.virtual_host,
             credentials: self
                 .credentials
-                .clone()
-                .map(|path| CredentialSource::File { path, profile }),
+                .as_ref()
+                .map(|path| CredentialSource::file(path, profile)),
             proxy: self.proxy.clone(),
             write_headers: encryption
                 .into_iter()

@@ -10,7 +10,7 @@ use flowstone_backup::{
 };
 use flowstone_client::at_once;
 use flowstone_protect::Keys;
-use flowstone_s3::{Credentials, Lease, error_code, listing};
+use flowstone_s3::{Lease, Profile, ProfileFile, error_code, listing};
 use flowstone_tls::{hex, sha256};
 
 use crate::bytes_in::with_right_crcs;
@@ -134,7 +134,12 @@ pub(crate) fn s3(data: &[u8]) {
         Lease::parse(data, flowstone_types::Timestamp(NOW))
             .is_none_or(|lease| !lease.length.is_zero())
     );
-    if let Some(credentials) = Credentials::parse(data, "default") {
-        assert!(!credentials.id.is_empty() && !credentials.id.contains(['\r', '\n']));
+    for kind in [ProfileFile::Credentials, ProfileFile::Config] {
+        let mut profile = Profile::default();
+        if let Ok(Some(key)) =
+            profile.read(data, kind, "default").and_then(|()| profile.access_key())
+        {
+            assert!(!key.id.is_empty() && !key.id.contains(['\r', '\n']));
+        }
     }
 }

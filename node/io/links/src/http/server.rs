@@ -215,6 +215,11 @@ impl<'a> Call<'a> {
         self.sent.is_ok()
     }
 
+    /// From now on, the call fails if no byte moves for this long.
+    pub const fn allow_silence(&mut self, silence: Duration) {
+        self.open.silence = silence;
+    }
+
     /// The head of the response.
     pub async fn head(&mut self) -> Result<Head, HttpError> {
         match self.sent.clone() {
@@ -246,17 +251,26 @@ impl<'a> Call<'a> {
 
     /// Exactly these bytes of the body. Unless it comes in chunks, they are received into the memory that is returned.
     pub async fn part(mut self, range: Range<u64>) -> Result<Bytes, HttpError> {
-        let (mut before, length) = (range.start as usize, (range.end - range.start) as usize);
+        let part = self.next_part(range.start, range.end - range.start).await?;
+        self.finish();
+        Ok(part)
+    }
+
+    /// Skips `skipped` bytes of the body, and returns the `length` bytes behind them. More of the body may be read afterwards.
+    pub async fn next_part(&mut self, skipped: u64, length: u64) -> Result<Bytes, HttpError> {
+        let mut before = skipped as usize;
+        let length = length as usize;
         let mut buffer = Buffer::for_read(length);
         loop {
             let arrived = self.parser.body();
             let wanted = arrived.get(before..).unwrap_or_default();
-            buffer.extend_from_slice(&wanted[..wanted.len().min(length - buffer.len())]);
-            before = before.saturating_sub(arrived.len());
-            arrived.clear();
+            let taken = wanted.len().min(length - buffer.len());
+            buffer.extend_from_slice(&wanted[..taken]);
+            let passed = before.min(arrived.len());
+            arrived.drain(..passed + taken);
+            before -= passed;
             let missing = length - buffer.len();
             if missing == 0 {
-                self.finish();
                 return Ok(buffer.freeze());
             } else if self.parser.is_complete() {
                 return Err(HttpError::Lost(format!("the body lacks {missing} bytes")));
@@ -269,7 +283,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    fn finish(self) {
+    fn finish(mut self) {
+        self.open.silence = self.server.silence;
         // A server that refuses a request before it has read the body would take that body for the next request.
         let is_read = !self.has_body || self.parser.head().is_some_and(|head| head.status < 300);
         let mut idle = self.server.idle.borrow_mut();

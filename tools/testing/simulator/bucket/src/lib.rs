@@ -17,6 +17,8 @@ use flowstone_types::{Instant, Timestamp};
 pub struct Bucket {
     /// The objects by their keys.
     pub objects: RefCell<BTreeMap<String, Stored>>,
+    /// The parts of the unfinished uploads, by their ids and numbers.
+    pub uploads: RefCell<BTreeMap<String, BTreeMap<u32, Bytes>>>,
     /// Listings show a new object after a random part of this time.
     pub lists_late: Cell<Duration>,
     /// The most keys of a page.
@@ -91,6 +93,7 @@ impl Bucket {
         let (objects, lists_late, connections) = Default::default();
         Rc::new(Self {
             objects,
+            uploads: RefCell::default(),
             lists_late,
             connections,
             page_keys: Cell::new(1000),
@@ -155,7 +158,10 @@ impl Bucket {
     }
 
     fn perform(&self, request: &Request) -> Response {
-        let Request { method, key, values, body } = request;
+        let Request { method, key, values, .. } = request;
+        if values.contains_key("uploads") || values.contains_key("uploadId") {
+            return self.upload(request);
+        }
         let before = self.objects.borrow().get(key).cloned();
         match (&**method, before) {
             ("LIST", _) => return plain(200, self.list(request)),
@@ -164,22 +170,61 @@ impl Bucket {
             ("PUT", Some(_)) if values.contains_key("if-none-match") => {
                 return plain(412, error("PreconditionFailed"));
             }
-            ("PUT", before) => {
-                let bytes = if values.contains_key("x-amz-trailer") {
-                    unframed(body)
-                } else {
-                    Some(body.clone())
-                };
-                let Some(bytes) = bytes else { return plain(400, error("BadDigest")) };
-                let late = self.lists_late.get() * u32::from(random_u64() as u8) / 255;
-                let listed_from = before.map_or(now().after(late), |it| it.listed_from);
-                let object = Stored { bytes, modified: wall_clock(), listed_from };
-                self.objects.borrow_mut().insert(key.clone(), object);
+            ("PUT", _) => {
+                let Some(bytes) = content(request) else { return plain(400, error("BadDigest")) };
+                self.store(key, bytes);
             }
             ("DELETE", _) => drop(self.objects.borrow_mut().remove(key)),
             _ => return plain(405, error("MethodNotAllowed")),
         }
         plain(200, "")
+    }
+
+    fn store(&self, key: &str, bytes: Bytes) {
+        let mut objects = self.objects.borrow_mut();
+        let late = self.lists_late.get() * u32::from(random_u64() as u8) / 255;
+        let listed_from = objects.get(key).map_or(now().after(late), |it| it.listed_from);
+        objects.insert(key.to_owned(), Stored { bytes, modified: wall_clock(), listed_from });
+    }
+
+    /// The calls of a multipart upload. A part may have any size, and its ETag is its checksum.
+    fn upload(&self, request: &Request) -> Response {
+        let Request { method, key, values, body } = request;
+        let mut uploads = self.uploads.borrow_mut();
+        let Some(id) = values.get("uploadId") else {
+            let id = format!("{}+", random_u64());
+            uploads.insert(id.clone(), BTreeMap::new());
+            return plain(
+                200,
+                format!(
+                    "<InitiateMultipartUploadResult><UploadId>{id}</UploadId></InitiateMultipartUploadResult>"
+                ),
+            );
+        };
+        let Some(parts) = uploads.get_mut(id) else { return plain(404, error("NoSuchUpload")) };
+        let etag = |part: &Bytes| format!("\"{}\"", crc_fast::crc32_iscsi(part));
+        match &**method {
+            "PUT" => {
+                let Some(part) = content(request) else { return plain(400, error("BadDigest")) };
+                let header = format!("ETag: {}\r\n", etag(&part));
+                parts.insert(values["partNumber"].parse().expect("it is a number"), part);
+                return (200, header, Bytes::new());
+            }
+            "POST" => {
+                let text = String::from_utf8_lossy(body);
+                let listed = text.split("<ETag>").skip(1).filter_map(|it| it.split('<').next());
+                if !listed.eq(parts.values().map(etag)) {
+                    return plain(400, error("InvalidPart"));
+                }
+                self.store(
+                    key,
+                    parts.values().map(|it| &it[..]).collect::<Vec<_>>().concat().into(),
+                );
+            }
+            _ => {}
+        }
+        uploads.remove(id);
+        plain(200, if method == "POST" { "<CompleteMultipartUploadResult/>" } else { "" })
     }
 
     /// As Amazon's, a page may have few keys or none, although another follows.
@@ -207,6 +252,11 @@ impl Bucket {
         }
         format!("<ListBucketResult>{text}</ListBucketResult>")
     }
+}
+
+/// What a PUT writes, unless its checksum is wrong.
+fn content(Request { values, body, .. }: &Request) -> Option<Bytes> {
+    if values.contains_key("x-amz-trailer") { unframed(body) } else { Some(body.clone()) }
 }
 
 /// The object in a body with the encoding `aws-chunked`, if its checksum is right.

@@ -1,0 +1,87 @@
+"""What a broker sends to its bucket: credentials, headers, parts, and the GETs of a replay. All servers are on the loopback address."""
+
+import json
+import os
+import re
+
+import pytest
+from harness.broker import Kafka, chosen
+from harness.command import Command
+from harness.remote_reads import RangeStore, Reader, bucket_at
+from harness.tiered import MIB, Bucket, History, encrypted, properties_of
+
+pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
+
+CLASS = "rsm.config.storage.aws.credentials.provider.class"
+
+
+def provider(name):
+    return {CLASS: f"software.amazon.awssdk.auth.credentials.{name}CredentialsProvider"}
+
+
+@pytest.fixture
+def store(monkeypatch, tmp_path):
+    for variable in [variable for variable in os.environ if variable.startswith("AWS_")]:
+        monkeypatch.delenv(variable)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    with RangeStore() as store:
+        yield store
+        store.shutdown()
+
+
+def test_writes_have_the_key_of_the_provider_class_and_the_kms_key(store, new_broker, monkeypatch, tmp_path):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "variable")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    monkeypatch.setenv("AWS_PROFILE", "tier\n")
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws/credentials").write_text("[tier]\naws_access_key_id=profile\naws_secret_access_key=s\n[other]#\naws_access_key_id=other\n")
+    settings = {key: value for key, value in bucket_at(store.port).items() if ".aws." not in key}
+    broker = new_broker(settings=settings | provider("Profile") | {"flowstone.tiered.s3.sse.kms.key.id": "alias/tier"}).start()
+    history = History(broker.bootstrap, "history")
+    history.write(3 * MIB)
+    history.wait_until_tiered()
+    writes = [headers for method, _, headers in store.requests if method == "PUT"]
+    assert {re.findall(r"Credential=(\w+)/", it["authorization"])[0] for it in writes} == {"profile"}
+    assert {(it["x-amz-server-side-encryption"], it["x-amz-server-side-encryption-aws-kms-key-id"]) for it in writes} == {("aws:kms", "alias/tier")}
+
+    for changes, refusal in (
+        (provider("Container"), "ContainerCredentialsProvider finds no credentials"),
+        (provider("EnvironmentVariable") | bucket_at(store.port), "also has an access key"),
+        (provider("Process"), "Java classes cannot be loaded"),
+    ):
+        assert refusal in Command(None).run(f"info -c {properties_of(broker, changes)}").stderr
+
+
+def test_a_replay_makes_large_gets_and_reads_nothing_twice(store, new_broker):
+    broker = new_broker(settings=bucket_at(store.port) | {"flowstone.memory.bytes": str(512 * MIB), "flowstone.shards": "1"}).start()
+    history = History(broker.bootstrap, "history", local_bytes=160 * MIB)
+    history.write(42 * MIB)
+    reader = Reader(broker.port)
+    local = reader.replay("history")
+    history.flowstone(f"configs set --topic history local.retention.bytes={MIB}")
+    history.local_bytes_max = 40 * MIB
+    history.wait_until_tiered()
+    store.ranges.clear()
+    assert reader.replay("history") == local
+    sizes = [len(part) for key, part in store.ranges if key.endswith(".log")]
+    assert sum(sizes) == sum(len(store.objects[key]) for _, key in store.segments("history"))
+    assert max(sizes) == 4 * MIB
+
+
+@pytest.mark.whole
+def test_a_large_segment_goes_up_in_parts(seaweed, new_broker, tmp_path):
+    settings = Bucket(seaweed).settings | encrypted(tmp_path, "a") | {"rsm.config.storage.s3.multipart.upload.part.size": str(5 * MIB)}
+    broker = new_broker(settings=settings).start()
+    history = History(broker.bootstrap, "history", local_bytes=48 * MIB)
+    history.write(14 * MIB)
+    reader = Reader(broker.port)
+    local = reader.replay("history")
+    history.flowstone(f"configs set --topic history local.retention.bytes={MIB}")
+    history.local_bytes_max = 12 * MIB
+    history.wait_until_tiered()
+    assert reader.replay("history") == local
+    folder = f"history-{history.id}/0"
+    (name,) = (name for name in seaweed.names(folder) if name.endswith(".log"))
+    chunks = json.loads(seaweed.filer("GET", f"{folder}/{name}?metadata=true")[1])["chunks"]
+    assert [it.get("offset", 0) for it in chunks] == [0, 5 * MIB, 10 * MIB], "SeaweedFS keeps each part as a chunk"
