@@ -3,6 +3,10 @@
 //! A command is one file in `commands`; what talks to brokers is in `client`; what reads a node's files
 //! is in `dump`; the load generator is in `bench`. Exit statuses are in `failure`.
 
+// It comes first, so that its macros apply to all other modules.
+#[macro_use]
+mod streams;
+
 mod backup;
 mod bench;
 mod client;
@@ -26,9 +30,9 @@ mod record_json;
 mod size;
 mod survey;
 mod tiered;
+mod time;
 mod units;
 
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -55,13 +59,13 @@ const HELP_COLUMNS: usize = 132;
 #[command(next_help_heading = "Global options")]
 pub struct Common {
     /// Bootstrap brokers, host:port, separated by commas [default: those of --command-config, or 127.0.0.1:9092]
-    #[arg(short = 'b', long, value_name = "HOST:PORT", env = "FLOWSTONE_BOOTSTRAP", global = true)]
+    #[arg(short = 'b', long, value_name = "HOST:PORT", env = "FLOWSTONE_BOOTSTRAP", value_parser = units::trimmed::<String>, global = true)]
     bootstrap_server: Option<String>,
     /// File with Kafka's client properties: bootstrap.servers, security.protocol, ssl.* and sasl.*
     #[arg(long, value_name = "FILE", env = "FLOWSTONE_COMMAND_CONFIG", global = true)]
     command_config: Option<PathBuf>,
     /// Take the brokers and the client properties from this profile (see `flowstone profiles`)
-    #[arg(long, value_name = "NAME", env = "FLOWSTONE_PROFILE", global = true)]
+    #[arg(long, value_name = "NAME", env = "FLOWSTONE_PROFILE", value_parser = units::trimmed::<String>, global = true)]
     profile: Option<String>,
     /// Print JSON instead of tables
     #[arg(long, global = true)]
@@ -296,17 +300,11 @@ fn main() -> ExitCode {
     };
     match result.map_err(Failure::of_client) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS, // `flowstone ... | head` has what it wants.
         Err(error) => {
             eprintln!("flowstone: {error:#}");
             ExitCode::from(error.downcast_ref::<Failure>().map_or(FAILED, Failure::status))
         }
     }
-}
-
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let io = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>());
-    io.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
 #[cfg(test)]

@@ -10,6 +10,11 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde_json::{Map, Value};
 
+use crate::streams::Stdout;
+
+/// From 2000 to 2286. Seconds, microseconds, and dates such as 20260301 or 202603011200 are all outside.
+pub const PLAUSIBLE_MS: std::ops::Range<i64> = 946_684_800_000..10_000_000_000_000;
+
 /// Rows under named columns.
 pub struct Table {
     columns: &'static [&'static str],
@@ -84,22 +89,19 @@ impl Table {
 
     /// Prints it in the one form or the other.
     pub fn print(&self, json: bool) -> io::Result<()> {
-        if json {
-            print_json(&self.to_json())
-        } else {
-            write!(io::stdout().lock(), "{}", self.to_text())
-        }
+        if json { print_json(&self.to_json()) } else { write!(Stdout, "{}", self.to_text()) }
     }
 }
 
 /// Prints a JSON document.
 pub fn print_json(value: &Value) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{value:#}")
+    say(format_args!("{value:#}"))
 }
 
 /// Prints a line.
 pub fn say(line: impl std::fmt::Display) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{line}")
+    // One write, so that the lines of several threads do not mix.
+    Stdout.write_all(format!("{line}\n").as_bytes())
 }
 
 /// Prints what was done: a line, or the same as JSON.
@@ -156,8 +158,6 @@ pub fn time_text(ms: i64) -> Option<String> {
 /// Milliseconds since 1970 of `2026-03-01`, `2026-03-01T12:00`, `2026-03-01T12:00:00[.250]`, in UTC or with a zone
 /// such as `Z`, `+01:00` or `-0530`; or of a plain number of milliseconds.
 pub fn parse_time(text: &str) -> Option<i64> {
-    /// From 2000 to 2286. Seconds, microseconds, and dates such as 20260301 or 202603011200 are all outside.
-    const PLAUSIBLE_MS: std::ops::Range<i64> = 946_684_800_000..10_000_000_000_000;
     if let Ok(ms) = text.parse::<i64>() {
         // The lowest and the highest number mean the same in every unit.
         return (PLAUSIBLE_MS.contains(&ms) || [0, i64::MAX].contains(&ms)).then_some(ms);
@@ -183,17 +183,6 @@ pub fn parse_time_or_ago(text: &str, now_ms: i64) -> Option<i64> {
     let Some(span) = text.strip_prefix('-') else { return parse_time(text) };
     let span = crate::units::duration(span).ok().filter(|_| span.ends_with(char::is_alphabetic))?;
     Some(now_ms.saturating_sub(i64::try_from(span.as_millis()).ok()?).max(0))
-}
-
-/// The value of an option that is a time. Negative times have other meanings in ListOffsets.
-pub fn time_option(text: &str) -> Result<i64, String> {
-    const EXPECTED: &str = "expected a time such as 2026-03-01 or 2026-03-01T12:00Z";
-    let time = parse_time(text).filter(|time| *time >= 0);
-    let Some(understood) = text.parse().ok().and_then(time_text) else {
-        return time.ok_or_else(|| EXPECTED.to_owned());
-    };
-    let read = format!("{text} is read as milliseconds since 1970, which is {understood}");
-    time.inspect(|_| eprintln!("flowstone: {read}")).ok_or_else(|| format!("{read}; {EXPECTED}"))
 }
 
 /// A time of day and the minutes that its zone is ahead of UTC.
@@ -289,25 +278,6 @@ mod tests {
             "2026-03-01T12:00+01:99",
         ] {
             assert_eq!(parse_time(bad), None, "{bad}");
-        }
-    }
-
-    #[test]
-    fn a_number_in_another_unit_is_no_time() {
-        for number in [
-            "2026",
-            "20261230",
-            "1772366400",
-            "202603011200",
-            "20260301120000",
-            "1772366400000000",
-            "1772366400000000000",
-        ] {
-            assert!(time_option(number).unwrap_err().contains("milliseconds"), "{number}");
-        }
-        assert!(time_option("1772366400").unwrap_err().contains("1970-01-21T"));
-        for ms in [0, 1_772_366_400_000, i64::MAX] {
-            assert_eq!(time_option(&ms.to_string()), Ok(ms));
         }
     }
 }

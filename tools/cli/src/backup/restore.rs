@@ -2,8 +2,8 @@
 
 use anyhow::bail;
 use clap::Args;
-use flowstone_backup::CommandError;
 use flowstone_backup::restore::{Options, Restored};
+use flowstone_backup::{CommandError, Topic};
 use serde_json::json;
 
 use super::failure;
@@ -14,7 +14,8 @@ use crate::client::{Cluster, block_on};
 use crate::commands::change::{Confirm, plan_table};
 use crate::commands::key_value;
 use crate::failure::Failure;
-use crate::output::{Table, time_option};
+use crate::output::Table;
+use crate::time::Time;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -44,8 +45,8 @@ pub struct Restore {
     #[arg(long, value_name = "NUMBER", conflicts_with = "all")]
     generation: Option<u32>,
     /// End each partition before its first record with a later timestamp, such as 2026-03-01T12:00Z
-    #[arg(long, value_name = "TIME", value_parser = time_option)]
-    until: Option<i64>,
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    until: Option<Time>,
     /// The number of replicas [default: that of the source, at most the number of brokers]
     #[arg(short, long, value_name = "COUNT")]
     replication_factor: Option<i16>,
@@ -77,12 +78,21 @@ pub struct Restore {
 impl Restore {
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let (archive, manifest) = self.location.read(common)?;
+        if let Some(time) = self.until {
+            let topics = manifest.topics.values();
+            let sums =
+                topics.filter(|it| self.all || self.topics.contains(&it.name)).map(Topic::sum);
+            let times: Vec<i64> = sums.flat_map(|it| [it.oldest, it.newest]).flatten().collect();
+            time.check_with(|range| {
+                Ok(times.is_empty() || times.iter().any(|it| range.contains(it)))
+            })?;
+        }
         let options = Options {
             topics: self.topics.clone(),
             new_name: self.new_name.clone(),
             configs: self.config.iter().cloned().collect(),
             generation: self.generation,
-            until: self.until,
+            until: self.until.map(|time| time.ms),
             replication_factor: self.replication_factor,
             no_groups: self.no_groups,
             no_acls: self.no_acls,

@@ -25,7 +25,7 @@ impl Completions {
     pub fn run<C: CommandFactory>(&self) -> anyhow::Result<()> {
         let mut script = Vec::new(); // clap_complete panics where it cannot write.
         clap_complete::generate(self.shell, &mut C::command(), "flowstone", &mut script);
-        Ok(std::io::stdout().write_all(&script)?)
+        Ok(crate::streams::Stdout.write_all(&script)?)
     }
 }
 

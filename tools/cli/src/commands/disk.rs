@@ -164,9 +164,14 @@ impl Prepare {
         if !self.yes {
             ask(&device)?;
         }
-        // With --json, standard output has one value only.
-        let show_key =
-            |text: &str| if common.json { writeln!(io::stderr(), "{text}") } else { say(text) };
+        // With --json, standard output has one value only. A key that nobody has read is an error.
+        let show_key = |text: &str| {
+            if common.json {
+                writeln!(io::stderr(), "{text}")
+            } else {
+                writeln!(io::stdout(), "{text}")
+            }
+        };
         let tell = |step: &Step| if common.json { Ok(()) } else { say(step.what) };
         let file = self.recovery_key_file.as_deref();
         let key = perform_with_new_key(&root, &steps, file, &mut disk::run, show_key, tell)?;

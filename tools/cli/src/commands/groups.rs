@@ -23,7 +23,8 @@ use super::share_offsets::{self, Offsets};
 use crate::Common;
 use crate::client::{Cluster, commit_without_member, committed, until};
 use crate::failure::{Failure, check};
-use crate::output::{Table, done, print_json, say, time_option};
+use crate::output::{Table, done, print_json, say};
+use crate::time::Time;
 
 const LIST_EXAMPLES: &str = "Examples:\n  flowstone groups list\n  flowstone groups list --json";
 const DESCRIBE_EXAMPLES: &str = "\
@@ -115,12 +116,12 @@ struct Target {
     /// To this offset
     #[arg(long, value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// By this many records; a negative number goes back
+    /// By this many offsets; a negative number goes back
     #[arg(long, value_name = "COUNT", allow_hyphen_values = true)]
     shift_by: Option<i64>,
     /// To the first record at or after this time
-    #[arg(long, value_name = "TIME", value_parser = time_option)]
-    to_time: Option<i64>,
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    to_time: Option<Time>,
     /// To the committed offset, or to the end where there is none
     #[arg(long)]
     to_current: bool,
@@ -346,7 +347,7 @@ impl Reset {
         });
         let of_file = of_file.transpose()?;
         let base = of_file.as_ref().unwrap_or(&current);
-        let scopes = if self.topic.is_empty() {
+        let scopes: Vec<Scope> = if self.topic.is_empty() {
             let scope = |(topic, offsets): (&String, &BTreeMap<i32, i64>)| Scope {
                 topic: topic.clone(),
                 partitions: offsets.keys().copied().collect(),
@@ -355,6 +356,9 @@ impl Reset {
         } else {
             self.topic.clone()
         };
+        if let Some(time) = self.target.to_time {
+            time.check(cluster, &scopes.iter().map(|it| &*it.topic).collect::<Vec<_>>())?;
+        }
         let mut wanted = Offsets::new();
         let mut table = Table::new(&["topic", "partition", "committed", "new", "changed"]);
         for scope in scopes {
@@ -422,7 +426,7 @@ impl Target {
         if self.to_latest {
             return Ok(ends);
         }
-        let at = self.to_time.map(|ms| cluster.offsets(topic, indices, ms)).transpose()?;
+        let at = self.to_time.map(|time| cluster.offsets(topic, indices, time.ms)).transpose()?;
         let new = |index: &i32| {
             let (start, end) = (starts[index], ends[index]);
             let base = current.get(index).copied();

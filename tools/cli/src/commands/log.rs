@@ -49,7 +49,7 @@ impl Log {
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let Self::Dump(dump) = self;
         let options = Options { records: dump.records, decoder: dump.decode, json: common.json };
-        let mut out = BufWriter::new(std::io::stdout().lock());
+        let mut out = BufWriter::new(crate::streams::Stdout);
         let mut report = Report::new(&mut out, options);
         dump.paths.iter().try_for_each(|path| report.path(path))?;
         let (damaged, unread) = (report.damaged(), report.unread());

@@ -11,13 +11,14 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 use flowstone_batch::Codec;
 use flowstone_client::partition_of;
+use flowstone_wire::ErrorCode;
 use serde_json::json;
 
 use super::key_value;
 use crate::client::{Acks, Cluster, Header, Outgoing, Producer, Topic, block_on};
 use crate::failure::Failure;
 use crate::output::done;
-use crate::{Common, record_json, units};
+use crate::{Common, record_json, time, units};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -63,9 +64,10 @@ pub struct Produce {
     /// Which replicas must have a batch before it counts as sent
     #[arg(long, value_parser = crate::client::acks(), default_value = "all")]
     acks: Acks,
-    /// Largest batch, before compression. A longer record is sent alone
-    #[arg(long, value_name = "BYTES", default_value = "256KiB", value_parser = units::bytes)]
-    batch_bytes: u64,
+    /// Largest batch, before compression. A longer record is sent alone [default: 256KiB, or half of the topic's
+    /// max.message.bytes if that is less]
+    #[arg(long, value_name = "BYTES", value_parser = units::bytes)]
+    batch_bytes: Option<u64>,
 }
 
 /// How a line becomes a record.
@@ -77,6 +79,8 @@ enum InputFormat {
     Json,
 }
 
+/// The default of `--batch-bytes`.
+const BATCH_BYTES: usize = 256 << 10;
 /// How long a line may wait for others to fill its batch.
 const LINGER: Duration = Duration::from_millis(5);
 /// Lines read ahead of what is sent, at most.
@@ -89,6 +93,9 @@ const LINE_BYTES_MAX: usize = 100 << 20;
 const RECORD_OVERHEAD: usize = 16;
 /// The warning for a CR within a line. It may be data, so the line is not split there.
 const LONE_CR: &str = "a carriage return (CR) alone does not end a line; if it should, convert the input first: tr '\\r' '\\n'";
+/// The warning for a timestamp that may be in another unit. A copy must keep it, so it is stored.
+const UNUSUAL_TIME: &str =
+    "the timestamp is read as milliseconds since 1970, and is then outside the years 2000 to 2286";
 
 /// Records of the batches that are being filled.
 #[derive(Default)]
@@ -144,6 +151,7 @@ impl Produce {
     fn send_lines(&self, sending: &mut Sending) -> anyhow::Result<()> {
         let (input, mut number) = (Input::read(|| io::stdin().lock()), 0_u64);
         let mut warned = BTreeSet::new();
+        let mut batch_bytes = self.batch_bytes.map(|bytes| bytes as usize);
         loop {
             let line = match input.next(&sending.filling) {
                 Next::Line(line) => line,
@@ -166,7 +174,9 @@ impl Produce {
                 .context("standard input")
                 .and_then(|line| Ok(self.record(&line, &mut warn).map_err(Failure::Usage)?));
             if let Ok((_, record)) = &read
-                && !sending.filling.has_room(record, self.batch_bytes as usize)
+                && !sending.filling.records.is_empty()
+                && let bytes_max = *batch_bytes.get_or_insert_with(|| sending.default_batch_bytes())
+                && !sending.filling.has_room(record, bytes_max)
             {
                 sending.flush()?;
             }
@@ -181,7 +191,7 @@ impl Produce {
                     return Err(error.context(format!("line {number}")));
                 }
             }
-            if sending.filling.bytes >= self.batch_bytes as usize {
+            if sending.filling.bytes >= batch_bytes.unwrap_or(BATCH_BYTES) {
                 sending.flush()?;
             }
         }
@@ -230,6 +240,9 @@ impl Produce {
         let now = now_ms();
         if self.format == InputFormat::Json {
             let (partition, mut record) = record_json::read(line, now, warn)?;
+            if time::unusual(record.timestamp).is_some() {
+                warn(UNUSUAL_TIME);
+            }
             headers.append(&mut record.headers);
             return Ok((partition, Outgoing { headers, ..record }));
         }
@@ -263,10 +276,28 @@ struct Sending {
 }
 
 impl Sending {
+    /// Half of max.message.bytes leaves room for the headers of the batch and of its records. The principal may not see that key.
+    fn default_batch_bytes(&mut self) -> usize {
+        let configs = block_on(self.cluster.topic_config(&self.topic.name)).unwrap_or_default();
+        let limit = configs.effective.get("max.message.bytes").and_then(|it| it.parse().ok());
+        limit.map_or(BATCH_BYTES, |limit: usize| BATCH_BYTES.min(limit / 2))
+    }
+
     /// Sends what is there. Where that fails it stays: nobody knows whether it is stored.
     fn flush(&mut self) -> anyhow::Result<()> {
         if !self.filling.records.is_empty() {
-            block_on(self.producer.send(&mut self.cluster, &self.filling.records))?;
+            let sent = block_on(self.producer.send(&mut self.cluster, &self.filling.records));
+            if let Err(failure) = sent.map_err(Failure::from) {
+                let is_batch_too_large = self.filling.records.values().any(|it| it.len() > 1)
+                    && [ErrorCode::MessageTooLarge, ErrorCode::RecordListTooLarge]
+                        .into_iter()
+                        .any(|code| failure.is(code));
+                if is_batch_too_large {
+                    let advice = "a batch is too large for the topic, so lower --batch-bytes";
+                    return Err(failure).context(advice);
+                }
+                return Err(failure.into());
+            }
             // The topic may have more partitions by now. If no broker tells, the next batch is sent as before.
             if let Ok(topic) = self.cluster.topic(&self.topic.name) {
                 self.led = topic.led(&topic.indices());

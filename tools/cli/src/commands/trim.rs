@@ -14,7 +14,8 @@ use super::change::{Confirm, fail_with_last, report, timeout_ms};
 use crate::Common;
 use crate::client::{Cluster, until};
 use crate::failure::{Failure, check};
-use crate::output::{Table, time_option};
+use crate::output::Table;
+use crate::time::Time;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,8 +38,8 @@ pub struct Trim {
     #[arg(long, value_name = "OFFSET", group = "end", value_parser = clap::value_parser!(i64).range(0..))]
     before: Option<i64>,
     /// Delete the records before the first record of this time or later, such as 2026-03-01T12:00Z
-    #[arg(long, value_name = "TIME", group = "end", value_parser = time_option)]
-    before_time: Option<i64>,
+    #[arg(long, value_name = "TIME", group = "end", value_parser = Time::parse)]
+    before_time: Option<Time>,
     /// Delete all records
     #[arg(long, group = "end")]
     all: bool,
@@ -58,10 +59,11 @@ impl Trim {
             let text = "--before needs --partition, because each partition has its own offsets";
             return Err(Failure::Usage(text.to_owned()).into());
         }
+        self.before_time.map_or(Ok(()), |time| time.check(cluster, &[&self.topic]))?;
         let starts = cluster.offsets(&self.topic, &indices, -2)?;
         // The ends come before the times: a record that arrives between the two requests is not deleted.
         let ends = cluster.offsets(&self.topic, &indices, -1)?;
-        let at_time = self.before_time.map(|time| cluster.offsets(&self.topic, &indices, time));
+        let at_time = self.before_time.map(|time| cluster.offsets(&self.topic, &indices, time.ms));
         let at_time = at_time.transpose()?.unwrap_or_default();
         let mut new_starts = BTreeMap::new();
         for (index, end) in &ends {

@@ -94,10 +94,7 @@ impl<'a> Report<'a> {
                 Err(error) => Err(error.into()),
             };
             let Err(error) = read else { continue };
-            if error
-                .downcast_ref::<io::Error>()
-                .is_none_or(|e| e.kind() == io::ErrorKind::BrokenPipe)
-            {
+            if !error.is::<io::Error>() {
                 return Err(error);
             }
             self.unread += 1;

@@ -228,7 +228,7 @@ def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):
     produce(admin, name, [json.dumps({"value": str(time), "timestamp": time}) for time in (1000, 2000, 3000)], "-f json")
     assert len(values(admin, name, f"--from beginning --group {name}")) == 3
     do(admin, f"backup run {place} --once --topics {name}")
-    admin(f"backup restore {place} {name} --as {name}-old --until 1970-01-01T00:00:02.500Z")
+    admin(f"backup restore {place} {name} --as {name}-old --until 2500")
     assert values(admin, f"{name}-old") == ["1000", "2000"]
     assert admin(f"topics describe {name}-old")[0]["configs"]["retention.ms"] == "-1"
     offsets = admin(f"groups describe {name}")["offsets"]

@@ -1,14 +1,18 @@
 """The commands for administration against one node: Flowstone, or Apache Kafka."""
 
+import os
 import ssl
+import subprocess
+import time
 
 import pytest
 from harness import broker as brokers
+from harness import transactions
 from harness.certificates import Authority
 from harness.command import Command
 from harness.console import console, get
 from harness.places import free_port
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 
 SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
@@ -278,6 +282,54 @@ def test_a_dry_run_deletes_no_topic(admin):
     admin.fails("topics delete absent --dry-run", 4)
     assert admin("topics delete absent --dry-run --if-exists")["exists"] is False
     assert admin("topics delete spared")["deleted"] is True
+
+
+def test_an_unusual_number_is_a_time_only_for_such_timestamps(admin):
+    for topic, base in (("early", 0), ("recent", int(time.time()) * 1000 - 60_000)):
+        admin(f"topics create {topic} --partitions 1 --config retention.ms=-1")
+        produced = admin.run(f"produce {topic} -f json", "".join(f'{{"timestamp": {base + 1000 * at}, "value": "{at}"}}\n' for at in range(1, 6)))
+        assert (produced.returncode, produced.stderr.count("is read as milliseconds")) == (0, int(topic == "early"))
+    assert admin.run("consume early --until 3000").stdout == "1\n2\n"
+    assert [row["new"] for row in admin("groups reset-offsets early --topic early --to-time 3000")] == [2]
+    assert [row["new_start"] for row in admin.changes("topics trim early --before-time 3000 --yes")] == [2]
+    for line in ("consume recent --until", "groups reset-offsets early --topic recent --to-time", "topics trim recent --yes --before-time"):
+        for number in (3000, base // 1000, base * 1000):
+            assert "no such timestamps" in admin.fails(f"{line} {number}", 2)
+
+    assert admin.run(f"consume recent --from {base + 2000} --until {base + 5000}").stdout == "2\n3\n4\n"
+    for options in (f"--from {base // 1000} -e", f"--from {base * 1000} --until -1s", f"--from 1 --until {base}"):
+        done = admin.run(f"consume recent {options}")
+        assert (done.returncode, done.stdout, "is read as an offset" in done.stderr) == (0, "", True)
+
+
+def test_the_last_records_are_counted_without_markers_and_aborted_records(node, admin):
+    admin("topics create last --partitions 1")
+    producer = transactions.begin(node.bootstrap, "last")
+    for number in range(12):
+        transactions.write(producer, "last", str(number), 1)
+        (producer.abort_transaction if number in {8, 11} else producer.commit_transaction)(HANG_SECONDS)
+        producer.begin_transaction()
+    until(lambda: admin("topics describe last")[0]["partitions"][0]["end"] == 24)
+    for options, want in (("-1", [11]), ("-10", range(2, 12)), ("-13", range(12)), ("-0", []), ("-3 --isolation-level read_committed", [7, 9, 10])):
+        assert [int(it) for it in admin.run(f"consume last -e --from {options}").stdout.split()] == list(want)
+
+
+def test_batches_fit_the_limit_of_their_topic(admin):
+    admin("topics create narrow --partitions 1 --config max.message.bytes=2000")
+    lines = "a line\n" * 3000
+    assert admin("produce narrow", lines)["records"] == 3000
+    assert "lower --batch-bytes" in admin.fails("produce narrow --batch-bytes 1MiB", 4, lines)
+
+
+def test_a_closed_pipe_changes_no_exit_status(admin):
+    admin("topics create piped --partitions 1")
+    admin("produce piped", "a\n")
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as closed:
+        for line, status in (("cluster can-stop 1", 1), ("topics describe absent", 4), ("produce piped", 0), ("consume piped --from 0", 0)):
+            done = subprocess.run([*admin.words, *line.split()], input=b"", stdout=closed, stderr=closed, timeout=HANG_SECONDS, check=False)
+            assert done.returncode == status, line
 
 
 def test_offsets_are_saved_and_restored_as_kafkas_csv(admin, tmp_path):

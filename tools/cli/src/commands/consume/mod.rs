@@ -1,5 +1,7 @@
 //! `flowstone consume`: prints records, alone or as a member of a group.
 
+mod start;
+
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -13,12 +15,12 @@ use flowstone_batch::Record;
 use flowstone_client::OffsetReset;
 
 use super::decrypt::Decryption;
-use super::produce::now_ms;
-use crate::Common;
 use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
 use crate::failure::Failure;
-use crate::output::{parse_time_or_ago, time_option, time_text};
-use crate::record_json;
+use crate::output::time_text;
+use crate::time::Time;
+use crate::{Common, record_json, streams};
+use start::Start;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,7 +36,7 @@ Examples:
   flowstone consume orders --decrypt mirror.keys    with the fields that a mirror has encrypted";
 
 /// Print records.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Consume {
     /// The topic
@@ -44,7 +46,7 @@ pub struct Consume {
     group: Option<String>,
     /// Where to start: beginning, end, an offset, -N (N records before the end), a time, or a time span before now
     /// such as -1h. With --group only for partitions without a committed offset
-    #[arg(long, value_name = "WHERE", default_value = "end", default_value_if("until", ArgPredicate::IsPresent, "beginning"), value_parser = start, allow_hyphen_values = true)]
+    #[arg(long, value_name = "WHERE", default_value = "end", default_value_if("until", ArgPredicate::IsPresent, "beginning"), value_parser = Start::parse, allow_hyphen_values = true)]
     from: Start,
     /// Only this partition; may be given several times
     #[arg(short, long)]
@@ -57,8 +59,8 @@ pub struct Consume {
     exit: bool,
     /// Stop in each partition at its first record of this time or later, or at its end. A time, or a time span before now.
     /// The default of --from is then beginning
-    #[arg(long, value_name = "TIME", value_parser = until, allow_hyphen_values = true, conflicts_with = "group")]
-    until: Option<i64>,
+    #[arg(long, value_name = "TIME", value_parser = Time::parse_or_ago, allow_hyphen_values = true, conflicts_with = "group")]
+    until: Option<Time>,
     /// Which records of transactions are printed. With read_committed a partition ends at its last stable offset
     #[arg(long, value_parser = crate::client::isolation_level(), value_name = "LEVEL", default_value = "read_uncommitted")]
     isolation_level: IsolationLevel,
@@ -84,15 +86,6 @@ enum Format {
     Json,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Start {
-    Beginning,
-    End,
-    Offset(i64),
-    BeforeEnd(i64),
-    Time(i64),
-}
-
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 const COMMIT_EVERY: Duration = Duration::from_secs(5); // Kafka's default.
 /// How often partitions are looked for that are new, or had no leader.
@@ -114,17 +107,27 @@ impl Consume {
         }
         let mut cluster = common.connect()?;
         let topic = cluster.topic(&self.topic)?;
+        let chosen =
+            if self.partition.is_empty() { topic.indices() } else { self.partition.clone() };
+        let from = self.from.settle(&mut cluster, &self.topic, &chosen, self.until)?;
+        self.until.map_or(Ok(()), |time| time.check(&mut cluster, &[&self.topic]))?;
+        Self { from, ..self.clone() }.join_and_read(common, cluster, chosen, &stop)
+    }
+
+    fn join_and_read(
+        &self,
+        common: &Common,
+        mut cluster: Cluster,
+        chosen: Vec<i32>,
+        stop: &AtomicBool,
+    ) -> anyhow::Result<()> {
         let mut member = match &self.group {
             Some(group) => Some(Member::join(&mut cluster, group, &self.topic)?),
             None => None,
         };
-        let partitions = match (&member, self.partition.is_empty()) {
-            (Some(member), _) => member.assigned.clone(),
-            (None, true) => topic.indices(),
-            (None, false) => self.partition.clone(),
-        };
+        let partitions = member.as_ref().map_or(chosen, |member| member.assigned.clone());
         let mut reading = self.begin_with_led(&mut cluster, &partitions)?;
-        let result = self.read(common, &mut cluster, &mut reading, member.as_mut(), &stop);
+        let result = self.read(common, &mut cluster, &mut reading, member.as_mut(), stop);
         if let Some(mut member) = member {
             // What was printed is committed, also where reading failed.
             let committed = member.commit(&reading.printed);
@@ -148,7 +151,15 @@ impl Consume {
         let mut left = self.count.unwrap_or(u64::MAX);
         let (mut committed_at, mut looked_at) = (Instant::now(), Instant::now());
         let mut told = String::new();
-        while left > 0 && !stop.load(Ordering::Relaxed) && !(self.exits() && reading.is_done()) {
+        // `flowstone consume | head` ends when `head` has what it wants.
+        let is_read = |written: io::Result<()>| match written {
+            Err(why) if streams::is_gone(&why) => Ok(false),
+            other => other.map(|()| true).context("standard output"),
+        };
+        'reading: while left > 0
+            && !stop.load(Ordering::Relaxed)
+            && !(self.exits() && reading.is_done())
+        {
             if let Some(member) = &mut member {
                 if committed_at.elapsed() >= COMMIT_EVERY {
                     // A rebalance may be under way: then the next generation commits.
@@ -200,8 +211,9 @@ impl Consume {
                     if let Some(decryption) = &mut decryption {
                         decryption.apply(&self.topic, part.partition, record)?;
                     }
-                    self.print(&mut out, common.json, part.partition, record)
-                        .context("standard output")?;
+                    if !is_read(self.print(&mut out, common.json, part.partition, record))? {
+                        break 'reading;
+                    }
                     printed.insert(part.partition, record.offset.0 + 1);
                 }
                 if left > 0 {
@@ -209,7 +221,9 @@ impl Consume {
                     printed.insert(part.partition, reading.fetcher.positions[&part.partition]);
                 }
             }
-            out.flush().context("standard output")?;
+            if !is_read(out.flush())? {
+                break;
+            }
             reading.printed.append(&mut printed); // Only now: a full disk has not got them.
             if self.until.is_some() {
                 reading.fetcher.positions.retain(|index, at| *at < reading.ends[index]);
@@ -270,37 +284,23 @@ impl Consume {
     /// Where to begin and to end in each partition.
     fn begin(&self, cluster: &mut Cluster, partitions: &[i32]) -> Result<Reading, Failure> {
         let mut ends = self.ends(cluster, partitions)?;
-        let mut positions = match self.from {
-            Start::End => ends.clone(),
-            Start::Beginning => cluster.offsets(&self.topic, partitions, -2)?,
-            Start::Offset(offset) => partitions.iter().map(|index| (*index, offset)).collect(),
-            Start::BeforeEnd(count) => {
-                let starts = cluster.offsets(&self.topic, partitions, -2)?;
-                ends.iter().map(|(index, end)| (*index, (end - count).max(starts[index]))).collect()
-            }
-            Start::Time(ms) => {
-                let mut found =
-                    cluster.visible_offsets(&self.topic, partitions, ms, self.isolation_level)?;
-                for (index, offset) in &mut found {
-                    if *offset < 0 {
-                        *offset = ends[index]; // Nothing is as late.
-                    }
-                }
-                found
-            }
+        let mut positions = match &self.group {
+            Some(group) => committed(cluster, group)?.remove(&self.topic).unwrap_or_default(),
+            None => BTreeMap::new(),
         };
-        if let Some(ms) = self.until {
+        positions.retain(|index, _| ends.contains_key(index));
+        let mut uncommitted = ends.clone();
+        uncommitted.retain(|index, _| !positions.contains_key(index));
+        positions.extend(self.from.positions(
+            cluster,
+            &self.topic,
+            &uncommitted,
+            self.isolation_level,
+        )?);
+        if let Some(Time { ms, .. }) = self.until {
             let found =
                 cluster.visible_offsets(&self.topic, partitions, ms, self.isolation_level)?;
             ends.extend(found.into_iter().filter(|(_, offset)| *offset >= 0));
-        }
-        if let Some(group) = &self.group {
-            let all = committed(cluster, group)?;
-            for (index, offset) in all.get(&self.topic).into_iter().flatten() {
-                if let Some(position) = positions.get_mut(index) {
-                    *position = *offset;
-                }
-            }
         }
         let fetcher = Fetcher::new(self.topic.clone(), positions, self.isolation_level);
         Ok(Reading { fetcher, ends, waiting: Vec::new(), printed: BTreeMap::new() })
@@ -385,44 +385,12 @@ fn in_words(partition: i32, record: &Record) -> String {
     parts.join(" ")
 }
 
-fn start(text: &str) -> Result<Start, String> {
-    match text {
-        "beginning" | "earliest" | "start" => return Ok(Start::Beginning),
-        "end" | "latest" => return Ok(Start::End),
-        _ => {}
-    }
-    if let Ok(number) = text.parse::<i64>() {
-        return Ok(if number < 0 { Start::BeforeEnd(-number) } else { Start::Offset(number) });
-    }
-    parse_time_or_ago(text, now_ms()).map(Start::Time).ok_or_else(|| {
-        "expected beginning, end, an offset, -N, or a time such as 2026-03-01T12:00Z or -1h"
-            .to_owned()
-    })
-}
-
-fn until(text: &str) -> Result<i64, String> {
-    if text.parse::<u64>().is_ok() {
-        return time_option(text);
-    }
-    parse_time_or_ago(text, now_ms())
-        .ok_or("expected a time such as 2026-03-01T12:00Z or -1h".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use bytes::Bytes;
     use flowstone_batch::{BatchBuilder, Limits, records};
     use flowstone_types::{Offset, Timestamp};
-
-    #[test]
-    fn starts_are_read() {
-        assert_eq!(start("beginning"), Ok(Start::Beginning));
-        assert_eq!(start("12"), Ok(Start::Offset(12)));
-        assert_eq!(start("-12"), Ok(Start::BeforeEnd(12)));
-        assert_eq!(start("2026-03-01T12:00:00Z"), Ok(Start::Time(1_772_366_400_000)));
-        assert!(start("soon").is_err());
-    }
 
     #[test]
     fn records_are_printed_as_they_are() {
