@@ -36,9 +36,9 @@ Examples:
 const TYPES: [&str; 3] = ["user", "client-id", "ip"];
 
 /// The name for each entity type. `None` is the default entity of the type.
-type Entity = BTreeMap<String, Option<String>>;
+pub type Entity = BTreeMap<String, Option<String>>;
 /// The values by key.
-type Values = BTreeMap<String, f64>;
+pub type Values = BTreeMap<String, f64>;
 
 /// `flowstone quotas`.
 #[derive(Subcommand, Debug)]
@@ -144,12 +144,12 @@ impl Quotas {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Operation {
+pub enum Operation {
     Set,
     Remove,
 }
 
-fn describe(cluster: &mut Cluster) -> Result<BTreeMap<Entity, Values>, Failure> {
+pub fn describe(cluster: &mut Cluster) -> Result<BTreeMap<Entity, Values>, Failure> {
     let response = cluster.call_any(|_| DescribeClientQuotasRequest::default())?;
     check(|| "quotas".to_owned(), response.error_code, response.error_message.as_deref())?;
     let entries = response.entries.into_iter().flatten().map(|entry| {
@@ -161,7 +161,7 @@ fn describe(cluster: &mut Cluster) -> Result<BTreeMap<Entity, Values>, Failure> 
     Ok(entries.collect())
 }
 
-fn alter(
+pub fn alter(
     cluster: &mut Cluster,
     entity: &Entity,
     values: &Values,

@@ -1,6 +1,8 @@
 """`flowstone cluster roll` and `can-stop --rack`."""
 
 import os
+import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -84,6 +86,50 @@ def test_a_roll_stops_at_a_failure_and_continues(start):
     assert (status, order[0], sorted(order)) == (0, 4, [1, 2, 3, 4])
     until(lambda: [it["leader"] for it in flowstone("topics describe orders")[0]["partitions"]] == [2, 3, 4])
     assert not any("controlled shutdown failed" in host.log.read_text() for host in hosts.values())
+
+
+@only_flowstone
+def test_a_roll_is_safe_from_its_operator(start):
+    hosts, flowstone = start([COMBINED] * 3, lambda _: {})
+    flowstone("topics create orders -p 1 -r 3")
+    assert "have the same command" in flowstone.fails("cluster roll --exec {host}", 2)
+
+    def meanwhile(node):
+        status, order, output = roll(flowstone, lambda _: 1, "--nodes 2 --wait 0s")
+        assert (status, order, "waiting for another roll" in output) == (1, [], True)
+        return restart(hosts[node])
+
+    assert roll(flowstone, meanwhile, "--nodes 1")[:2] == (0, [1])
+    until(lambda: flowstone("quotas list") == [], what="the end of the lease")
+
+    status, order, output = roll(flowstone, lambda node: restart(hosts[node]) + restart(hosts[3]), "--nodes 1,2")
+    assert (status, len(order), "node 3 was stopped or restarted" in output) == (1, 1, True)
+
+    hosts[3].close()
+    until(lambda: "add --without 3" in roll(flowstone, lambda _: 1, "--nodes 1 --wait 0s")[2])
+    status, order, output = roll(flowstone, lambda _: 1, "--without 3")
+    assert (status, order, "1 of 3 voters would run" in output) == (1, [], True)
+
+
+@only_flowstone
+def test_a_roll_passes_a_dead_broker_and_ends_a_command_that_hangs(start):
+    hosts, flowstone = start([COMBINED, "broker", "broker"], lambda _: {})
+    flowstone("topics create orders --replica-assignment 1:2:3 -c min.insync.replicas=1")
+    hosts[3].close()
+    assert roll(flowstone, lambda node: restart(hosts[node]), "--nodes 2 --without 3")[:2] == (0, [2])
+
+    # The output ends only with the shell's child.
+    hangs = ["cluster", "roll", "--nodes", "2", "--without", "3", "--exec"]
+    impatient = [*Command(hosts[1].bootstrap, "--timeout", "1s").words, *hangs, "sleep 600; true", "--wait", "1s"]
+    until(lambda: b"waiting for the command to end" in subprocess.run(impatient, capture_output=True, timeout=HANG_SECONDS, check=False).stderr)
+
+    with subprocess.Popen(
+        [*flowstone.words, *hangs, "echo begun; read never"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
+    ) as process:
+        assert b"begun\n" in process.stderr
+        os.killpg(process.pid, signal.SIGINT)
+        assert process.wait() == -signal.SIGINT
+    until(lambda: flowstone("quotas list") == [], what="the end of the lease")
 
 
 @only_flowstone

@@ -1,24 +1,26 @@
 //! `flowstone cluster roll`: restarts the nodes one at a time, with the operator's command.
 //!
-//! Invariants: the command runs only while all other nodes run, and `can-stop` passes. A node counts as restarted only on the
-//! evidence of `restart.rs`. No step needs more than Apache Kafka's requests.
+//! Invariants: the command runs only while all other nodes run, `can-stop` passes, and the roll holds the lease. A node counts as
+//! restarted only on the evidence of `restart.rs`. No step needs more than Apache Kafka's requests.
 
+mod lease;
 mod nodes;
+mod process;
 mod restart;
 
 use std::collections::BTreeSet;
-use std::io::stderr;
-use std::process::Command;
+use std::process::Child;
 use std::slice;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use flowstone_wire::ErrorCode;
 use serde_json::json;
 
 use super::change::report;
+use super::partitions::moves;
 use super::rebalance::{is_due, prefer};
 use crate::client::{Cluster, until};
 use crate::doctor::{self, ClusterFacts};
@@ -26,8 +28,10 @@ use crate::failure::Failure;
 use crate::finding::{Finding, State};
 use crate::output::{Table, inert};
 use crate::{Common, survey, units};
+use lease::{Hold, Lease};
 use nodes::Node;
-use restart::Restart;
+use process::Interruption;
+use restart::{OtherRestarts, Restart};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -36,11 +40,13 @@ Examples:
 
 For each node: waits for `cluster health` and `cluster can-stop`, runs the command, waits until a new process is in sync,
 and gives it its leaderships back. Brokers come first, and the active controller last. The first failure ends the roll.
-Each step prints the --nodes that continues from there.";
+Each step prints the --nodes that continues from there. A second roll waits for the first.";
 
 /// The first pause between two looks at the cluster. It grows with the wait.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How long an interrupted roll waits for its command, which Ctrl-C ends too.
+const COMMAND_END_MAX: Duration = Duration::from_millis(500);
 /// How often a wait prints its reason.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
@@ -54,7 +60,10 @@ pub struct Roll {
     /// Only these nodes. Separated by commas
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     nodes: Vec<i32>,
-    /// How long to wait for a healthy cluster, before and after each restart
+    /// Nodes that are down and stay down. The roll does not wait for them, but `cluster can-stop` must still pass
+    #[arg(long, value_name = "IDS", value_delimiter = ',')]
+    without: Vec<i32>,
+    /// How long to wait for the command, and for a healthy cluster before and after it
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = units::duration)]
     wait: Duration,
     /// Accept an outage that no waiting can avoid: of a partition with too few replicas, or of a quorum of one or two voters
@@ -71,20 +80,50 @@ enum Look<T> {
     WaitsFor(String),
 }
 
+/// A roll that is under way.
+struct Rolling<'a> {
+    options: &'a Roll,
+    common: &'a Common,
+    /// The brokers and voters, also those that are not rolled.
+    all: Vec<Node>,
+    lease: Lease,
+    other_restarts: OtherRestarts,
+    interruption: Interruption,
+    /// The operator's command, while it runs.
+    command: Option<Child>,
+}
+
 impl Roll {
     /// Does it.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let (mut left, facts) = self.plan(&mut common.connect()?)?;
+        let mut cluster = common.connect()?;
+        let (all, facts) = until(common.timeout, || {
+            let facts = doctor::ask_availability(&mut cluster)?;
+            check_sees_all_topics(&mut cluster, &facts)?;
+            Ok((nodes::all(&mut cluster, &facts)?, facts))
+        })?;
+        drop(cluster);
+        let mut left = self.plan(&all, &facts, common.timeout)?;
         // The bootstrap broker is restarted too.
         let brokers = facts.brokers.iter().map(|it| it.address.as_str());
         let addresses: Vec<&str> = [common.bootstrap()].into_iter().chain(brokers).collect();
         let common = &Common { bootstrap_server: Some(addresses.join(",")), ..common.clone() };
+        let mut rolling = Rolling {
+            options: self,
+            common,
+            all: all.into_iter().filter(|it| !self.without.contains(&it.id)).collect(),
+            lease: Lease::new(common)?,
+            other_restarts: OtherRestarts::default(),
+            interruption: Interruption::catch()?,
+            command: None,
+        };
         let mut table = Table::new(&["node", "roles", "command", "seconds"]);
-        let (count, mut result) = (left.len(), Ok(()));
+        let count = left.len();
+        let mut result = Ok(());
         while !left.is_empty() {
             let began = Instant::now();
             if !self.dry_run
-                && let Err(error) = self.restart_next(common, &mut left, count)
+                && let Err(error) = rolling.restart_next(&mut left, count)
             {
                 let (id, ids) = (left[0].id, nodes::ids(&left));
                 result = Err(error.context(format!(
@@ -102,31 +141,58 @@ impl Roll {
                 json!(seconds),
             ]);
         }
+        rolling.end();
         result.and(report(common, self.dry_run, &table, ("Nodes", "restarted")))
     }
 
     /// The nodes in their order. It fails for what would stop the roll halfway.
-    fn plan(&self, cluster: &mut Cluster) -> anyhow::Result<(Vec<Node>, ClusterFacts)> {
-        let timeout = cluster.timeout;
-        let (mut all, facts) = until(timeout, || {
-            let facts = doctor::ask_availability(cluster)?;
-            check_sees_all_topics(cluster, &facts)?;
-            Ok((nodes::all(cluster, &facts)?, facts))
-        })?;
+    fn plan(
+        &self,
+        all: &[Node],
+        facts: &ClusterFacts,
+        timeout: Duration,
+    ) -> anyhow::Result<Vec<Node>> {
         if let Some(id) = self.nodes.iter().find(|id| all.iter().all(|it| it.id != **id)) {
             bail!(Failure::Usage(format!("node {id} is neither a broker nor a voter")));
         }
-        all.retain(|it| self.nodes.is_empty() || self.nodes.contains(&it.id));
-        nodes::sort(&mut all, &facts);
-        let is_healthy = problem(doctor::health(&facts)).is_none();
-        for node in &all {
-            node.command(&self.exec)?;
-            restart::check_visible(node, &facts, timeout)?;
+        if let Some(id) = self.nodes.iter().find(|id| self.without.contains(id)) {
+            bail!(Failure::Usage(format!("node {id} is in both --nodes and --without")));
+        }
+        let mut chosen = all.to_vec();
+        chosen.retain(|it| self.nodes.is_empty() || self.nodes.contains(&it.id));
+        chosen.retain(|it| !self.without.contains(&it.id));
+        nodes::sort(&mut chosen, facts);
+        nodes::check_commands_differ(&chosen, &self.exec)?;
+        let is_healthy = self.against_health(facts).is_none();
+        for node in &chosen {
+            restart::check_visible(node, facts, timeout)?;
             if is_healthy {
-                self.check_avoidable(node, &facts)?;
+                self.check_avoidable(node, facts)?;
             }
         }
-        Ok((all, facts))
+        Ok(chosen)
+    }
+
+    /// Why `cluster health` does not pass, apart from the nodes of `--without`.
+    fn against_health(&self, facts: &ClusterFacts) -> Option<String> {
+        problem(doctor::health(&nodes::without(facts, &self.without)))
+    }
+
+    /// Why the next node cannot be restarted now.
+    fn against_restart(&self, node: &Node, facts: &ClusterFacts) -> anyhow::Result<Option<String>> {
+        let Some(why) = self.against_health(facts) else {
+            return self.check_avoidable(node, facts).map(|()| None);
+        };
+        let mut down = nodes::down(facts);
+        down.retain(|id| !self.without.contains(id));
+        // An earlier roll has left it down, and the command may start it.
+        if down == [node.id] {
+            return Ok(self.against_stop(node, facts));
+        }
+        Ok(Some(match down.iter().find(|id| **id != node.id) {
+            Some(id) => format!("{why}. If node {id} stays down, add --without {id}"),
+            None => why,
+        }))
     }
 
     /// Why `can-stop` does not pass.
@@ -142,33 +208,25 @@ impl Roll {
             Err(anyhow!("node {} cannot stop without an outage ({why}). Add replicas or voters, or add --allow-unavoidable", node.id))
         })
     }
+}
 
+impl Rolling<'_> {
     /// Puts the next node first in `left`, and restarts it.
-    fn restart_next(&self, common: &Common, left: &mut [Node], count: usize) -> anyhow::Result<()> {
-        let before = wait_for(self.wait, || {
-            let facts = doctor::ask_availability(&mut common.connect()?)?;
-            nodes::sort(left, &facts);
-            let node = &left[0];
-            let why = match problem(doctor::health(&facts)) {
-                None => self.check_avoidable(node, &facts).map(|()| None)?,
-                // An earlier roll has left it down, and the command may start it.
-                Some(_) if nodes::down(&facts) == [node.id] => self.against_stop(node, &facts),
-                unhealthy => unhealthy,
-            };
-            Ok(why.map_or(Look::Done(facts), Look::WaitsFor))
-        })?;
-        let (node, began) = (&left[0], Instant::now());
-        let (id, command) = (node.id, node.command(&self.exec)?);
+    fn restart_next(&mut self, left: &mut [Node], count: usize) -> anyhow::Result<()> {
+        let before = self.wait_for(self.options.wait, |roll| roll.look_before(left))?;
+        let node = &left[0];
+        let id = node.id;
+        let began = Instant::now();
+        let command = node.command(&self.options.exec)?;
         let step = format!("[{}/{count}]", count + 1 - left.len());
         eprintln!("{step} Restarting node {id} (left: --nodes {}): {command}", nodes::ids(left));
-        let restart = Restart::watch(node, &before, common.timeout)?;
-        let status = Command::new("sh").arg("-c").arg(&command).stdout(stderr()).status();
-        let status = status.context("cannot run sh")?;
-        ensure!(status.success(), "the command has failed ({status})");
-        let (mut cluster, after) = self.wait_for_return(common, node, &restart)?;
+        self.other_restarts.expect(id, &self.all, &before);
+        let restart = Restart::watch(node, &before, self.common.timeout)?;
+        self.run_command(&command, &restart)?;
+        let (mut cluster, after) = self.wait_for_return(node, &restart)?;
         if node.is_broker
             && !after.is_drained(id)
-            && let Err(error) = elect(&mut cluster, id)
+            && let Err(error) = self.wait_for(cluster.timeout, |_| elect(&mut cluster, id))
         {
             eprintln!("flowstone: broker {id} does not lead all its partitions yet: {error:#}");
         }
@@ -178,15 +236,62 @@ impl Roll {
         Ok(())
     }
 
+    /// Is done with facts that were collected under the lease, and that let the first node of `left` stop.
+    fn look_before(&mut self, left: &mut [Node]) -> anyhow::Result<Look<ClusterFacts>> {
+        loop {
+            let mut cluster = self.common.connect()?;
+            let facts = doctor::ask_availability(&mut cluster)?;
+            nodes::sort(left, &facts);
+            if let Some(why) = self.options.against_restart(&left[0], &facts)? {
+                return Ok(waits_for(why, &facts, &mut cluster));
+            }
+            match self.lease.hold(&mut cluster)? {
+                Hold::Kept => {
+                    return self.other_restarts.check(None, &facts).map(|()| Look::Done(facts));
+                }
+                Hold::Taken => self.other_restarts = OtherRestarts::default(),
+                Hold::Other(lease) => return Ok(Look::WaitsFor(format!("another roll, {lease}"))),
+            }
+        }
+    }
+
+    /// Runs the operator's command. `--wait` limits it, but not below `--timeout`.
+    fn run_command(&mut self, command: &str, restart: &Restart) -> anyhow::Result<()> {
+        self.interruption.check()?;
+        self.command = Some(process::start(command)?);
+        let ended = self.wait_for(self.options.wait.max(self.common.timeout), |roll| {
+            let status = roll.command.as_mut().expect("it was started").try_wait()?;
+            Ok(status.map_or_else(|| Look::WaitsFor("the command to end".to_owned()), Look::Done))
+        });
+        self.interruption.check()?;
+        let command = self.command.take();
+        let status = ended.inspect_err(|_| {
+            let Some(command) = &command else { return };
+            let cluster = self.common.connect();
+            // The new node may be a child of the command.
+            if cluster.and_then(|mut it| restart.has_happened(&mut it)).is_ok_and(|it| it) {
+                eprintln!(
+                    "The node has restarted. The command still runs, as process {}.",
+                    command.id()
+                );
+            } else {
+                eprintln!("Ending the command, so that it does not restart the node later.");
+                process::terminate(command);
+            }
+        })?;
+        ensure!(status.success(), "the command has failed ({status})");
+        Ok(())
+    }
+
     /// Waits until the cluster is healthy with a new process of this node.
     fn wait_for_return(
-        &self,
-        common: &Common,
+        &mut self,
         node: &Node,
         restart: &Restart,
     ) -> anyhow::Result<(Cluster, ClusterFacts)> {
+        let common = self.common;
         let mut unchanged_since = None;
-        wait_for(self.wait, || {
+        self.wait_for(self.options.wait, |roll| {
             let since = unchanged_since.take();
             let mut cluster = common.connect()?;
             // This comes first, so that the facts are about the new process.
@@ -200,8 +305,9 @@ impl Roll {
                 cluster = Cluster::connect(&address, common.timeout, common.security()?)?;
             }
             let facts = doctor::ask_availability(&mut cluster)?;
-            if let Some(why) = problem(doctor::health(&facts)) {
-                return Ok(Look::WaitsFor(why));
+            roll.other_restarts.check(Some(node.id), &facts)?;
+            if let Some(why) = roll.options.against_health(&facts) {
+                return Ok(waits_for(why, &facts, &mut cluster));
             }
             if has_restarted {
                 return Ok(Look::Done((cluster, facts)));
@@ -215,6 +321,62 @@ impl Roll {
             Ok(Look::WaitsFor(format!("a new process of node {}", node.id)))
         })
     }
+
+    /// Looks until the result is there, also after failures that may pass. Renews the lease meanwhile.
+    fn wait_for<T>(
+        &mut self,
+        limit: Duration,
+        mut look: impl FnMut(&mut Self) -> anyhow::Result<Look<T>>,
+    ) -> anyhow::Result<T> {
+        let began = Instant::now();
+        let mut told = began;
+        loop {
+            self.interruption.check()?;
+            let why = match look(self) {
+                Ok(Look::Done(result)) => return Ok(result),
+                Ok(Look::WaitsFor(why)) => why,
+                Err(error) if error.downcast_ref().is_some_and(Failure::may_pass) => {
+                    error.to_string().lines().take(1).collect()
+                }
+                Err(error) => return Err(error),
+            };
+            let waited = began.elapsed();
+            ensure!(waited < limit, "timed out after {} s of waiting for {why}", waited.as_secs());
+            if told.elapsed() >= TELL_EVERY {
+                eprintln!("Waiting for {why} ({} s)", waited.as_secs());
+                told = Instant::now();
+            }
+            self.lease.renew();
+            thread::sleep((waited / 10).clamp(PAUSE_MIN, PAUSE_MAX));
+        }
+    }
+
+    /// Releases the lease, unless the command of an interrupted roll still runs. The next roll then waits until the lease expires.
+    fn end(mut self) {
+        let mut has_ended =
+            || self.command.as_mut().is_none_or(|it| matches!(it.try_wait(), Ok(Some(_))));
+        if !has_ended() {
+            thread::sleep(COMMAND_END_MAX);
+        }
+        if has_ended() {
+            self.lease.release();
+        }
+        self.interruption.deliver();
+    }
+}
+
+/// Adds the partition moves, because their new replicas are not in sync until they end.
+fn waits_for<T>(why: String, facts: &ClusterFacts, cluster: &mut Cluster) -> Look<T> {
+    // While a node is down, the request may wait for a controller.
+    if !nodes::down(facts).is_empty() {
+        return Look::WaitsFor(why);
+    }
+    Look::WaitsFor(match moves::in_progress(cluster).map_or(0, |all| all.len()) {
+        0 => why,
+        count => {
+            format!("{why}. Reassignments in progress: {count}, see `flowstone partitions moves`")
+        }
+    })
 }
 
 /// Metadata leaves out the topics that the principal may not describe, so the roll would not wait for their replicas. The log
@@ -249,47 +411,17 @@ fn problem(findings: Vec<Finding>) -> Option<String> {
 }
 
 /// Elects a broker where it is the preferred replica.
-fn elect(cluster: &mut Cluster, id: i32) -> anyhow::Result<()> {
-    wait_for(cluster.timeout, || {
-        cluster.refresh(None)?;
-        let due = cluster.topics().values().flat_map(|topic| {
-            topic
-                .partitions
-                .iter()
-                .filter(|it| is_due(it, id))
-                .map(|it| (topic.name.clone(), it.index))
-        });
-        let due: Vec<_> = due.collect();
-        prefer(cluster, due.iter())?;
-        Ok(if due.is_empty() {
-            Look::Done(())
-        } else {
-            Look::WaitsFor(format!("{} leader elections", due.len()))
-        })
+fn elect(cluster: &mut Cluster, id: i32) -> anyhow::Result<Look<()>> {
+    cluster.refresh(None)?;
+    let due = cluster.topics().values().flat_map(|topic| {
+        let due = topic.partitions.iter().filter(|it| is_due(it, id));
+        due.map(|it| (topic.name.clone(), it.index))
+    });
+    let due: Vec<_> = due.collect();
+    prefer(cluster, due.iter())?;
+    Ok(if due.is_empty() {
+        Look::Done(())
+    } else {
+        Look::WaitsFor(format!("{} leader elections", due.len()))
     })
-}
-
-/// Looks until the result is there, also after failures that may pass.
-fn wait_for<T>(
-    limit: Duration,
-    mut look: impl FnMut() -> anyhow::Result<Look<T>>,
-) -> anyhow::Result<T> {
-    let (began, mut told) = (Instant::now(), Instant::now());
-    loop {
-        let why = match look() {
-            Ok(Look::Done(result)) => return Ok(result),
-            Ok(Look::WaitsFor(why)) => why,
-            Err(error) if error.downcast_ref().is_some_and(Failure::may_pass) => {
-                error.to_string().lines().take(1).collect()
-            }
-            Err(error) => return Err(error),
-        };
-        let waited = began.elapsed();
-        ensure!(waited < limit, "timed out after {} s of waiting for {why}", waited.as_secs());
-        if told.elapsed() >= TELL_EVERY {
-            eprintln!("Waiting for {why} ({} s)", waited.as_secs());
-            told = Instant::now();
-        }
-        thread::sleep((waited / 10).clamp(PAUSE_MIN, PAUSE_MAX));
-    }
 }

@@ -8,6 +8,7 @@ use crate::doctor::{ClusterFacts, host_of};
 use crate::failure::Failure;
 
 /// A broker, a voter, or both.
+#[derive(Clone)]
 pub struct Node {
     pub id: i32,
     pub is_broker: bool,
@@ -87,6 +88,38 @@ pub fn down(facts: &ClusterFacts) -> Vec<i32> {
 pub fn sort(nodes: &mut [Node], facts: &ClusterFacts) {
     let down = down(facts);
     nodes.sort_by_key(|it| (!down.contains(&it.id), it.rank(facts)));
+}
+
+/// Fails if two nodes have the same command. It would restart both at once, or one of them twice.
+pub fn check_commands_differ(nodes: &[Node], template: &str) -> Result<(), Failure> {
+    let mut commands = BTreeMap::new();
+    for node in nodes {
+        let command = node.command(template)?;
+        if let Some(other) = commands.insert(command.clone(), node.id) {
+            return Err(Failure::Usage(format!(
+                "the nodes {other} and {} have the same command, so it cannot restart them one at a time: {command}\nUse {{id}} in the command, or roll these nodes separately with --nodes",
+                node.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The cluster as if it did not have these nodes, nor their replicas.
+pub fn without(facts: &ClusterFacts, ids: &[i32]) -> ClusterFacts {
+    let mut facts = facts.clone();
+    facts.brokers.retain(|it| !ids.contains(&it.id));
+    if let Some(quorum) = &mut facts.quorum {
+        quorum.voters.retain(|it| !ids.contains(&it.id));
+    }
+    for topic in &mut facts.topics {
+        topic.partitions.retain_mut(|partition| {
+            partition.replicas.retain(|id| !ids.contains(id));
+            partition.isr.retain(|id| !ids.contains(id));
+            !partition.replicas.is_empty()
+        });
+    }
+    facts
 }
 
 /// The value of `--nodes`.

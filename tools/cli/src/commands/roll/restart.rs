@@ -1,8 +1,9 @@
-//! The evidence that a node has a new process.
+//! The evidence that a node has a new process: the one that is restarted must have one, and no other may.
 //!
 //! A Flowstone broker tells the incarnation id of each node. Apache Kafka and Flowstone 0.1.0 tell none. There, the evidence is
 //! a listener that has ended a connection, and accepts connections again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use flowstone_types::Uuid;
 
 use super::nodes::{self, Node};
@@ -22,6 +23,8 @@ use crate::failure::Failure;
 const HELD_FOR: Duration = Duration::from_secs(1);
 /// A listener at its connection limit, or a proxy without a server, closes a new connection within this time.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
+/// How long to try the listener of a node that is not restarted. This host need not reach that node.
+const OTHER_CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The pause after a network fault.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -70,6 +73,58 @@ impl Restart {
         }
         Ok(self.has_stopped.load(Ordering::Relaxed)
             && self.controller.as_ref().is_none_or(|it| accepts(it, cluster.timeout)))
+    }
+}
+
+/// Watches for restarts that the roll has not asked for. A command may cause one after its own end, so this lasts for all steps.
+#[derive(Default)]
+pub struct OtherRestarts(BTreeMap<i32, Watched>);
+
+#[derive(Default)]
+struct Watched {
+    /// A broker that lags may tell an earlier id, so the ids are counted and not compared.
+    incarnations: BTreeSet<Uuid>,
+    /// How many incarnations are explained by the roll, besides the first.
+    restarts: usize,
+    /// For a node whose incarnation id nobody tells.
+    has_stopped: Option<Arc<AtomicBool>>,
+}
+
+impl OtherRestarts {
+    /// Begins the step that restarts `next`.
+    pub fn expect(&mut self, next: i32, all: &[Node], facts: &ClusterFacts) {
+        for node in all {
+            let watched = self.0.entry(node.id).or_default();
+            let incarnation = incarnation(facts.nodes.get(&node.id));
+            watched.incarnations.extend(incarnation);
+            if node.id == next {
+                watched.restarts = watched.incarnations.len();
+                watched.has_stopped = None;
+            } else if incarnation.is_none()
+                && watched.has_stopped.is_none()
+                && let Ok(stream) = connect(&node.address, OTHER_CONNECT_MAX)
+                && stays_open(&stream, REFUSED_WITHIN)
+            {
+                let has_stopped = Arc::clone(watched.has_stopped.insert(Arc::default()));
+                let address = node.address.clone();
+                thread::spawn(move || hold(stream, &address, OTHER_CONNECT_MAX, &has_stopped));
+            }
+        }
+    }
+
+    /// Fails if a node other than `current` has stopped, or has a new process.
+    pub fn check(&mut self, current: Option<i32>, facts: &ClusterFacts) -> anyhow::Result<()> {
+        for (id, watched) in self.0.iter_mut().filter(|(id, _)| Some(**id) != current) {
+            watched.incarnations.extend(incarnation(facts.nodes.get(id)));
+            if watched.incarnations.len() > watched.restarts + 1
+                || watched.has_stopped.as_ref().is_some_and(|it| it.load(Ordering::Relaxed))
+            {
+                bail!(
+                    "node {id} was stopped or restarted, although it was not its turn. The command must restart only its own node. If it does, see the log of node {id}"
+                );
+            }
+        }
+        Ok(())
     }
 }
 
