@@ -5,6 +5,7 @@
 pub mod call;
 pub mod fetch;
 pub mod produce;
+mod produce_checks;
 pub mod produce_errors;
 mod produce_mirror;
 mod produce_room;

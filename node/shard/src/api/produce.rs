@@ -6,6 +6,7 @@
 //! The futures of rare waits are boxed. Otherwise every request would allocate and copy their memory.
 
 use super::call::{Answering, Call};
+use super::produce_checks::{TimeSlice, check, check_with_codec};
 use super::produce_errors::counted;
 use super::{produce_mirror, produce_room};
 use crate::leader_hints::LeaderHints;
@@ -16,23 +17,22 @@ use crate::services::Writer;
 use crate::shard::Shard;
 use crate::verification::{Unverified, verify};
 use bytes::Bytes;
-use flowstone_audit::kept;
 use flowstone_base::refusal::Refusal;
-use flowstone_batch::{self as batch, Checked, Origin, Rules};
+use flowstone_batch::{Checked, Origin};
 use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
 use flowstone_replicas::partition::Acknowledged;
-use flowstone_runtime::{deadline, now, offload, wall_clock, yield_now};
+use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
 use flowstone_transactions::{Producer, Version};
-use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, Timestamp};
+use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
+use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
     TopicProduceResponse,
 };
 use flowstone_wire::messages::{BrokerId, ProduceRequest, ProduceResponse};
-use flowstone_wire::symptoms::Kind::RefusedBatches;
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -44,31 +44,20 @@ const LEADER_HINTS_SINCE_VERSION: i16 = 10;
 const ABORTABLE_SINCE_VERSION: i16 = 11;
 /// From this version on, the leader adds its partition to the producer's transaction (KIP-890).
 const ADDS_PARTITIONS_SINCE_VERSION: i16 = 12;
-/// From this version on, batches may be compressed with zstd (KIP-110).
-const ZSTD_SINCE_VERSION: i16 = 7;
 
 /// A commit gets at least this long, whatever timeout the request has. Kafka's timeout limits the wait for
 /// other replicas, not for the broker's own disk. So clients send 0 and still expect an acknowledgement.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
-
-/// If more bytes than this have to be recompressed, the batch is checked on another thread. gzip needs 1 ms for
-/// these bytes, and 17 ms for a batch of 1 MiB. The shard would serve nobody meanwhile.
-const CONVERTED_HERE_BYTES_MAX: usize = 64 << 10;
-/// The same limit for a batch that is only decompressed. gzip needs 2 ms for these bytes.
-const INFLATED_HERE_BYTES_MAX: usize = 1 << 20;
-/// How long the batches of one request are decompressed before other clients of the shard have a turn.
-const TURN_MAX: Duration = Duration::from_millis(2);
-
-/// The error if the partition's disk has accepted no write for a while.
-const DISK_HANGS: &str = "the disk of this partition is not responding";
+const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A request whose batches were appended or refused.
 struct Begun {
     response: ProduceResponse,
-    /// Batches appended on this shard, with their places in the response.
-    local: Vec<(Place, Appended, Acknowledged)>,
+    acking: Acking,
+    /// Batches appended on this shard, with their positions in the response.
+    local: Vec<(Position, Appended, Acknowledged)>,
     /// The outcomes from other shards.
-    remote: Vec<crate::shard_mail::Answer<Vec<(Place, Outcome)>>>,
+    remote: Vec<crate::shard_mail::Answer<Vec<(Position, Outcome)>>>,
+    /// When the wait for the commits ends.
     until: Instant,
     /// The client's listener, for the leaders of partitions that this broker does not lead. `None` if the client does not know
     /// such hints.
@@ -77,7 +66,7 @@ struct Begun {
 
 /// What the producer waits for.
 #[derive(Clone, Copy)]
-struct Wish {
+struct Acking {
     acks: Option<Acks>,
     /// How long it waits for other replicas.
     until: Instant,
@@ -89,11 +78,11 @@ type Outcome = Result<Appended, Refusal>;
 type Appending = Result<(Appended, Acknowledged), Refusal>;
 
 /// The index of a topic, and of a partition within it. Request and response have the same order.
-type Place = (usize, usize);
+type Position = (usize, usize);
 
 /// One batch on its way to the shard that owns its partition.
 struct Entry {
-    place: Place,
+    position: Position,
     id: PartitionId,
     /// It is looked up just before the batch is sent, because partitions move.
     owner: usize,
@@ -103,6 +92,10 @@ struct Entry {
 impl Entry {
     fn is_transactional(&self) -> bool {
         self.batch.header.attributes.is_transactional()
+    }
+
+    fn has_moved(&self, shard: &Shard) -> bool {
+        shard.owners.is_held(self.id) || shard.owners.of(self.id) != self.owner
     }
 
     fn producer(&self) -> Producer {
@@ -119,9 +112,9 @@ async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     if produce_mirror::is_of_mirror(&request) {
         return Box::pin(produce_mirror::serve(request, call)).await;
     }
-    let Call { shard, client, permissions, reply_to, began } = call;
+    let Call { shard, client, reply_to, began, .. } = call;
     let acks = request.acks;
-    let mut begun = begin(shard, client, permissions, request, began).await;
+    let mut begun = begin(call, request).await;
     // As in Kafka, a client that gets no response is not held to its time.
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
     let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
@@ -138,128 +131,27 @@ async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     })
 }
 
-/// Checks and appends the batches. The result only waits for the disk.
-async fn begin(
-    shard: &Rc<Shard>,
-    client: &Client,
-    permissions: &Permissions<'_>,
-    request: ProduceRequest,
-    began: Instant,
-) -> Begun {
-    let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
-    let may_hint = client.version >= LEADER_HINTS_SINCE_VERSION;
-    let mut begun = Begun {
-        response: ProduceResponse::default(),
-        local: Vec::new(),
-        remote: Vec::new(),
-        until: began.after(timeout.max(PATIENCE_MIN)),
-        hints: may_hint.then_some(client.listener),
-    };
-    let acks = match request.acks {
-        0 => None,
-        1 => Some(Acks::Leader),
-        _ => Some(Acks::All),
-    };
-    let wish = Wish { acks, until: began.after(timeout) };
+/// Checks and appends the batches. The result only waits for their commits.
+///
+/// The next request of the connection is not read before this returns, so batches keep their order.
+async fn begin(call: Call<'_>, request: ProduceRequest) -> Begun {
+    let Call { shard, client, permissions, began, .. } = call;
+    let mut begun = Begun::new(client, &request, began);
     let refused = refuse_whole(permissions, &request);
-    let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
-    let mut entries = Vec::with_capacity(count);
-    begun.response.responses.reserve_exact(request.topic_data.len());
-    let mut turn = Turn::default();
-    for (topic_at, topic) in request.topic_data.into_iter().enumerate() {
-        let mut answer = TopicProduceResponse::default();
-        // A copy: `topic.name` is a slice of the frame and would keep all records in memory until followers have them.
-        if !topic.name.is_empty() {
-            answer.name = topic_name(&topic.name);
-        }
-        answer.partition_responses.reserve_exact(topic.partition_data.len());
-        answer.topic_id = topic.topic_id;
-        for (at, data) in topic.partition_data.into_iter().enumerate() {
-            answer.partition_responses.push(unanswered(data.index));
-            let place = (topic_at, at);
-            let checked = if let Some(refusal) = &refused {
-                Err(refusal.clone())
-            } else {
-                let id = topic.topic_id;
-                match permissions.partition_to_write(&topic.name, id, data.index) {
-                    Ok(id) => {
-                        check(shard, client, id, data.records.unwrap_or_default(), &mut turn).await
-                    }
-                    Err(refusal) => Err(refusal),
-                }
-            };
-            match checked {
-                Err(refusal) => fill(&mut answer.partition_responses[at], &Err(refusal)),
-                Ok((id, batch)) => entries.push(Entry { place, id, owner: shard.index, batch }),
-            }
-        }
-        begun.response.responses.push(answer);
-    }
-    // The next request of this connection is not read during these waits, so batches keep their order.
+    let mut entries = begun.check_all(call, request.topic_data, refused).await;
     if shard.new_logs.has_any() {
         Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
-        begun.until = begun.until.max(now().after(PATIENCE_MIN));
+        begun.until = begun.until.max(now().after(COMMIT_TIMEOUT_MIN));
     }
     if entries.iter().any(Entry::is_transactional) {
         let id = request.transactional_id.as_ref().map_or("", |id| id);
         let refused = Box::pin(unverified(shard, client, id, &entries)).await;
-        entries.retain(|entry| !refused.contains_key(&entry.place));
-        for (place, refusal) in refused {
-            begun.fill(place, &Err(refusal));
+        entries.retain(|entry| !refused.contains_key(&entry.position));
+        for (position, refusal) in refused {
+            begun.fill(position, &Err(refusal));
         }
     }
-    let (mut entries, mut routed_in) = (entries.into_iter(), None);
-    while !entries.as_slice().is_empty() {
-        if routed_in != Some(shard.owners.generation()) {
-            if shard.owners.holds_any() {
-                Box::pin(shard.owners.settled(entries.as_slice().iter().map(|it| it.id))).await;
-            }
-            routed_in = Some(shard.owners.generation());
-            for entry in entries.as_mut_slice() {
-                entry.owner = shard.owners.of(entry.id);
-            }
-            // Stable, so that the batches of a partition keep their order.
-            entries.as_mut_slice().sort_by_key(|entry| entry.owner);
-        }
-        let owner = entries.as_slice()[0].owner;
-        client.touches(owner);
-        let count = entries.as_slice().partition_point(|entry| entry.owner == owner);
-        let mut hanging = Vec::new();
-        if !produce_room::is_at(shard, owner) {
-            let ids = entries.as_slice()[..count].iter().map(|entry| entry.id);
-            hanging = Box::pin(produce_room::wait(shard, owner, ids)).await;
-            let has_moved =
-                |it: &Entry| shard.owners.is_held(it.id) || shard.owners.of(it.id) != owner;
-            if entries.as_slice()[..count].iter().any(has_moved) {
-                continue;
-            }
-        }
-        let mut away = Vec::new();
-        if owner == shard.index {
-            begun.local.reserve_exact(count);
-        }
-        for entry in entries.by_ref().take(count) {
-            if hanging.contains(&entry.id) {
-                begun.fill(entry.place, &Err(Refusal::new(ErrorCode::RequestTimedOut, DISK_HANGS)));
-            } else if owner == shard.index {
-                match append(shard, entry.id, entry.batch, wish) {
-                    Ok((appended, waits)) => begun.local.push((entry.place, appended, waits)),
-                    Err(refusal) => begun.fill(entry.place, &Err(refusal)),
-                }
-            } else {
-                away.push(entry);
-            }
-        }
-        if !away.is_empty() {
-            let until = begun.until;
-            let work = move |owner: &Rc<Shard>| {
-                let append = |e: Entry| (e.place, append(owner, e.id, e.batch, wish));
-                let appended: Vec<_> = away.into_iter().map(append).collect();
-                commit_all(appended, until)
-            };
-            begun.remote.push(Box::pin(shard.post(owner, work)).await);
-        }
-    }
+    begun.append_all(shard, client, entries).await;
     begun
 }
 
@@ -269,9 +161,9 @@ async fn unverified(
     client: &Client,
     transactional_id: &str,
     entries: &[Entry],
-) -> BTreeMap<Place, Refusal> {
+) -> BTreeMap<Position, Refusal> {
     let entries: Vec<&Entry> = entries.iter().filter(|it| it.is_transactional()).collect();
-    let all = |code: ErrorCode| entries.iter().map(|entry| (entry.place, code.into())).collect();
+    let all = |code: ErrorCode| entries.iter().map(|entry| (entry.position, code.into())).collect();
     let producer = entries[0].producer();
     if transactional_id.is_empty() {
         return all(ErrorCode::TransactionalIdAuthorizationFailed);
@@ -293,7 +185,7 @@ async fn unverified(
         ),
     };
     let results = entries.iter().zip(verify(shard, &writer, &writes).await);
-    results.filter_map(|(entry, result)| Some((entry.place, refusal(result.err()?)))).collect()
+    results.filter_map(|(entry, result)| Some((entry.position, refusal(result.err()?)))).collect()
 }
 
 /// Appends a batch that this node has made itself, and waits for all in-sync replicas. It needs no permission.
@@ -304,13 +196,14 @@ pub async fn append_own(
     time: Duration,
 ) -> Result<(), Refusal> {
     let rules = shard.view.settings(id.topic)?.rules(true);
-    let batch = check_with_codec(shard, records, rules, wall_clock(), &mut Turn::default()).await?;
+    let batch =
+        check_with_codec(shard, records, rules, wall_clock(), &mut TimeSlice::default()).await?;
     if !produce_room::wait(shard, shard.owners.of(id), std::iter::once(id)).await.is_empty() {
-        return Err(Refusal::new(ErrorCode::RequestTimedOut, DISK_HANGS));
+        return Err(disk_hangs());
     }
     let until = now().after(time);
     let work = move |owner: &Rc<Shard>| {
-        let appending = append(owner, id, batch, Wish { acks: Some(Acks::All), until });
+        let appending = append(owner, id, batch, Acking { acks: Some(Acks::All), until });
         async move {
             let (appended, waits) = appending?;
             commit(appended, waits, until).await.map(drop)
@@ -321,15 +214,148 @@ pub async fn append_own(
 }
 
 impl Begun {
+    fn new(client: &Client, request: &ProduceRequest, began: Instant) -> Self {
+        let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
+        let acks = match request.acks {
+            0 => None,
+            1 => Some(Acks::Leader),
+            _ => Some(Acks::All),
+        };
+        Self {
+            response: ProduceResponse::default(),
+            acking: Acking { acks, until: began.after(timeout) },
+            local: Vec::new(),
+            remote: Vec::new(),
+            until: began.after(timeout.max(COMMIT_TIMEOUT_MIN)),
+            hints: (client.version >= LEADER_HINTS_SINCE_VERSION).then_some(client.listener),
+        }
+    }
+
+    /// Gives the response a line for each batch, and returns the batches that may be appended. `refused` is the error of all.
+    async fn check_all(
+        &mut self,
+        call: Call<'_>,
+        topics: Vec<TopicProduceData>,
+        refused: Option<Refusal>,
+    ) -> Vec<Entry> {
+        let Call { shard, client, permissions, .. } = call;
+        let count = topics.iter().map(|topic| topic.partition_data.len()).sum();
+        let mut entries = Vec::with_capacity(count);
+        let mut slice = TimeSlice::default();
+        self.response.responses.reserve_exact(topics.len());
+        for (topic_at, topic) in topics.into_iter().enumerate() {
+            self.response.responses.push(unanswered(&topic));
+            for (at, data) in topic.partition_data.into_iter().enumerate() {
+                let position = (topic_at, at);
+                let permitted = match &refused {
+                    Some(refusal) => Err(refusal.clone()),
+                    None => permissions.partition_to_write(&topic.name, topic.topic_id, data.index),
+                };
+                let records = data.records.unwrap_or_default();
+                match permitted {
+                    Ok(id) => match check(shard, client, id, records, &mut slice).await {
+                        Ok(batch) => {
+                            entries.push(Entry { position, id, owner: shard.index, batch });
+                        }
+                        Err(refusal) => self.fill(position, &Err(refusal)),
+                    },
+                    Err(refusal) => self.fill(position, &Err(refusal)),
+                }
+            }
+        }
+        entries
+    }
+
+    /// Appends the batches, owner by owner. Partitions may move during each wait, so their owners are looked up again after it.
+    async fn append_all(&mut self, shard: &Rc<Shard>, client: &Client, entries: Vec<Entry>) {
+        let mut entries = entries.into_iter();
+        let mut routed_in = None;
+        while !entries.as_slice().is_empty() {
+            if routed_in != Some(shard.owners.generation()) {
+                if shard.owners.holds_any() {
+                    Box::pin(shard.owners.settled(entries.as_slice().iter().map(|it| it.id))).await;
+                }
+                routed_in = Some(shard.owners.generation());
+                sort_by_owner(shard, entries.as_mut_slice());
+            }
+            let owner = entries.as_slice()[0].owner;
+            client.touches(owner);
+            let count = entries.as_slice().partition_point(|entry| entry.owner == owner);
+            let mut hanging = Vec::new();
+            if !produce_room::is_at(shard, owner) {
+                let of_owner = &entries.as_slice()[..count];
+                let ids = of_owner.iter().map(|entry| entry.id);
+                hanging = Box::pin(produce_room::wait(shard, owner, ids)).await;
+                if of_owner.iter().any(|entry| entry.has_moved(shard)) {
+                    continue;
+                }
+            }
+            let of_owner = entries.by_ref().take(count);
+            if owner == shard.index {
+                self.append_here(shard, of_owner, &hanging);
+            } else {
+                Box::pin(self.append_at(shard, owner, of_owner, &hanging)).await;
+            }
+        }
+    }
+
+    /// Appends batches of this shard. The disks of the partitions in `hanging` take none.
+    fn append_here(
+        &mut self,
+        shard: &Shard,
+        entries: impl ExactSizeIterator<Item = Entry>,
+        hanging: &[PartitionId],
+    ) {
+        self.local.reserve_exact(entries.len());
+        for Entry { position, id, batch, .. } in entries {
+            let appending = if hanging.contains(&id) {
+                Err(disk_hangs())
+            } else {
+                append(shard, id, batch, self.acking)
+            };
+            match appending {
+                Ok((appended, waits)) => self.local.push((position, appended, waits)),
+                Err(refusal) => self.fill(position, &Err(refusal)),
+            }
+        }
+    }
+
+    /// The same for batches of another shard. Returns once they are in its mailbox.
+    async fn append_at(
+        &mut self,
+        shard: &Shard,
+        owner: usize,
+        entries: impl Iterator<Item = Entry>,
+        hanging: &[PartitionId],
+    ) {
+        let mut sent = Vec::new();
+        for entry in entries {
+            if hanging.contains(&entry.id) {
+                self.fill(entry.position, &Err(disk_hangs()));
+            } else {
+                sent.push(entry);
+            }
+        }
+        if sent.is_empty() {
+            return;
+        }
+        let Self { acking, until, .. } = *self;
+        let work = move |owner: &Rc<Shard>| {
+            let append = |it: Entry| (it.position, append(owner, it.id, it.batch, acking));
+            commit_all(sent.into_iter().map(append).collect(), until)
+        };
+        self.remote.push(shard.post(owner, work).await);
+    }
+
     /// Waits until all appended batches are committed, or the request's time is over.
     async fn answer(&mut self, shard: &Shard) {
-        for (place, appended, waits) in std::mem::take(&mut self.local) {
+        for (position, appended, waits) in std::mem::take(&mut self.local) {
             let outcome = commit(appended, waits, self.until).await;
-            self.fill(place, &outcome);
+            self.fill(position, &outcome);
         }
         for answer in std::mem::take(&mut self.remote) {
-            for (place, outcome) in answer.get().await {
-                self.fill(place, &outcome);
+            for (position, outcome) in answer.get().await {
+                self.fill(position, &outcome);
             }
         }
         if let Some(listener) = self.hints {
@@ -337,9 +363,17 @@ impl Begun {
         }
     }
 
-    fn fill(&mut self, (topic, partition): Place, outcome: &Outcome) {
+    fn fill(&mut self, (topic, partition): Position, outcome: &Outcome) {
         fill(&mut self.response.responses[topic].partition_responses[partition], outcome);
     }
+}
+
+/// Looks up the owner of each batch. The batches of a partition keep their order.
+fn sort_by_owner(shard: &Shard, entries: &mut [Entry]) {
+    for entry in &mut *entries {
+        entry.owner = shard.owners.of(entry.id);
+    }
+    entries.sort_by_key(|entry| entry.owner);
 }
 
 /// Names the leaders of partitions that this broker does not lead.
@@ -391,112 +425,30 @@ fn refuse_whole(permissions: &Permissions<'_>, request: &ProduceRequest) -> Opti
     permissions.check(AclOperation::Write, AclResource::TransactionalId, transaction).err()
 }
 
-/// When a request began to inflate batches on the shard. Each may be small, and all together take long.
-#[derive(Default)]
-struct Turn(Option<Instant>);
-
-impl Turn {
-    /// Lets the other tasks of the shard run if the request has had its time.
-    async fn share(&mut self) {
-        if now().since(*self.0.get_or_insert_with(now)) >= TURN_MAX {
-            yield_now().await;
-            self.0 = Some(now());
-        }
-    }
-}
-
-async fn check(
-    shard: &Shard,
-    client: &Client,
-    id: PartitionId,
-    records: Bytes,
-    turn: &mut Turn,
-) -> Result<(PartitionId, Checked), Refusal> {
-    let (settings, bytes) = (shard.view.settings(id.topic)?, records.len());
-    if settings.is_internal && !client.is_admin() {
-        let text = format!("clients may not write to the internal topic {}", settings.topic);
-        return Err(Refusal::new(ErrorCode::InvalidTopicException, &text));
-    }
-    settings.check_writable()?;
-    let rules = settings.rules(client.version >= ZSTD_SINCE_VERSION);
-    let now = wall_clock();
-    let checked = if is_plain(&records, &rules, now) {
-        batch::check(records, &rules, now)
-    } else {
-        client.stay();
-        Box::pin(check_with_codec(shard, records, rules, now, turn)).await
-    };
-    let batch = checked.map_err(|why| {
-        shard.metrics.batch_refused(id.topic, bytes);
-        note_refused(shard, client, &settings.topic, why.into())
-    })?;
-    client.count_use(&shard.node.status.users, id.topic, true, bytes, now);
-    Ok((id, batch))
-}
-
-/// Tells the operator of a batch that is invalid or too large, because its producer may drop the error.
-#[cold]
-fn note_refused(shard: &Shard, client: &Client, topic: &str, refusal: Refusal) -> Refusal {
-    shard.metrics.symptoms.borrow_mut().note(
-        now(),
-        RefusedBatches,
-        format!("topic {topic}"),
-        || {
-            let (id, host) = (kept(client.id.as_deref().unwrap_or("")), client.address.ip());
-            format!("refused a batch of client {id:?} at {host}: {}", kept(&refusal.to_string()))
-        },
-    );
-    refusal
-}
-
-/// Whether the check of a batch neither decompresses nor compresses.
-fn is_plain(records: &[u8], rules: &Rules, now: Timestamp) -> bool {
-    batch::conversion_bytes(records, rules) == 0 && batch::inflated_bytes(records, rules, now) == 0
-}
-
-/// Checks a batch that is not plain: a small one here, a large one on another thread.
-async fn check_with_codec(
-    shard: &Shard,
-    records: Bytes,
-    rules: Rules,
-    now: Timestamp,
-    turn: &mut Turn,
-) -> Result<Checked, batch::Rejected> {
-    let converted = batch::conversion_bytes(&records, &rules);
-    let inflated = batch::inflated_bytes(&records, &rules, now);
-    let bytes_max = if converted > 0 { CONVERTED_HERE_BYTES_MAX } else { INFLATED_HERE_BYTES_MAX };
-    turn.share().await;
-    if converted.max(inflated) <= bytes_max
-        && let Some(checked) = batch::check_within(&records, &rules, now, bytes_max)
-    {
-        return checked;
-    }
-    let window = batch::window_bytes(&records) as u64;
-    let _window = shard.connections.memory.windows.take(window).await;
-    offload(move || batch::check(records, &rules, now)).await
-}
-
 /// Appends on the shard that owns the partition.
-fn append(shard: &Shard, id: PartitionId, batch: Checked, wish: Wish) -> Appending {
+fn append(shard: &Shard, id: PartitionId, batch: Checked, acking: Acking) -> Appending {
     let partition = shard.replicas.get(id)?;
     // The topic may have become a mirror topic since the batch was checked.
     shard.view.settings(id.topic)?.check_writable()?;
-    let appended = partition.append(batch, Origin::Client, wish.acks)?;
+    let appended = partition.append(batch, Origin::Client, acking.acks)?;
     shard.replicas.room.tell(shard.index, shard.store.has_room());
     // With acks=0, an error of the own disk still closes the connection.
-    let acks = wish.acks.unwrap_or(Acks::Leader);
-    let waits = partition.acknowledged(acks, appended.last_offset.plus(1), wish.until);
+    let acks = acking.acks.unwrap_or(Acks::Leader);
+    let waits = partition.acknowledged(acks, appended.last_offset.plus(1), acking.until);
     Ok((appended, waits))
 }
 
-async fn commit_all(appended: Vec<(Place, Appending)>, until: Instant) -> Vec<(Place, Outcome)> {
+async fn commit_all(
+    appended: Vec<(Position, Appending)>,
+    until: Instant,
+) -> Vec<(Position, Outcome)> {
     let mut outcomes = Vec::with_capacity(appended.len());
-    for (place, one) in appended {
+    for (position, one) in appended {
         let outcome = match one {
             Ok((appended, waits)) => commit(appended, waits, until).await,
             Err(refusal) => Err(refusal),
         };
-        outcomes.push((place, outcome));
+        outcomes.push((position, outcome));
     }
     outcomes
 }
@@ -512,9 +464,22 @@ async fn commit(appended: Appended, waits: Acknowledged, until: Instant) -> Outc
     }
 }
 
-fn unanswered(index: i32) -> PartitionProduceResponse {
-    let mut answer = PartitionProduceResponse::default();
-    answer.index = index;
+/// The error if the partition's disk has accepted no write for a while.
+fn disk_hangs() -> Refusal {
+    Refusal::new(ErrorCode::RequestTimedOut, "the disk of this partition is not responding")
+}
+
+/// The response for a topic, before the outcomes of its partitions are known.
+fn unanswered(topic: &TopicProduceData) -> TopicProduceResponse {
+    let mut answer = TopicProduceResponse::default();
+    // A copy: `topic.name` is a slice of the frame and would keep all records in memory until followers have them.
+    if !topic.name.is_empty() {
+        answer.name = topic_name(&topic.name);
+    }
+    answer.topic_id = topic.topic_id;
+    let partitions = topic.partition_data.iter();
+    answer.partition_responses =
+        partitions.map(|data| PartitionProduceResponse::default().with_index(data.index)).collect();
     answer
 }
 

@@ -15,8 +15,8 @@ use std::rc::Rc;
 
 /// One partition to read.
 pub struct RemoteRead {
-    /// Its place in the response.
-    pub place: usize,
+    /// Its index in the response.
+    pub index: usize,
     /// The partition.
     pub id: PartitionId,
     /// What the fetch wants from it.
@@ -35,10 +35,10 @@ pub struct RemoteReads {
     /// In the order of each shard's first partition.
     by_owner: Vec<(usize, Vec<RemoteRead>)>,
     /// Where each shard is in `by_owner`.
-    places: BTreeMap<usize, usize>,
+    positions: BTreeMap<usize, usize>,
 }
 
-/// Each attempt of a shard with the place of its partition, and the memory that the reads have left.
+/// Each attempt of a shard with the index of its partition, and the memory that the reads have left.
 type Results = (Vec<(usize, Attempt)>, Allowance);
 
 impl RemoteRead {
@@ -51,7 +51,7 @@ impl RemoteRead {
 impl RemoteReads {
     /// Adds a partition of shard `owner`.
     pub fn add(&mut self, owner: usize, read: RemoteRead) {
-        let at = *self.places.entry(owner).or_insert_with(|| {
+        let at = *self.positions.entry(owner).or_insert_with(|| {
             self.by_owner.push((owner, Vec::new()));
             self.by_owner.len() - 1
         });
@@ -114,7 +114,7 @@ async fn read_here(
             attempts.extend(of_owner);
             continue;
         }
-        let RemoteRead { place, id, wanted, room, watch, .. } = read;
+        let RemoteRead { index, id, wanted, room, watch, .. } = read;
         let attempt = match shard.replicas.for_reading(id) {
             Ok(partition) => {
                 if let Some(watch) = &watch
@@ -130,7 +130,7 @@ async fn read_here(
             }
             Err(refusal) => Attempt::last(Err(refusal)),
         };
-        attempts.push((place, attempt));
+        attempts.push((index, attempt));
     }
     (attempts, memory)
 }

@@ -1,0 +1,112 @@
+//! Checks a produced batch against the settings of its topic. A batch that takes long is checked on another thread.
+
+use crate::network::client::Client;
+use crate::shard::Shard;
+use bytes::Bytes;
+use flowstone_audit::kept;
+use flowstone_base::refusal::Refusal;
+use flowstone_batch::{self as batch, Checked, Rules};
+use flowstone_runtime::{now, offload, wall_clock, yield_now};
+use flowstone_types::{Instant, PartitionId, Timestamp};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::symptoms::Kind::RefusedBatches;
+use std::time::Duration;
+
+/// From this version on, batches may be compressed with zstd (KIP-110).
+const ZSTD_SINCE_VERSION: i16 = 7;
+
+/// If more bytes than this have to be recompressed, the batch is checked on another thread. gzip needs 1 ms for
+/// these bytes, and 17 ms for a batch of 1 MiB. The shard would serve nobody meanwhile.
+const CONVERTED_HERE_BYTES_MAX: usize = 64 << 10;
+/// The same limit for a batch that is only decompressed. gzip needs 2 ms for these bytes.
+const INFLATED_HERE_BYTES_MAX: usize = 1 << 20;
+/// How long the batches of one request are decompressed before other clients of the shard are served.
+const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
+
+/// When a request began to inflate batches on the shard. Each may be small, and all together take long.
+#[derive(Default)]
+pub struct TimeSlice(Option<Instant>);
+
+impl TimeSlice {
+    /// Lets the other tasks of the shard run if the request has had its time.
+    async fn yield_if_over(&mut self) {
+        if now().since(*self.0.get_or_insert_with(now)) >= TIME_SLICE_MAX {
+            yield_now().await;
+            self.0 = Some(now());
+        }
+    }
+}
+
+/// Checks a client's batch for a partition that it may write to.
+pub async fn check(
+    shard: &Shard,
+    client: &Client,
+    id: PartitionId,
+    records: Bytes,
+    slice: &mut TimeSlice,
+) -> Result<Checked, Refusal> {
+    let settings = shard.view.settings(id.topic)?;
+    let bytes = records.len();
+    if settings.is_internal && !client.is_admin() {
+        let text = format!("clients may not write to the internal topic {}", settings.topic);
+        return Err(Refusal::new(ErrorCode::InvalidTopicException, &text));
+    }
+    settings.check_writable()?;
+    let rules = settings.rules(client.version >= ZSTD_SINCE_VERSION);
+    let now = wall_clock();
+    let checked = if is_plain(&records, &rules, now) {
+        batch::check(records, &rules, now)
+    } else {
+        client.stay();
+        Box::pin(check_with_codec(shard, records, rules, now, slice)).await
+    };
+    let batch = checked.map_err(|why| {
+        shard.metrics.batch_refused(id.topic, bytes);
+        note_refused(shard, client, &settings.topic, why.into())
+    })?;
+    client.count_use(&shard.node.status.users, id.topic, true, bytes, now);
+    Ok(batch)
+}
+
+/// Tells the operator of a batch that is invalid or too large, because its producer may drop the error.
+#[cold]
+fn note_refused(shard: &Shard, client: &Client, topic: &str, refusal: Refusal) -> Refusal {
+    shard.metrics.symptoms.borrow_mut().note(
+        now(),
+        RefusedBatches,
+        format!("topic {topic}"),
+        || {
+            let id = kept(client.id.as_deref().unwrap_or(""));
+            let host = client.address.ip();
+            format!("refused a batch of client {id:?} at {host}: {}", kept(&refusal.to_string()))
+        },
+    );
+    refusal
+}
+
+/// Whether the check of a batch neither decompresses nor compresses.
+fn is_plain(records: &[u8], rules: &Rules, now: Timestamp) -> bool {
+    batch::conversion_bytes(records, rules) == 0 && batch::inflated_bytes(records, rules, now) == 0
+}
+
+/// Checks a batch that is not plain: a small one here, a large one on another thread.
+pub async fn check_with_codec(
+    shard: &Shard,
+    records: Bytes,
+    rules: Rules,
+    now: Timestamp,
+    slice: &mut TimeSlice,
+) -> Result<Checked, batch::Rejected> {
+    let converted = batch::conversion_bytes(&records, &rules);
+    let inflated = batch::inflated_bytes(&records, &rules, now);
+    let bytes_max = if converted > 0 { CONVERTED_HERE_BYTES_MAX } else { INFLATED_HERE_BYTES_MAX };
+    slice.yield_if_over().await;
+    if converted.max(inflated) <= bytes_max
+        && let Some(checked) = batch::check_within(&records, &rules, now, bytes_max)
+    {
+        return checked;
+    }
+    let window = batch::window_bytes(&records) as u64;
+    let _window = shard.connections.memory.windows.take(window).await;
+    offload(move || batch::check(records, &rules, now)).await
+}
