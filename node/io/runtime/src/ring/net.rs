@@ -33,6 +33,10 @@ const BACKLOG: u32 = 4096;
 /// Maximum size of one send. The kernel copies the bytes during the shard's turn, while other tasks wait.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
+/// The kernel takes no more bytes while it has so many that it has not sent. Otherwise it takes up to 4 MiB for a peer that does
+/// not read, and no budget counts them. Bytes in flight are not limited, so a long link stays full.
+const UNSENT_BYTES_MAX: libc::c_int = 128 << 10;
+
 /// Maximum size of one receive.
 const RECEIVE_BYTES_MAX: usize = 1 << 30;
 
@@ -204,6 +208,8 @@ impl Connection {
     pub(crate) fn new(fd: OwnedFd) -> io::Result<Self> {
         sockopt::set_tcp_nodelay(&fd, true)?;
         sockopt::set_socket_keepalive(&fd, true)?;
+        // A sandbox may lack the option. The connection works without it.
+        let _ = set_option(&fd, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX);
         // This fails if the peer has already disconnected.
         let peer = getpeername(&fd)?.ok_or(io::ErrorKind::NotConnected)?;
         let (peer, local) = (address_of(peer)?, address_of(getsockname(&fd)?)?);
@@ -318,11 +324,20 @@ fn tcp_info(fd: &OwnedFd) -> libc::tcp_info {
 }
 
 fn set_low_water(fd: &OwnedFd, bytes: libc::c_int) {
-    let (from, len) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
-    // SAFETY: the kernel reads `len` bytes of `bytes`, which is that long.
+    set_option(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, bytes).expect("every TCP socket has this");
+}
+
+fn set_option(
+    fd: &OwnedFd,
+    level: libc::c_int,
+    name: libc::c_int,
+    value: libc::c_int,
+) -> io::Result<()> {
+    let len = size_of_val(&value) as libc::socklen_t;
+    // SAFETY: the kernel reads `len` bytes of `value`, which is that long.
     let result =
-        unsafe { libc::setsockopt(fd.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT, from, len) };
-    assert_eq!(result, 0, "every TCP socket has this: {}", io::Error::last_os_error());
+        unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const value).cast(), len) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 fn shut_down() -> io::Error {
@@ -485,5 +500,17 @@ mod tests {
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let accepted = Connection::new(listener.accept().unwrap().0.into()).unwrap();
         assert_eq!(sockopt::socket_keepalive(&accepted.0.fd), Ok(true));
+    }
+
+    #[test]
+    fn the_kernel_takes_little_for_a_peer_that_does_not_read() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        sockopt::set_socket_recv_buffer_size(&client, 64 << 10).unwrap();
+        let accepted = Connection::new(listener.accept().unwrap().0.into()).unwrap();
+        let bytes = vec![0; SEND_BYTES_MAX];
+        let send = || rustix::net::send(&accepted.0.fd, &bytes, rustix::net::SendFlags::DONTWAIT);
+        let taken: usize = std::iter::from_fn(|| send().ok()).sum();
+        assert!(taken < 512 << 10, "{taken}");
     }
 }

@@ -11,7 +11,7 @@ use flowstone_runtime::{
     random_u64, sleep, spawn, yield_now,
 };
 use rustix::net::sockopt::tcp_congestion;
-use rustix::net::{getpeername, getsockname};
+use rustix::net::{self, getpeername, getsockname};
 
 async fn listener() -> Listener {
     Listener::bind("127.0.0.1:0".parse().unwrap()).await.unwrap()
@@ -131,11 +131,14 @@ fn a_send_buffer_is_as_small_as_asked_for() {
             let listener = Listener::bind_with("127.0.0.1:0".parse().unwrap(), options).await;
             let listener = listener.unwrap();
             listener.listen().unwrap();
-            let client = connect(listener.local_addr()).await.unwrap();
+            let client =
+                net::socket(net::AddressFamily::INET, net::SocketType::STREAM, None).unwrap();
+            net::sockopt::set_socket_recv_buffer_size(&client, 8 << 10).unwrap();
+            net::connect(&client, &listener.local_addr()).unwrap();
             let server = listener.accept().await.unwrap();
             let (tell, mut sent) = mailbox(1);
             spawn(async move {
-                let result = server.send(vec![Bytes::from(pattern(1, 1 << 20))]).await;
+                let result = server.send(vec![Bytes::from(pattern(1, 100 << 10))]).await;
                 tell.send(result.is_ok()).unwrap();
             });
             // Nobody reads: what is sent now lies in the two sockets.
