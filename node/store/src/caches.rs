@@ -36,7 +36,7 @@ impl Shard {
     /// Evicts records until they fit beside all other uses of the memory. An evicted buffer is such a use until its last slice
     /// is dropped.
     pub fn shrink_cache(&self) {
-        let limit = self.config.memory_bytes;
+        let limit = self.memory_bytes.get();
         let unbuffered = self.foreign_bytes.get() + self.index_bytes();
         let buffers = fit_buffers((limit / 8 * RESIDENT_EIGHTHS).saturating_sub(unbuffered));
         let (mut reads, tails) = (self.reads.borrow_mut(), self.tails.borrow());

@@ -19,7 +19,7 @@ pub struct StoreConfig {
     pub dirs_for_new: usize,
     /// O_DIRECT; without it the page cache is used, under the same durability rule.
     pub direct_io: bool,
-    /// This shard's share of the memory. The cache takes what other uses leave of it.
+    /// This shard's memory at the start. The cache takes what other uses leave of it.
     pub memory_bytes: usize,
     /// Bytes of batches written or waiting to be, at which [`crate::Log::room`] makes wait.
     pub waiting_bytes_max: usize,

@@ -55,6 +55,8 @@ pub(crate) struct Shard {
     pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
     pub tails: RefCell<Tails>,
+    /// The shard's memory now. See [`Store::set_memory`].
+    pub memory_bytes: Cell<usize>,
     /// As [`Store::leave_memory`] has set it.
     pub foreign_bytes: Cell<usize>,
     pub next_id: Cell<u64>,
@@ -109,6 +111,7 @@ impl Store {
             to_open: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),
             tails: RefCell::default(),
+            memory_bytes: Cell::new(config.memory_bytes),
             foreign_bytes: Cell::new(0),
             next_id: Cell::new(0),
             producer_expiration_ms: Cell::new(config.producer_expiration_ms),
@@ -130,6 +133,16 @@ impl Store {
     /// Whether every log has room: see [`Log::room`].
     pub fn has_room(&self) -> bool {
         self.0.disks.iter().all(|disk| disk.room.has_room())
+    }
+
+    /// Changes the memory that the cache shares with the shard's other uses. Indexes keep their part of the configured memory.
+    pub fn set_memory(&self, bytes: usize) {
+        self.0.memory_bytes.set(bytes);
+    }
+
+    /// Bytes of batches that the shard has written since its start.
+    pub fn written_bytes(&self) -> u64 {
+        self.0.committers.iter().map(|committer| committer.stats().bytes).sum()
     }
 
     /// Has the cache leave `bytes` of the shard's memory to others, in addition to all buffers of the shard.

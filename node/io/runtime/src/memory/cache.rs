@@ -15,7 +15,7 @@ use super::chunks::{Chunks, Kind, Place};
 use super::region::{HUGE_BYTES, Region};
 use super::{PAGE_BYTES, own_cache};
 
-/// The address space of a cache, as a multiple of its shard's share. Trimmed chunks take addresses, but little memory.
+/// The address space of a cache, as a multiple of the most memory of its shard. Trimmed chunks take addresses, but little memory.
 const ADDRESSES_TIMES: usize = 2;
 
 /// At most one in this many bytes of a shard's share is in chunks that peers have not read. Beyond that, responses are
@@ -32,9 +32,9 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// The cache of a shard with `share` bytes of memory, in chunks of `chunk_bytes`.
-    pub fn reserve(share: usize, chunk_bytes: usize) -> io::Result<Arc<Self>> {
-        let count = share / chunk_bytes * ADDRESSES_TIMES;
+    /// The cache of a shard with `share` bytes of memory, in chunks of `chunk_bytes`. The memory may grow to `bytes_max`.
+    pub fn reserve(share: usize, bytes_max: usize, chunk_bytes: usize) -> io::Result<Arc<Self>> {
+        let count = bytes_max / chunk_bytes * ADDRESSES_TIMES;
         let on_loan_max = share / chunk_bytes / ON_LOAN_SHARE;
         let region = Arc::new(Region::reserve(count * chunk_bytes)?);
         if chunk_bytes >= HUGE_BYTES {

@@ -15,8 +15,8 @@ use std::ops::Range;
 
 /// A chunk is sparse if buffers use at most one in this many of its pages.
 const SPARSE_PART: usize = 4;
-/// One in this many chunks may be sparse. Beyond that, the unused pages of the oldest are discarded.
-const SPARSE_SHARE: usize = 64;
+/// One chunk may be sparse for this many that may have loans. Beyond that, the unused pages of the oldest are discarded.
+const SPARSE_SHARE: usize = 8;
 /// The oldest chunks are sparse for a moment while their buffers are evicted.
 const SPARSE_MIN: usize = 4;
 
@@ -271,7 +271,7 @@ impl Chunks {
     /// Discards the unused pages of the oldest sparse chunk, if there are too many. Otherwise a response that is left unread
     /// could keep a whole chunk for each of its batches.
     fn trim_oldest(&mut self) {
-        if self.sparse.len() > (self.all.len() / SPARSE_SHARE).max(SPARSE_MIN)
+        if self.sparse.len() > (self.on_loan_max / SPARSE_SHARE).max(SPARSE_MIN)
             && let Some(&(_, index)) = self.sparse.first()
         {
             self.trim(index);

@@ -4,7 +4,7 @@
 //!
 //! A shard reserves address space for its share of the limit and divides it itself ([`Arena`]). So memory that was touched
 //! once is reused for any size. A buffer that finds no place there, or belongs to a thread that is no shard, comes from the
-//! allocator and goes back to it.
+//! allocator and goes back to it. The space suffices for several shares, because a busy shard gets the memory of idle ones.
 //!
 //! A buffer counts for the shard that made it until its last slice is dropped, on any thread ([`fit_buffers`]).
 //!
@@ -30,6 +30,8 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustix::process::{Resource, getrlimit};
+
 use self::arena::{Arena, class_of};
 use self::cache::Cache;
 use self::chunks::Kind;
@@ -48,6 +50,12 @@ pub const PAGE_BYTES: usize = 4096;
 /// touched only if nothing else fits. With buffers from the allocator instead, three times their size stays
 /// resident.
 const GAPS_PART: usize = 2;
+
+/// A shard has address space for at most this many shares.
+const SHARES_MAX: usize = 8;
+
+/// The address space of all regions of a shard, in shares, for each share that it may use.
+const ADDRESSES_PER_SHARE: usize = 4;
 
 /// [`buffers_grown`] returns when buffers have taken one in this many bytes of the shard's share from the kernel.
 const GROWTH_SHARE: usize = 32;
@@ -88,10 +96,26 @@ pub fn memory() -> Memory {
 /// starts. If huge pages do not suit, the process uses none from now on.
 pub fn set_memory_limit(bytes: usize) {
     MEMORY_BYTES_MAX.store(bytes, Relaxed);
+    let addresses = bytes.saturating_mul(SHARES_MAX * ADDRESSES_PER_SHARE);
+    IS_ADDRESS_SPACE_SHORT.store(!is_address_space_free(addresses), Relaxed);
     if !do_huge_pages_suit(bytes, &huge_page_setting("hpage_pmd_size").unwrap_or_default()) {
         // The call fails only if the kernel has no large pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
+}
+
+/// How many even shares of the limit the buffers of one shard may take.
+pub fn shard_shares_max() -> usize {
+    if IS_ADDRESS_SPACE_SHORT.load(Relaxed) { 1 } else { SHARES_MAX }
+}
+
+/// Whether the process can reserve `bytes` of addresses, and they count against no limit.
+fn is_address_space_free(bytes: usize) -> bool {
+    let overcommit = std::fs::read_to_string("/proc/sys/vm/overcommit_memory").unwrap_or_default();
+    overcommit.trim() != "2"
+        && getrlimit(Resource::As).current.is_none()
+        && isize::try_from(bytes).is_ok()
+        && Region::reserve(bytes).is_ok()
 }
 
 /// Sets whether records may be sent without a copy. Call it before the shards start.
@@ -176,7 +200,8 @@ fn own_cache() -> Option<Arc<Cache>> {
 /// Gives this thread a cache with this share and size of chunks, or none.
 #[cfg(feature = "sim")]
 pub(crate) fn simulate_cache(sizes: Option<(usize, usize)>) {
-    let cache = sizes.map(|(share, chunk)| Cache::reserve(share, chunk).expect("address space"));
+    let cache =
+        sizes.map(|(share, chunk)| Cache::reserve(share, share, chunk).expect("address space"));
     POOL.with_borrow_mut(|pool| pool.cache = cache);
 }
 
@@ -188,10 +213,11 @@ pub(crate) fn simulate_cache(sizes: Option<(usize, usize)>) {
 pub(crate) fn reserve_for_shard(shard_count: usize) -> io::Result<()> {
     recycling::begin();
     let share = MEMORY_BYTES_MAX.load(Relaxed) / shard_count;
-    let arena = Arena::reserve(share + share / GAPS_PART)?;
+    let bytes_max = share * shard_count.min(shard_shares_max());
+    let arena = Arena::reserve(bytes_max + bytes_max / GAPS_PART)?;
     let lends = is_zero_copy() && share >= CACHE_FROM_BYTES && has_huge_pages();
     // Without address space for it, responses to local peers are copied.
-    let cache = lends.then(|| Cache::reserve(share, HUGE_BYTES).ok()).flatten();
+    let cache = lends.then(|| Cache::reserve(share, bytes_max, HUGE_BYTES).ok()).flatten();
     POOL.with_borrow_mut(|pool| {
         (pool.arena, pool.cache, pool.share, pool.shard_count) =
             (Some(arena), cache, share, shard_count);
@@ -217,6 +243,7 @@ fn huge_page_setting(name: &str) -> io::Result<String> {
 
 /// Bytes of the buffers that are in no shard's own memory. They count for all shards equally.
 static FROM_ALLOCATOR: AtomicUsize = AtomicUsize::new(0);
+static IS_ADDRESS_SPACE_SHORT: AtomicBool = AtomicBool::new(false);
 static IS_ZERO_COPY: AtomicBool = AtomicBool::new(true);
 static MEMORY_BYTES_MAX: AtomicUsize = AtomicUsize::new(MEMORY_BYTES_DEFAULT);
 static ALL: Mutex<Vec<Arc<Counters>>> = Mutex::new(Vec::new());
