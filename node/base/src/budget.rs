@@ -1,6 +1,6 @@
 //! Limits how many bytes may be in use at once: back-pressure by memory.
 //!
-//! Separate because arriving requests, requests being handled and responses all wait by the same rule: first
+//! Separate because requests, responses and the other uses all wait by the same rule: first
 //! come, first served.
 
 use flowstone_runtime::local::{Sender, oneshot};
@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 /// A count of bytes in use, a limit, and the callers that wait for bytes, in order of arrival.
 pub struct Budget {
-    limit: u64,
+    limit: Cell<u64>,
     used: Cell<u64>,
     waiting: RefCell<VecDeque<Waiting>>,
     /// The bytes that those callers wait for.
@@ -64,7 +64,7 @@ impl Budget {
     /// A budget of `limit` bytes.
     pub fn new(limit: u64) -> Rc<Self> {
         Rc::new(Self {
-            limit,
+            limit: Cell::new(limit),
             used: Cell::new(0),
             waiting: RefCell::default(),
             awaited: Cell::new(0),
@@ -80,17 +80,24 @@ impl Budget {
     /// Bytes that are neither in use nor waited for.
     #[inline]
     pub fn free(&self) -> u64 {
-        if self.is_awaited() { 0 } else { self.limit.saturating_sub(self.used.get()) }
+        if self.is_awaited() { 0 } else { self.limit().saturating_sub(self.used.get()) }
     }
 
     /// The limit.
+    #[inline]
     pub fn limit(&self) -> u64 {
-        self.limit
+        self.limit.get()
+    }
+
+    /// Changes the limit. Bytes that are in use above it stay until they are returned.
+    pub fn set_limit(self: &Rc<Self>, limit: u64) {
+        self.limit.set(limit);
+        self.serve();
     }
 
     /// Bytes that would be free if all callers that wait were served. It is negative if they do not fit.
     pub fn headroom(&self) -> i64 {
-        self.limit as i64 - (self.used.get() + self.awaited.get()) as i64
+        self.limit() as i64 - (self.used.get() + self.awaited.get()) as i64
     }
 
     /// Whether a caller waits for bytes to be returned.
@@ -111,10 +118,10 @@ impl Budget {
 
     fn has_room(&self, wants: Wants) -> bool {
         let needed = match wants {
-            Wants::Whole(bytes) => bytes.min(self.limit / 2),
+            Wants::Whole(bytes) => bytes.min(self.limit() / 2),
             Wants::More(bytes) => bytes,
         };
-        self.used.get() + needed <= self.limit
+        self.used.get() + needed <= self.limit()
     }
 
     /// Takes `bytes` at once, even above the limit.
@@ -230,6 +237,11 @@ impl Growing {
     /// Holds no bytes yet.
     pub fn new(budget: &Rc<Budget>) -> Self {
         Self { held: Held::none(budget), overdraft: None }
+    }
+
+    /// The budget that the bytes belong to.
+    pub fn budget(&self) -> &Rc<Budget> {
+        self.held.budget()
     }
 
     /// Whether this is the one that may go over the limit.
@@ -350,6 +362,16 @@ mod tests {
         drop(large);
         assert!(poll(small).is_ready());
         assert_eq!(budget.headroom(), 2);
+    }
+
+    #[test]
+    fn a_higher_limit_ends_a_wait() {
+        let budget = Budget::new(10);
+        let _all = taken(&budget, 10);
+        let mut next = pin!(budget.take(5));
+        assert!(poll(next.as_mut()).is_pending());
+        budget.set_limit(15);
+        assert!(poll(next).is_ready());
     }
 
     /// Three requests of which each has a part, and for which together there is no room.

@@ -5,6 +5,7 @@
 pub mod budget;
 pub mod cluster_view;
 pub mod life;
+pub mod memory_balance;
 pub mod memory_plan;
 pub mod node;
 pub mod own_rights;

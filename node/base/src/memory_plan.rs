@@ -14,6 +14,26 @@ pub struct CoordinatorPercents {
     pub transactions: f64,
 }
 
+/// The shares of one shard's connections. They grow and shrink with the shard's memory (`memory_balance.rs`).
+#[derive(Clone, Copy, Debug)]
+pub struct Shares {
+    /// Produce requests, from their first byte to their response.
+    pub produce_bytes: u64,
+    /// The fetches of consumers, and the responses to all clients.
+    pub fetch_bytes: u64,
+    /// The other requests of clients.
+    pub other_bytes: u64,
+    /// The requests of other nodes, and the responses of replication in both directions.
+    pub node_bytes: u64,
+}
+
+impl Shares {
+    /// Their sum.
+    pub const fn all_bytes(&self) -> u64 {
+        self.produce_bytes + self.fetch_bytes + self.other_bytes + self.node_bytes
+    }
+}
+
 /// The most bytes of each use.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
@@ -27,22 +47,12 @@ pub struct MemoryPlan {
     pub cleaner_bytes: u64,
     /// Of the node: fetch sessions.
     pub session_bytes: u64,
-    /// All that a shard with partitions has. That includes its part of the uses above, and the uses below.
+    /// The even part of a shard with partitions. That includes its part of the uses above, and the uses below.
     pub shard_bytes: u64,
     /// The same for the controller's own shard. 0 if there is no such shard.
     pub controller_bytes: u64,
-    /// Requests that are being received.
-    pub arriving_bytes: u64,
-    /// Requests that are being handled.
-    pub request_bytes: u64,
-    /// The partitions that fetches without a session name.
-    pub fetch_bytes: u64,
-    /// The windows of zstd decompressors.
-    pub window_bytes: u64,
-    /// Responses that are not sent yet.
-    pub response_bytes: u64,
-    /// The same for followers only, and as much again for consumers of small batches.
-    pub reserve_bytes: u64,
+    /// The shares of a shard that has `shard_bytes`.
+    pub shares: Shares,
     /// What is read from tiered storage. 0 if the node has none.
     pub remote_bytes: u64,
 }
@@ -60,11 +70,12 @@ impl MemoryPlan {
         let controller_bytes = if data_shards < shards { share } else { 0 };
         let shard_bytes = (total - controller_bytes) / data_shards as u64;
         let part = |percent: f64| total * (percent * 100.0).round() as u64 / 10_000;
-        let (group_bytes, transaction_bytes) = (part(percents.groups), part(percents.transactions));
+        let group_bytes = part(percents.groups);
+        let transaction_bytes = part(percents.transactions);
         let group_reserve_bytes = group_bytes / 8;
-        // The other shares add up to 23/32, or 27/32 with tiered storage. They shrink alike if the cache would keep less than 1/16.
+        // The other shares add up to 47/64, or 55/64 with tiered storage. They shrink alike if the cache would keep less than 1/16.
         let left = total / 16 * 15 - group_bytes - group_reserve_bytes - transaction_bytes;
-        let of_node = total.min(left / if is_tiered { 27 } else { 23 } * 32);
+        let of_node = total.min(left / if is_tiered { 55 } else { 47 } * 64);
         let of_shard = shard_bytes.min(of_node / data_shards as u64);
         Self {
             group_bytes,
@@ -74,24 +85,35 @@ impl MemoryPlan {
             session_bytes: of_node / 32 * 3,
             shard_bytes,
             controller_bytes,
-            arriving_bytes: of_shard / 8,
-            request_bytes: of_shard / 32 * 3,
-            fetch_bytes: of_shard / 16,
-            window_bytes: of_shard / 32,
-            response_bytes: of_shard / 16 * 3,
-            reserve_bytes: of_shard / 32,
+            shares: Shares {
+                produce_bytes: of_shard / 64 * 12,
+                fetch_bytes: of_shard / 64 * 18,
+                other_bytes: of_shard / 64 * 2,
+                node_bytes: of_shard / 64 * 5,
+            },
             remote_bytes: if is_tiered { of_shard / 8 } else { 0 },
         }
     }
 
-    /// All memory of a shard.
+    /// All memory of a shard at its start.
     pub fn bytes_of_shard(&self, has_partitions: bool) -> usize {
         (if has_partitions { self.shard_bytes } else { self.controller_bytes }) as usize
     }
 
-    /// The memory of a shard for responses, with both reserves.
-    pub fn all_response_bytes(&self) -> u64 {
-        self.response_bytes + 2 * self.reserve_bytes
+    /// The shares of a shard that has `shard_bytes` at the moment.
+    pub fn shares_at(&self, shard_bytes: u64) -> Shares {
+        let scaled = |bytes| self.scaled(bytes, shard_bytes);
+        Shares {
+            produce_bytes: scaled(self.shares.produce_bytes),
+            fetch_bytes: scaled(self.shares.fetch_bytes),
+            other_bytes: scaled(self.shares.other_bytes),
+            node_bytes: scaled(self.shares.node_bytes),
+        }
+    }
+
+    /// What `bytes` of a shard with its even part become if the shard has `shard_bytes`.
+    pub fn scaled(&self, bytes: u64, shard_bytes: u64) -> u64 {
+        (u128::from(bytes) * u128::from(shard_bytes) / u128::from(self.shard_bytes)) as u64
     }
 }
 
@@ -134,12 +156,7 @@ mod tests {
                 + it.transaction_bytes
                 + it.cleaner_bytes
                 + it.session_bytes;
-            let of_requests = it.arriving_bytes
-                + it.request_bytes
-                + it.fetch_bytes
-                + it.window_bytes
-                + it.remote_bytes;
-            assert!(of_node + 4 * (of_requests + it.all_response_bytes()) <= 240 << 20);
+            assert!(of_node + 4 * (it.shares.all_bytes() + it.remote_bytes) <= 240 << 20);
         }
     }
 }

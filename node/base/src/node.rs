@@ -1,5 +1,6 @@
 //! What every shard knows about this node. It is fixed once the node has started.
 
+use crate::memory_balance::MemoryBalance;
 use crate::memory_plan::MemoryPlan;
 use crate::session_room::SessionRoom;
 use crate::throttles::Throttles;
@@ -73,6 +74,8 @@ pub struct Node {
     pub data_shards: Range<usize>,
     /// How its memory is divided.
     pub memory: MemoryPlan,
+    /// How much of it each of `data_shards` has now.
+    pub memory_balance: std::sync::Mutex<MemoryBalance>,
     /// The open listeners.
     pub listeners: Vec<ListenerPlan>,
     /// When it started.

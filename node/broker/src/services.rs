@@ -1,18 +1,66 @@
 //! Answers what a shard asks of its broker.
 
 use crate::broker::Broker;
+use crate::network::{connection, sasl};
 use crate::transactions::verification;
-use flowstone_shard::services::{Services, Verifying, Writer};
+use bytes::Bytes;
+use flowstone_replicas::wakes::FetchWait;
+use flowstone_shard::network::client::{Client, ConnectionState};
+use flowstone_shard::network::end::End;
+use flowstone_shard::network::frames::Frames;
+use flowstone_shard::network::open_connections::Handle;
+use flowstone_shard::network::replies::{Pending, Reply};
+use flowstone_shard::services::{Services, Work, Writer};
+use flowstone_transport::Stream;
 use flowstone_types::{LeaderEpoch, PartitionId};
+use flowstone_wire::{ErrorCode, Request};
 use std::rc::Rc;
 
 impl Services for Broker {
+    fn log_in<'a>(
+        self: Rc<Self>,
+        socket: &'a Stream,
+        frames: &'a mut Frames,
+        state: &'a mut ConnectionState,
+        first: Option<Bytes>,
+    ) -> Work<'a, Result<(), End>> {
+        Box::pin(async move { Ok(sasl::log_in(&self, socket, frames, state, first).await?) })
+    }
+
+    #[allow(clippy::async_yields_async, reason = "the queue of replies awaits the second future")]
+    fn answer<'a>(
+        self: Rc<Self>,
+        state: &'a mut ConnectionState,
+        waiting: &'a Rc<FetchWait>,
+        request: Request,
+    ) -> Work<'a, Pending> {
+        Box::pin(async move { connection::answer(&self, state, waiting, request).await })
+    }
+
+    fn answer_node<'a>(
+        self: Rc<Self>,
+        handle: &'a Handle,
+        client: &'a mut Client,
+        frame: Bytes,
+    ) -> Work<'a, Result<Reply, End>> {
+        Box::pin(async move { connection::answer_node(&self, handle, client, frame).await })
+    }
+
+    fn disconnected<'a>(
+        self: Rc<Self>,
+        state: &'a mut ConnectionState,
+        end: &'a End,
+        is_lost: bool,
+    ) -> Work<'a, ()> {
+        Box::pin(async move { connection::disconnected(&self, state, end, is_lost).await })
+    }
+
     fn verify<'a>(
         self: Rc<Self>,
         writer: &'a Writer<'a>,
         epoch_min: LeaderEpoch,
         ids: Vec<PartitionId>,
-    ) -> Verifying<'a> {
+    ) -> Work<'a, Vec<Result<(), ErrorCode>>> {
         Box::pin(async move { verification::ask(&self, writer, epoch_min, &ids).await })
     }
 }

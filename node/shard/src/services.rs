@@ -1,8 +1,16 @@
 //! What a shard asks of the broker that holds it. node/broker implements [`Services`].
 
+use crate::network::client::{Client, ConnectionState};
+use crate::network::end::End;
+use crate::network::frames::Frames;
+use crate::network::open_connections::Handle;
+use crate::network::replies::{Pending, Reply};
+use bytes::Bytes;
+use flowstone_replicas::wakes::FetchWait;
 use flowstone_transactions::{Producer, Version};
+use flowstone_transport::Stream;
 use flowstone_types::{LeaderEpoch, PartitionId};
-use flowstone_wire::ErrorCode;
+use flowstone_wire::{ErrorCode, Request};
 use std::any::Any;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -19,11 +27,44 @@ pub struct Writer<'a> {
     pub knows_abortable: bool,
 }
 
-/// The coordinator's result for each partition.
-pub type Verifying<'a> = Pin<Box<dyn Future<Output = Vec<Result<(), ErrorCode>>> + 'a>>;
+/// Work that the broker does for its shard.
+pub type Work<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// The work that needs a coordinator or another node.
 pub trait Services: Any {
+    /// Authenticates the client of a connection with SASL. `first` is its first request, if that was read already.
+    fn log_in<'a>(
+        self: Rc<Self>,
+        socket: &'a Stream,
+        frames: &'a mut Frames,
+        state: &'a mut ConnectionState,
+        first: Option<Bytes>,
+    ) -> Work<'a, Result<(), End>>;
+
+    /// Handles a request of the API table, or forwards it to the active controller.
+    fn answer<'a>(
+        self: Rc<Self>,
+        state: &'a mut ConnectionState,
+        waiting: &'a Rc<FetchWait>,
+        request: Request,
+    ) -> Work<'a, Pending>;
+
+    /// Handles a request of another node on a controller listener.
+    fn answer_node<'a>(
+        self: Rc<Self>,
+        handle: &'a Handle,
+        client: &'a mut Client,
+        frame: Bytes,
+    ) -> Work<'a, Result<Reply, End>>;
+
+    /// A connection has ended. `is_lost` says that its peer or the network has ended it.
+    fn disconnected<'a>(
+        self: Rc<Self>,
+        state: &'a mut ConnectionState,
+        end: &'a End,
+        is_lost: bool,
+    ) -> Work<'a, ()>;
+
     /// Asks the transaction coordinator whether these partitions are part of the writer's transaction. A coordinator below
     /// `epoch_min` was replaced, but may not know that. It would verify a write for a transaction that its successor has ended.
     fn verify<'a>(
@@ -31,5 +72,5 @@ pub trait Services: Any {
         writer: &'a Writer<'a>,
         epoch_min: LeaderEpoch,
         ids: Vec<PartitionId>,
-    ) -> Verifying<'a>;
+    ) -> Work<'a, Vec<Result<(), ErrorCode>>>;
 }

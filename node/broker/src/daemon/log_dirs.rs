@@ -6,6 +6,7 @@
 use crate::cluster::flushed_run;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use flowstone_base::memory_balance::MemoryBalance;
 use flowstone_base::memory_plan::MemoryPlan;
 use flowstone_base::node::{ListenerPlan, Node, Status};
 use flowstone_base::session_room::SessionRoom;
@@ -132,6 +133,9 @@ async fn open_each(
     let direct_io = direct_io(config, &online).await?;
     let status = Status::default();
     status.cleaner.reconfigure(flowstone_base::settings::cleaner(&config.settings, &memory));
+    let data_shards = flowstone_base::node::data_shards(config, shards);
+    let times_max = flowstone_runtime::shard_shares_max();
+    let balance = MemoryBalance::new(data_shards.len(), memory.shard_bytes, times_max);
     Ok(Node {
         id: NodeId(config.settings.node_id),
         cluster_id,
@@ -142,8 +146,9 @@ async fn open_each(
         tiered,
         direct_io,
         shards,
-        data_shards: flowstone_base::node::data_shards(config, shards),
+        data_shards,
         memory,
+        memory_balance: balance.into(),
         listeners,
         started: wall_clock(),
         session_room: SessionRoom::within(memory.session_bytes),

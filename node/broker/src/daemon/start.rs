@@ -193,7 +193,9 @@ impl Boot {
         let store = Store::new(StoreConfig {
             direct_io: node.direct_io,
             memory_bytes: node.memory.bytes_of_shard(node.data_shards.contains(&index)),
-            waiting_bytes_max: usual.waiting_bytes_max.min(node.memory.request_bytes as usize),
+            waiting_bytes_max: usual
+                .waiting_bytes_max
+                .min(node.memory.shares.produce_bytes as usize / 2),
             open_files_max: segment_files(open_files_max(), self.shards),
             journal_bytes: self.config.settings.journal_bytes as u64,
             retention_check_ms: self.config.settings.log_retention_check_interval_ms,

@@ -645,16 +645,11 @@ metrics! {
         "Connections that could not be accepted: too many open files, most likely." =
         |all, out| out.put(&[], all.accepts_failed);
     Gauge "flowstone_memory_bytes" [shard, kind]
-        "Memory by use: log tails, cached reads from disk, indexes, catalogues of remote segments, unwritten batches, large requests being received, requests being handled, unsent responses, and pinned pages: sent without a copy and not read yet, or free within a huge page that is in use." =
+        "Memory by use: log tails, cached reads from disk, indexes, catalogues of remote segments, unwritten batches, large requests being received or handled (arriving), produce requests that wait for their commit (requests), unsent responses, and pinned pages: sent without a copy and not read yet, or free within a huge page that is in use." =
         |all, out| all.memory_by_kind(out);
     Gauge "flowstone_memory_limit_bytes" [kind]
-        "Each shard's share of flowstone.memory.bytes (store), and the parts of it for requests being received, requests being handled, and responses." =
-        |all, out| {
-            out.put(&["store"], all.node.memory.shard_bytes);
-            out.put(&["arriving"], all.node.memory.arriving_bytes);
-            out.put(&["requests"], all.node.memory.request_bytes);
-            out.put(&["responses"], all.node.memory.all_response_bytes());
-        };
+        "A shard's even part of flowstone.memory.bytes (store), and the parts of it for the kinds arriving, requests and responses. A busy shard gets more, and an idle one as little as half." =
+        Scrape::memory_limits;
     Counter "flowstone_fetch_sent_bytes_total" [way]
         "Bytes of fetch responses to consumers and followers: copied (copy), or sent without a copy to this host (splice) or to another (send_zc)." =
         |all, out| {

@@ -2,7 +2,6 @@
 //! fewest.
 
 use super::address_limits::{AddressLimits, BrokerAddresses};
-use super::connection::{self, Moving};
 use crate::broker::Broker;
 use anyhow::{Context, anyhow};
 use flowstone_base::node::{Endpoint, ListenerPlan};
@@ -10,10 +9,11 @@ use flowstone_config::{self as config, Config};
 use flowstone_replicas::replication::CONNECTIONS_OF_A_SHARD;
 use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::add;
-use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sleep, spawn};
+use flowstone_runtime::{Connection, Listener, SocketOptions, host_name, now, sleep};
 use flowstone_security::login::settings::Logins;
 use flowstone_security::login::state::Login;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::network::client::{Client, ConnectionState};
+use flowstone_shard::network::connection::Moving;
 use flowstone_shard::quotas::arrivals::Arrivals;
 use flowstone_shard::shard::Shard;
 use rustix::io::Errno;
@@ -269,8 +269,9 @@ async fn admit(
     (client.connection, to) = counts.enter(address, plan.name, plan.for_controllers, shards);
     let room = broker.node.session_room.clone();
     let login = logins.map(|logins| Box::new(Login::new(Arc::clone(logins))));
-    let moving = Moving::accepted(socket.detach(), rules, client, room, login);
-    let arrive = move |broker: &Rc<Broker>| spawn(connection::serve(Rc::clone(broker), moving));
+    let moving =
+        Moving::accepted(socket.detach(), rules, ConnectionState::new(client, room, login));
+    let arrive = move |broker: &Rc<Broker>| moving.arrive(broker);
     if to == broker.index {
         arrive(broker);
     } else {

@@ -6,17 +6,19 @@
 use crate::api;
 use crate::broker::Broker;
 use bytes::Bytes;
+use flowstone_base::budget::Budget;
 use flowstone_runtime::{now, offload, sleep, wall_clock};
 use flowstone_security::login::state::{Answer, Login, Next, Now, Refused};
 use flowstone_shard::network::client::ConnectionState;
-use flowstone_shard::network::frames::{Frame, FrameError, Frames};
+use flowstone_shard::network::end::End;
+use flowstone_shard::network::frames::{self, Frame, FrameError, Frames};
 use flowstone_shard::network::partial_frames::Arrival;
 use flowstone_shard::network::replies::Reply;
 use flowstone_shard::shard::Shard;
 use flowstone_transport::Stream;
 use flowstone_wire::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use flowstone_wire::{
-    self as wire, Api, DecodeError, ErrorCode, ReplyTo, Request, RequestBody, ResponseBody,
+    self as wire, DecodeError, ErrorCode, ReplyTo, Request, RequestBody, ResponseBody,
     api_versions_error, string,
 };
 use futures_lite::future::or;
@@ -31,9 +33,9 @@ use thiserror::Error;
 /// (`socket.connection.setup.timeout.max.ms`).
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 /// How often a connection that waits for a frame looks whether it holds up other logins.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The same for one that waits for the keys of an identity provider.
-const LOOK_WHILE_KEYS_COME: Duration = Duration::from_millis(50);
+const KEYS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a client has not logged in.
 #[derive(Debug, Error)]
@@ -66,6 +68,18 @@ pub enum LoginError {
     KeysAreLate,
 }
 
+impl From<LoginError> for End {
+    fn from(error: LoginError) -> Self {
+        let is_expected = matches!(
+            error,
+            LoginError::Frame(FrameError::Closed | FrameError::Lost(_))
+                | LoginError::Lost(_)
+                | LoginError::Refused(_)
+        );
+        Self::Login { why: error.to_string(), is_expected }
+    }
+}
+
 /// A refusal whose answer is not sent yet.
 struct Refusal {
     why: Refused,
@@ -80,10 +94,10 @@ pub async fn log_in(
     state: &mut ConnectionState,
     first: Option<Bytes>,
 ) -> Result<(), LoginError> {
-    let logins = Rc::clone(&broker.connections.memory.logins);
     let limit = login(state).logins().request_bytes_max;
     let arrival = Rc::default();
-    let mut own = Frames::new(frames.take_staged(), limit, logins, Rc::clone(&arrival));
+    // Without memory for larger receives, each takes a page.
+    let mut own = Frames::new(frames.take_staged(), limit, &Budget::new(0), Rc::clone(&arrival));
     let is_renewal = login(state).is_renewal();
     let messages = messages(broker, socket, &mut own, &arrival, state, first);
     // Not a deadline: a send must not be dropped half-way.
@@ -120,11 +134,6 @@ pub async fn log_in(
     Ok(())
 }
 
-/// Whether a request is a SaslHandshake.
-pub fn is_handshake(frame: &[u8]) -> bool {
-    frame.starts_with(&(Api::SaslHandshake as i16).to_be_bytes())
-}
-
 fn login(state: &mut ConnectionState) -> &mut Login {
     state.login.as_mut().expect("the listener has SASL")
 }
@@ -139,11 +148,11 @@ async fn messages(
 ) -> Result<Option<Refusal>, LoginError> {
     while !login(state).is_done() {
         let is_bare = login(state).is_bare();
-        let Frame { bytes: frame, arrived } = match first.take() {
-            Some(bytes) => Frame { bytes, arrived: None },
+        let Frame { bytes: frame, memory } = match first.take() {
+            Some(bytes) => Frame { bytes, memory: None },
             None => next_frame(broker, socket, frames, arrival, is_bare).await?,
         };
-        let holds_memory = arrived.is_some();
+        let holds_memory = memory.is_some();
         let (answer, refused) = if is_bare {
             // There is no form for an error.
             match take(broker, state, frame, holds_memory).await? {
@@ -153,7 +162,7 @@ async fn messages(
         } else {
             answer(broker, state, frame, holds_memory).await?
         };
-        drop(arrived);
+        drop(memory);
         if let Some(why) = refused {
             return Ok(Some(Refusal { why, answer }));
         }
@@ -172,15 +181,20 @@ async fn next_frame(
     arrival: &Arrival,
     is_bare: bool,
 ) -> Result<Frame, LoginError> {
-    // The buffer of a receive is not counted. This keeps it small.
+    // What was received before is not counted. This keeps its buffer small.
     frames.can_wait();
-    let next =
-        async { if is_bare { frames.next_bare(socket).await } else { frames.next(socket).await } };
+    let next = async {
+        let next = if is_bare { frames.next_bare(socket).await } else { frames.next(socket).await };
+        match next? {
+            frames::Next::Whole(bytes) => Ok(Frame { bytes, memory: None }),
+            frames::Next::Begun => frames.rest(socket, &shard.connections.memory.logins).await,
+        }
+    };
     let is_in_the_way = Cell::new(false);
     let watch = async {
         // Single bytes do not count as progress.
-        while !arrival.is_in_the_way(&shard.connections.memory.logins, now(), || Duration::MAX) {
-            sleep(LOOK).await;
+        while arrival.hindrance(now(), || Duration::MAX).is_none() {
+            sleep(POLL_INTERVAL).await;
         }
         is_in_the_way.set(true);
         socket.shutdown();
@@ -214,7 +228,7 @@ async fn take(
             };
             let is_in_the_way = async {
                 while !holds_memory || !broker.connections.memory.logins.is_awaited() {
-                    sleep(LOOK_WHILE_KEYS_COME).await;
+                    sleep(KEYS_POLL_INTERVAL).await;
                 }
                 Err(LoginError::KeysAreLate)
             };

@@ -405,3 +405,25 @@ fn an_idle_connection_keeps_a_page() {
         assert!(grown <= 64.0, "{grown} bytes more for each connection after {bytes}");
     }
 }
+
+/// A light load uses one shard. Its even part of the memory would hold 24 MiB of records.
+#[test]
+fn a_busy_shard_caches_records_in_the_memory_of_idle_ones() {
+    const SHARDS: usize = 8;
+    let dir = fresh_dir("memory-lent");
+    let daemon = Daemon::dev(&dir, &["flowstone.shards=8", "flowstone.memory.bytes=268435456"]);
+    let mut client = daemon.connect();
+    create_topic(&mut client, "t", 1);
+    let tails = |shard| {
+        daemon.count(&format!(r#"flowstone_memory_bytes{{shard="{shard}",kind="tails"}}"#)) as usize
+    };
+    // The shards compare their traffic once a second.
+    let has_grown = (0..300).any(|_| {
+        produce(&mut client, "t", &vec![(0, batch(MIB - 100)); 3]).unwrap();
+        thread::sleep(Duration::from_millis(100));
+        (0..SHARDS).any(|shard| tails(shard) > 48 * MIB)
+    });
+    assert!(has_grown);
+    drop(daemon);
+    std::fs::remove_dir_all(dir).unwrap();
+}

@@ -36,7 +36,7 @@ fn check_response(consumer: &mut TcpStream, wanted: &Bytes) {
 
 #[test]
 fn unread_responses_never_change_while_another_topic_passes_through_the_cache() {
-    const PARTITIONS: i32 = 12;
+    const PARTITIONS: i32 = 60;
     /// Beside the limit: stacks, tables, and the gaps between buffers.
     const OVERHEAD: usize = 16 * MIB;
     let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
@@ -47,7 +47,9 @@ fn unread_responses_never_change_while_another_topic_passes_through_the_cache() 
     let mut client = daemon.connect();
     create_topic(&mut client, "a", PARTITIONS);
     create_topic(&mut client, "b", 1);
-    let (unread, passing) = (batch(b'a', 100_000), batch(b'b', MIB - 100));
+    // The kernel takes both responses of a consumer whole.
+    let unread = batch(b'a', 20_000);
+    let passing = batch(b'b', MIB - 100);
     let all: Vec<_> = (0..PARTITIONS).map(|partition| (partition, unread.clone())).collect();
     for _ in 0..5 {
         produce(&mut client, "a", &all).unwrap();

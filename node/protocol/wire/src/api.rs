@@ -33,8 +33,6 @@ pub struct Row {
     pub overlaps: bool,
     /// What a request mainly waits for.
     pub wait: Wait,
-    /// Which requests wait for memory of the shard before they are decoded.
-    pub needs_shard_memory: ShardMemory,
     /// Maximum size of a request, in bytes. `socket.request.max.bytes` applies too.
     pub request_bytes_max: usize,
     /// The permissions that the principal must have: every one that applies to the request.
@@ -70,18 +68,6 @@ pub enum Wait {
     ForRecords,
     /// The other members of a group, up to a rebalance timeout.
     ForMembers,
-}
-
-/// Which requests of an API count against the shard's memory for requests. Produce requests may hold all of that memory while
-/// a disk is slow.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ShardMemory {
-    /// Every request, because a connection may have many at a time.
-    Always,
-    /// Only large requests. So heartbeats of group members do not wait.
-    IfLarge,
-    /// None, because followers send these requests and must not wait for producers.
-    Never,
 }
 
 /// The request of an API in the table.
@@ -269,7 +255,7 @@ mod tests {
                     assert!(exists || only_by_all, "{name}: {operation:?} {on:?}");
                 }
             }
-            assert_eq!(row.overlaps, row.needs_shard_memory == ShardMemory::Always, "{name}");
+            assert_eq!(row.overlaps, row.api == Api::Produce, "{name}");
             if row.before_authentication {
                 assert!(row.needs.is_empty(), "{name}: nobody is known yet");
                 assert!(row.request_bytes_max <= UNAUTHENTICATED_BYTES_MAX, "{name}");

@@ -28,8 +28,7 @@ pub mod undelete;
 pub mod usage;
 
 pub use api::{
-    Api, ApiRequest, Listener, Need, On, Row, RunsOn, ShardMemory, Wait, compatibility_table,
-    permissions_table,
+    Api, ApiRequest, Listener, Need, On, Row, RunsOn, Wait, compatibility_table, permissions_table,
 };
 pub use api_versions::{
     FinalizedFeature, PeerApi, SupportedFeature, VersionsAnswer, api_versions_error,

@@ -15,14 +15,11 @@
 //! | `without throttle_time` | | the response has a throttle time |
 //! | `overlaps others` | [`Row::overlaps`] | the request waits for earlier responses |
 //! | `waits ForRecords` | [`Row::wait`] | [`Wait::Short`] |
-//! | `shard memory Never` | [`Row::needs_shard_memory`] | [`ShardMemory::IfLarge`] |
 
 use flowstone_schema::{DecodeError, EncodeError, Message, Reader, Writer};
 use flowstone_types::AclOperation;
 
-use crate::api::{
-    ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL, ShardMemory, Wait,
-};
+use crate::api::{ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, RunsOn, SMALL, Wait};
 use crate::client::RequestVisitor;
 use crate::{frame, messages as m};
 
@@ -41,7 +38,7 @@ macro_rules! apis {
         $key:literal $name:ident $lowest:literal..=$highest:literal,
         $listener:ident, $runs_on:ident, $(advertised from $advertised:literal,)?
         $(before $authentication:ident,)? $(without $throttle_time:ident,)?
-        $(overlaps $others:ident,)? $(waits $wait:ident,)? $(shard memory $memory:ident,)? at most $limit:ident,
+        $(overlaps $others:ident,)? $(waits $wait:ident,)? at most $limit:ident,
         needs { $( $($when:literal:)? $($operation:ident $on:ident)|+; )* },
         $about:literal;
     )+) => { pastey::paste! {
@@ -78,7 +75,6 @@ macro_rules! apis {
                         before_authentication: false $(|| stringify!($authentication).len() > 0)?,
                         overlaps: false $(|| stringify!($others).len() > 0)?,
                         wait: [$( Wait::$wait, )? Wait::Short][0],
-                        needs_shard_memory: [$( ShardMemory::$memory, )? ShardMemory::IfLarge][0],
                         request_bytes_max: $limit,
                         needs: &[$( Need {
                             when: concat!($($when)?),
@@ -204,15 +200,14 @@ macro_rules! apis {
 
 apis! {
     0 Produce 3..=13, Broker, Broker, advertised from 0,
-        overlaps others, shard memory Always, at most RECORDS,
+        overlaps others, at most RECORDS,
         needs { Write Topic; "a transaction": Write TransactionalId; },
         "Append record batches; acks 0, 1 and all; topic ids since 13";
     1 Fetch 4..=18, Broker, Broker,
-        waits ForRecords, shard memory Never, at most LISTS,
+        waits ForRecords, at most LISTS,
         needs { "a consumer": Read Topic; "a follower": ClusterAction Cluster; },
         "Read record batches; long poll, sessions, topic ids since 13";
-    2 ListOffsets 1..=11, Broker, Broker,
-        shard memory Never, at most LISTS,
+    2 ListOffsets 1..=11, Broker, Broker, at most LISTS,
         needs { Describe Topic; },
         "Offsets by time: earliest, latest, greatest timestamp, any timestamp";
     3 Metadata 0..=13, Broker, Broker, at most LISTS,
@@ -274,8 +269,7 @@ apis! {
             "an idempotent producer": IdempotentWrite Cluster | Write AnyTopic;
         },
         "An id and an epoch for an idempotent or transactional producer";
-    23 OffsetForLeaderEpoch 2..=4, Broker, Broker,
-        shard memory Never, at most LISTS,
+    23 OffsetForLeaderEpoch 2..=4, Broker, Broker, at most LISTS,
         needs { Describe Topic | ClusterAction Cluster; },
         "Where a leader's epoch ended";
     24 AddPartitionsToTxn 0..=5, Broker, Broker, at most LISTS,
@@ -421,7 +415,7 @@ apis! {
         needs { Describe Group; },
         "State, members and assignments of share groups";
     78 ShareFetch 1..=2, Broker, Broker,
-        waits ForRecords, shard memory Never, at most LISTS,
+        waits ForRecords, at most LISTS,
         needs { Read Group; Read Topic; },
         "Acquire records for a share consumer, and acknowledge others; record limits and renewals since 2";
     79 ShareAcknowledge 1..=2, Broker, Broker, at most LISTS,

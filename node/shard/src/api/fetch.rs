@@ -62,7 +62,11 @@ pub fn serve<'a>(request: FetchRequest, call: Call<'a>, fetching: Fetching<'a>) 
     Box::pin(answer(request, call, fetching))
 }
 
-async fn answer(request: FetchRequest, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
+pub(super) async fn answer(
+    request: FetchRequest,
+    call: Call<'_>,
+    fetching: Fetching<'_>,
+) -> Pending {
     let Call { shard, client, permissions, reply_to, began } = call;
     let Fetching { sessions, waiting, .. } = fetching;
     let is_from_follower = follower(&request).is_some();

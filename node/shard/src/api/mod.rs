@@ -3,6 +3,7 @@
 //! `serve` returns a boxed future, because an `async fn` is compiled in the crate that awaits it.
 
 pub mod call;
+pub(crate) mod dispatch;
 pub mod fetch;
 pub mod produce;
 mod produce_checks;

@@ -108,7 +108,7 @@ pub fn serve(request: ProduceRequest, call: Call<'_>) -> Answering<'_> {
     Box::pin(answer(request, call))
 }
 
-async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
+pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     if produce_mirror::is_of_mirror(&request) {
         return Box::pin(produce_mirror::serve(request, call)).await;
     }

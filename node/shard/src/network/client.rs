@@ -22,7 +22,7 @@ use tracing::warn;
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// After this many uses of partitions, the client's shard is chosen and counting starts again.
-const HABIT_TOUCHES: u32 = 64;
+const AFFINITY_TOUCHES: u32 = 64;
 /// The connection moves if at least so many eighths of them were for one other shard.
 const MOVE_EIGHTHS: u32 = 6;
 /// It returns to its first shard if fewer eighths were for its present one.
@@ -44,8 +44,10 @@ pub struct Client {
     pub is_sent_away: Cell<bool>,
     /// Its quotas.
     pub limits: Limits,
+    /// The API key of the request before its last one.
+    previous_key: i16,
     uses: Uses,
-    habit: Cell<Habit>,
+    affinity: Cell<Affinity>,
     /// The shard that the listener has chosen for it, once that matters.
     first_shard: OnceCell<usize>,
     /// For a follower: the generation of the partitions' owners at its last fetch.
@@ -89,7 +91,7 @@ impl ConnectionState {
 /// Finds the shard that was used most, with the Boyer-Moore majority vote: a shard with a majority always ends
 /// as the candidate.
 #[derive(Clone, Copy, Default)]
-struct Habit {
+struct Affinity {
     touches: u32,
     candidate: usize,
     of_candidate: u32,
@@ -119,8 +121,9 @@ impl Client {
             uses_leaders: false,
             is_sent_away: Cell::new(false),
             limits: Limits::default(),
+            previous_key: -1,
             uses: Uses::default(),
-            habit: Cell::default(),
+            affinity: Cell::default(),
             first_shard: OnceCell::new(),
             followed_in: None,
         }
@@ -136,7 +139,12 @@ impl Client {
         }
         self.version = header.version;
         self.uses_leaders |= matches!(header.api, Api::Produce | Api::Fetch | Api::ShareFetch);
-        self.asked.set((header.api as i16, header.correlation_id));
+        self.previous_key = self.asked.replace((header.api as i16, header.correlation_id)).0;
+    }
+
+    /// The API of the request before its last one.
+    pub const fn previous_api(&self) -> Option<Api> {
+        Api::from_key(self.previous_key)
     }
 
     /// What the controller is told about the sender of its request.
@@ -187,24 +195,24 @@ impl Client {
 
     /// Notes that a request used a partition of shard `owner`.
     pub fn touches(&self, owner: usize) {
-        let mut habit = self.habit.get();
-        habit.touches += 1;
-        if habit.lead == 0 && habit.candidate != owner {
-            habit = Habit { candidate: owner, of_candidate: 0, ..habit };
+        let mut affinity = self.affinity.get();
+        affinity.touches += 1;
+        if affinity.lead == 0 && affinity.candidate != owner {
+            affinity = Affinity { candidate: owner, of_candidate: 0, ..affinity };
         }
-        if habit.candidate == owner {
-            habit.lead += 1;
-            habit.of_candidate += 1;
+        if affinity.candidate == owner {
+            affinity.lead += 1;
+            affinity.of_candidate += 1;
         } else {
-            habit.lead -= 1;
+            affinity.lead -= 1;
         }
-        self.habit.set(habit);
+        self.affinity.set(affinity);
     }
 
     /// Keeps the connection on its first shard for now, because it has work that costs more than a move saves. Otherwise the encryption
     /// and decompression for all clients of a busy partition would share one core.
     pub fn stay(&self) {
-        self.habit.update(|habit| Habit { stays: true, ..habit });
+        self.affinity.update(|affinity| Affinity { stays: true, ..affinity });
     }
 
     /// The same, if a request or a response with so many bytes is large.
@@ -218,22 +226,22 @@ impl Client {
     /// its shard is chosen after its first fetch, and again once the `generation` of the owners has changed.
     pub fn follows(&mut self, generation: u64) {
         if self.followed_in.replace(generation) != Some(generation) {
-            self.habit.set(Habit { is_urgent: true, ..Habit::default() });
+            self.affinity.set(Affinity { is_urgent: true, ..Affinity::default() });
         }
     }
 
     /// The shard that this connection should move to, unless that is `here`: the one of most of its last requests, or else its
     /// first one. So connections spread out again with their partitions.
-    pub fn better_home(&self, here: usize) -> Option<usize> {
-        let habit = self.habit.get();
-        if habit.touches < if habit.is_urgent { 1 } else { HABIT_TOUCHES } {
+    pub fn preferred_shard(&self, here: usize) -> Option<usize> {
+        let affinity = self.affinity.get();
+        if affinity.touches < if affinity.is_urgent { 1 } else { AFFINITY_TOUCHES } {
             return None;
         }
-        self.habit.set(Habit::default());
+        self.affinity.set(Affinity::default());
         let first = *self.first_shard.get_or_init(|| here);
-        let eighths = if habit.candidate == here { STAY_EIGHTHS } else { MOVE_EIGHTHS };
-        let is_drawn = !habit.stays && habit.of_candidate * 8 >= habit.touches * eighths;
-        Some(if is_drawn { habit.candidate } else { first }).filter(|home| *home != here)
+        let eighths = if affinity.candidate == here { STAY_EIGHTHS } else { MOVE_EIGHTHS };
+        let is_drawn = !affinity.stays && affinity.of_candidate * 8 >= affinity.touches * eighths;
+        Some(if is_drawn { affinity.candidate } else { first }).filter(|shard| *shard != here)
     }
 }
 
@@ -243,10 +251,10 @@ mod tests {
     use bytes::Bytes;
     use flowstone_wire::StrBytes;
 
-    fn home_after(touches: impl Iterator<Item = usize>) -> Option<usize> {
+    fn shard_after(touches: impl Iterator<Item = usize>) -> Option<usize> {
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         touches.for_each(|owner| client.touches(owner));
-        client.better_home(0)
+        client.preferred_shard(0)
     }
 
     /// It would stay as long as the connection waits for its next request: up to `socket.request.max.bytes`.
@@ -269,26 +277,26 @@ mod tests {
     #[test]
     fn a_follower_moves_at_once_and_returns_when_its_partitions_are_spread() {
         let mut client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
-        let mut home_after = |generation, owners: &[usize], here| {
+        let mut shard_after = |generation, owners: &[usize], here| {
             client.follows(generation);
             for owner in owners {
                 client.touches(*owner);
             }
-            client.better_home(here)
+            client.preferred_shard(here)
         };
-        assert_eq!(home_after(0, &[3], 7), Some(3));
-        assert_eq!(home_after(0, &[4], 3), None, "no partition has moved");
-        assert_eq!(home_after(2, &[4], 3), Some(4));
-        assert_eq!(home_after(2, &[4, 4, 5].repeat(22), 4), None);
-        assert_eq!(home_after(2, &[4, 5].repeat(32), 4), Some(7));
+        assert_eq!(shard_after(0, &[3], 7), Some(3));
+        assert_eq!(shard_after(0, &[4], 3), None, "no partition has moved");
+        assert_eq!(shard_after(2, &[4], 3), Some(4));
+        assert_eq!(shard_after(2, &[4, 4, 5].repeat(22), 4), None);
+        assert_eq!(shard_after(2, &[4, 5].repeat(32), 4), Some(7));
     }
 
     #[test]
     fn a_connection_moves_to_where_most_of_its_partitions_are() {
-        assert_eq!(home_after((0..64).map(|_| 1)), Some(1));
-        assert_eq!(home_after((0..64).map(|n| usize::from(n % 8 != 0))), Some(1));
-        assert_eq!(home_after((0..64).map(|_| 0)), None, "it is there already");
-        assert_eq!(home_after((0..64).map(|n| n % 2)), None, "no majority, no move");
-        assert_eq!(home_after((0..63).map(|_| 1)), None, "too early to say");
+        assert_eq!(shard_after((0..64).map(|_| 1)), Some(1));
+        assert_eq!(shard_after((0..64).map(|n| usize::from(n % 8 != 0))), Some(1));
+        assert_eq!(shard_after((0..64).map(|_| 0)), None, "it is there already");
+        assert_eq!(shard_after((0..64).map(|n| n % 2)), None, "no majority, no move");
+        assert_eq!(shard_after((0..63).map(|_| 1)), None, "too early to say");
     }
 }

@@ -1,56 +1,93 @@
-//! The memory that the clients of one shard share. A client that needs more than is free waits for its turn.
+//! The memory of one shard's connections: the budgets within each share. Whoever needs more than is free waits, first come, first
+//! served.
 
-use super::partial_frames::ArrivingMemory;
+use super::partial_frames::{ArrivingMemory, KERNEL_ALL_BYTES_MAX};
+use super::shares::Share;
 use flowstone_base::budget::Budget;
-use flowstone_base::memory_plan::MemoryPlan;
+use flowstone_base::memory_plan::Shares;
 use flowstone_replicas::fetch::memory::ResponseBudgets;
 use std::rc::Rc;
 
-/// Room for several of the largest requests before a login. The usual ones are smaller than a page, and need none of it.
+/// Enough for several of the largest requests before a login. The usual ones are smaller than a page, and need none of it.
 const LOGIN_BYTES_MAX: u64 = 4 << 20;
 
 /// A consumer whose next batch has at most this size does not wait behind those with larger ones.
 const SMALL_BATCH_BYTES_MAX: usize = 128 << 10;
 
-/// The memory of one shard's clients.
+/// The memory of one shard's connections.
 pub struct ClientMemory {
-    /// For large requests that have arrived in part. It is separate from `requests`, so that a slow sender does
-    /// not hold up others.
-    pub arriving: Rc<ArrivingMemory>,
+    /// For the requests that need a buffer of their own, by [`Share`].
+    requests: [ArrivingMemory; 4],
     /// The same, for clients that have not logged in. They cannot hold up others.
-    pub logins: Rc<ArrivingMemory>,
-    /// For requests that are being handled.
-    pub requests: Rc<Budget>,
+    pub logins: ArrivingMemory,
+    /// For receives of several requests. Nobody waits for it: without it, a connection receives a page.
+    pub receives: Rc<Budget>,
+    /// For produce requests that wait for their commit. Nobody waits for it: without it, a connection has fewer at a time.
+    pub unanswered: Rc<Budget>,
+    /// For the windows of zstd decompressors that check batches. A request that waits for one holds its buffer.
+    pub windows: Rc<Budget>,
     /// For the partitions of fetches that no session counts.
     pub fetches: Rc<Budget>,
     /// For responses that are not yet sent.
     pub responses: Rc<Budget>,
     to_consumers: ResponseBudgets,
     to_followers: ResponseBudgets,
-    /// For the windows of zstd decompressors that check batches. It is separate from `requests`, because a request
-    /// that waits for a window is already in memory.
-    pub windows: Rc<Budget>,
+    /// For the responses that the followers of this shard receive.
+    pub from_leaders: Rc<Budget>,
 }
 
 impl ClientMemory {
     /// All of the memory is free.
-    pub fn new(plan: &MemoryPlan) -> Self {
-        let responses = Budget::new(plan.response_bytes);
-        let [to_consumers, to_followers] =
-            [SMALL_BATCH_BYTES_MAX, usize::MAX].map(|reserve_bytes_max| {
-                let (common, reserve) = (Rc::clone(&responses), Budget::new(plan.reserve_bytes));
-                ResponseBudgets { common, reserve, reserve_bytes_max }
-            });
-        Self {
-            arriving: ArrivingMemory::new(plan.arriving_bytes),
-            logins: ArrivingMemory::new(LOGIN_BYTES_MAX),
-            requests: Budget::new(plan.request_bytes),
-            fetches: Budget::new(plan.fetch_bytes),
+    pub fn new(shares: Shares) -> Self {
+        let kernel = Budget::new(KERNEL_ALL_BYTES_MAX);
+        let responses = Budget::new(0);
+        let with_reserve = |reserve_bytes_max| ResponseBudgets {
+            common: Rc::clone(&responses),
+            reserve: Budget::new(0),
+            reserve_bytes_max,
+        };
+        let memory = Self {
+            requests: std::array::from_fn(|_| ArrivingMemory::new(&kernel)),
+            logins: ArrivingMemory::new(&kernel),
+            receives: Budget::new(0),
+            unanswered: Budget::new(0),
+            windows: Budget::new(0),
+            fetches: Budget::new(0),
+            to_consumers: with_reserve(SMALL_BATCH_BYTES_MAX),
+            to_followers: with_reserve(usize::MAX),
             responses,
-            to_consumers,
-            to_followers,
-            windows: Budget::new(plan.window_bytes),
-        }
+            from_leaders: Budget::new(0),
+        };
+        memory.logins.set_limit(LOGIN_BYTES_MAX);
+        memory.resize(shares);
+        memory
+    }
+
+    /// Divides each share among its budgets. Memory that is in use above a lower limit stays until it is returned.
+    pub fn resize(&self, shares: Shares) {
+        let part = shares.produce_bytes / 12;
+        self.for_requests(Share::Produce).set_limit(6 * part);
+        self.receives.set_limit(part);
+        self.unanswered.set_limit(4 * part);
+        self.windows.set_limit(part);
+
+        let part = shares.fetch_bytes / 18;
+        self.for_requests(Share::Fetch).set_limit(part);
+        self.fetches.set_limit(3 * part);
+        self.responses.set_limit(12 * part);
+        self.to_consumers.reserve.set_limit(2 * part);
+
+        self.for_requests(Share::Other).set_limit(shares.other_bytes);
+
+        let part = shares.node_bytes / 5;
+        self.for_requests(Share::Nodes).set_limit(part);
+        self.to_followers.reserve.set_limit(2 * part);
+        self.from_leaders.set_limit(2 * part);
+    }
+
+    /// The memory for a request that needs a buffer of its own.
+    pub fn for_requests(&self, share: Share) -> &ArrivingMemory {
+        &self.requests[share as usize]
     }
 
     /// The memory for a fetch response.
@@ -58,9 +95,19 @@ impl ClientMemory {
         if is_to_follower { &self.to_followers } else { &self.to_consumers }
     }
 
+    /// The budgets for the buffers of requests.
+    pub fn request_budgets(&self) -> impl Iterator<Item = &Rc<Budget>> {
+        self.requests.iter().flat_map(ArrivingMemory::budgets).chain([&self.receives])
+    }
+
     /// The memory for responses, and its two reserves.
     pub fn response_budgets(&self) -> [&Rc<Budget>; 3] {
         [&self.responses, &self.to_consumers.reserve, &self.to_followers.reserve]
+    }
+
+    /// The bytes in the buffers of requests.
+    pub fn request_bytes(&self) -> u64 {
+        self.request_budgets().map(|budget| budget.used()).sum()
     }
 
     /// The bytes of all responses.
@@ -68,27 +115,34 @@ impl ClientMemory {
         self.response_budgets().iter().map(|budget| budget.used()).sum()
     }
 
-    /// Whether a request waits until it may be received or handled.
-    pub fn do_requests_wait(&self) -> bool {
-        self.arriving.is_awaited() || self.requests.is_awaited()
+    /// Whether a request or a response waits for memory.
+    pub fn is_short(&self) -> bool {
+        self.request_budgets().any(|budget| budget.is_awaited())
+            || self.response_budgets().iter().any(|budget| budget.headroom() < 0)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_base::memory_plan::CoordinatorPercents;
+    use flowstone_base::memory_plan::{CoordinatorPercents, MemoryPlan};
     use flowstone_replicas::fetch::memory::DISK_READ_BYTES_MIN;
+
+    fn shares() -> Shares {
+        MemoryPlan::of_node(64 << 20, 2, 2, CoordinatorPercents::default(), false).shares
+    }
+
+    #[test]
+    fn the_budgets_add_up_to_the_shares() {
+        let memory = ClientMemory::new(shares());
+        let others = [&memory.unanswered, &memory.windows, &memory.fetches, &memory.from_leaders];
+        let all = memory.request_budgets().chain(memory.response_budgets()).chain(others);
+        assert_eq!(all.map(|budget| budget.limit()).sum::<u64>(), shares().all_bytes());
+    }
 
     #[test]
     fn consumers_that_do_not_read_leave_memory_for_followers() {
-        let memory = ClientMemory::new(&MemoryPlan::of_node(
-            64 << 20,
-            2,
-            2,
-            CoordinatorPercents::default(),
-            false,
-        ));
+        let memory = ClientMemory::new(shares());
         let to_follower = || memory.for_responses(true).response().allow(1 << 20).bytes();
         assert_eq!(to_follower(), 1 << 20, "consumers hold nothing");
         let mut unread = Vec::new();

@@ -6,8 +6,9 @@
 //! Invariant: a connection holds no more than a page, or memory that a budget counts.
 
 use super::partial_frames::{Arrival, ArrivingFrame, ArrivingMemory};
+use super::shares::HEAD_BYTES;
 use bytes::{Buf, Bytes};
-use flowstone_base::budget::{Growing, Held};
+use flowstone_base::budget::{Budget, Growing, Held};
 use flowstone_runtime::Buffer;
 use flowstone_transport::Stream;
 use flowstone_wire as wire;
@@ -52,10 +53,11 @@ pub struct Frames {
     held: Held,
     limit: usize,
     /// Buffer size of the next receive if bytes are already there.
-    room: usize,
+    size: usize,
     /// Length of the last frame with its prefix; 0 before the first.
     last: usize,
-    memory: Rc<ArrivingMemory>,
+    /// The same for the frame before it.
+    before_last: usize,
     arrival: Rc<Arrival>,
 }
 
@@ -63,21 +65,24 @@ pub struct Frames {
 pub struct Frame {
     /// The bytes.
     pub bytes: Bytes,
-    /// Their share of the memory for arriving frames. Drop it once they are counted elsewhere.
-    pub arrived: Option<Growing>,
+    /// The memory of their own buffer. `None` if they were cut out of a receive, which counts until the next one.
+    pub memory: Option<Growing>,
+}
+
+/// The next frame of a connection.
+pub enum Next {
+    /// It was cut out of a receive. The bytes are without the length prefix.
+    Whole(Bytes),
+    /// It needs a buffer of its own. [`Frames::rest`] must follow.
+    Begun,
 }
 
 impl Frames {
-    /// Reads frames of up to `limit` bytes. `staged` holds bytes that were received before. `arrival` tells
-    /// which frame holds part of `memory`.
-    pub fn new(
-        staged: Bytes,
-        limit: usize,
-        memory: Rc<ArrivingMemory>,
-        arrival: Rc<Arrival>,
-    ) -> Self {
-        let held = Held::none(&memory.receives);
-        Self { staged, held, limit, room: RECEIVE_BYTES_MIN, last: 0, memory, arrival }
+    /// Reads frames of up to `limit` bytes. `staged` holds bytes that were received before. A receive of
+    /// more than a page counts in `receives`. `arrival` tells which frame holds other memory.
+    pub fn new(staged: Bytes, limit: usize, receives: &Rc<Budget>, arrival: Rc<Arrival>) -> Self {
+        let held = Held::none(receives);
+        Self { staged, held, limit, size: RECEIVE_BYTES_MIN, last: 0, before_last: 0, arrival }
     }
 
     /// Bytes that were received and not yet used. They go with a connection that moves.
@@ -93,7 +98,7 @@ impl Frames {
     /// Whether the connection can wait before its next frame without holding memory. If not, what has arrived has to be
     /// handled first; then no more is received than that needs.
     pub fn can_wait(&mut self) -> bool {
-        self.room = RECEIVE_BYTES_MIN;
+        self.size = RECEIVE_BYTES_MIN;
         let is_little = self.staged.len() <= RECEIVE_BYTES_MIN;
         if is_little {
             self.staged = Bytes::copy_from_slice(&self.staged); // A slice would keep the whole buffer.
@@ -109,7 +114,7 @@ impl Frames {
     }
 
     /// Waits for the next message of a login that has no request around it: a length, and that many bytes.
-    pub async fn next_bare(&mut self, connection: &Stream) -> Result<Frame, FrameError> {
+    pub async fn next_bare(&mut self, connection: &Stream) -> Result<Next, FrameError> {
         while self.staged.len() < PREFIX_LEN {
             self.receive(connection, 0).await?;
         }
@@ -117,7 +122,9 @@ impl Frames {
         let wanted = usize::try_from(length).ok().filter(|wanted| *wanted <= self.limit);
         let wanted =
             wanted.ok_or(wire::frame::FrameError::TooLarge { length, limit: self.limit })?;
-        self.body(connection, wanted, 0).await
+        self.before_last = 0;
+        self.last = PREFIX_LEN + wanted;
+        self.body(connection, wanted).await
     }
 
     /// Waits for the first bytes of the next frame.
@@ -125,8 +132,8 @@ impl Frames {
         if self.staged.is_empty() { self.receive(connection, self.last).await } else { Ok(()) }
     }
 
-    /// Waits for the next frame.
-    pub async fn next(&mut self, connection: &Stream) -> Result<Frame, FrameError> {
+    /// Waits for the next frame, or for the head of a large one.
+    pub async fn next(&mut self, connection: &Stream) -> Result<Next, FrameError> {
         while self.staged.len() < PREFIX_LEN {
             self.receive(connection, self.last).await?;
         }
@@ -137,53 +144,53 @@ impl Frames {
         }
         check_api_limit([self.staged[PREFIX_LEN], self.staged[PREFIX_LEN + 1]], wanted)?;
         self.staged.advance(PREFIX_LEN);
-        let before = std::mem::replace(&mut self.last, PREFIX_LEN + wanted);
-        self.body(connection, wanted, before).await
+        self.before_last = std::mem::replace(&mut self.last, PREFIX_LEN + wanted);
+        self.body(connection, wanted).await
     }
 
-    /// Waits for all `wanted` bytes of a frame behind its length. `before` is the length of the previous frame.
-    async fn body(
-        &mut self,
-        connection: &Stream,
-        wanted: usize,
-        before: usize,
-    ) -> Result<Frame, FrameError> {
+    /// Waits for the `wanted` bytes of a frame behind its length, unless it needs a buffer of its own.
+    async fn body(&mut self, connection: &Stream, wanted: usize) -> Result<Next, FrameError> {
         while self.staged.len() < wanted {
             // A frame that fits into the next receive is received there, with the frames behind it. A frame
             // that does not fit, or that still has to arrive, gets a buffer of its own.
-            if wanted > self.next_room(connection) {
-                return self.large(connection, wanted, before).await;
+            if wanted > self.next_size(connection) && self.staged.len() >= HEAD_BYTES {
+                return Ok(Next::Begun);
             }
             self.receive(connection, wanted).await?;
         }
-        Ok(Frame { bytes: self.staged.split_to(wanted), arrived: None })
+        Ok(Next::Whole(self.staged.split_to(wanted)))
+    }
+
+    /// The first bytes of the frame that has begun.
+    pub fn head(&self) -> [u8; HEAD_BYTES] {
+        *self.staged.first_chunk().expect("a frame has begun")
     }
 
     /// The buffer size of the next receive.
-    fn next_room(&self, connection: &Stream) -> usize {
-        let has_memory = || self.room as u64 <= self.held.bytes() + self.held.budget().free();
-        if connection.has_more() && has_memory() { self.room } else { RECEIVE_BYTES_MIN }
+    fn next_size(&self, connection: &Stream) -> usize {
+        let has_memory = || self.size as u64 <= self.held.bytes() + self.held.budget().free();
+        if connection.has_more() && has_memory() { self.size } else { RECEIVE_BYTES_MIN }
     }
 
     /// Receives once. `this` is the length of the frame that is staged in part, as far as it is known. If the
     /// frames behind it are as long as the last one, the receive ends at the end of a frame, and no part of a
     /// frame has to be copied.
     async fn receive(&mut self, connection: &Stream, this: usize) -> Result<(), FrameError> {
-        let room = self.next_room(connection);
-        self.held.set((room - RECEIVE_BYTES_MIN) as u64);
-        let mut buffer = Buffer::with_capacity(room);
+        let size = self.next_size(connection);
+        self.held.set((size - RECEIVE_BYTES_MIN) as u64);
+        let mut buffer = Buffer::with_capacity(size);
         let had = self.staged.len();
         buffer.extend_from_slice(&std::mem::take(&mut self.staged));
-        let upto = match room.checked_sub(this) {
-            Some(more) if this > had => room - more % self.last.max(1),
-            _ => room,
+        let upto = match size.checked_sub(this) {
+            Some(more) if this > had => size - more % self.last.max(1),
+            _ => size,
         };
         let (received, buffer) = connection.recv_upto(buffer, upto).await;
         if buffer.len() == upto {
-            self.room = self.room.max(room * GROWTH).min(RECEIVE_BYTES_MAX);
-        } else if room == self.room {
+            self.size = self.size.max(size * GROWTH).min(RECEIVE_BYTES_MAX);
+        } else if size == self.size {
             let like_this = buffer.len().next_power_of_two();
-            self.room = self.room.min(like_this.max(RECEIVE_BYTES_MIN));
+            self.size = self.size.min(like_this.max(RECEIVE_BYTES_MIN));
         }
         match received? {
             0 if had == 0 => Err(FrameError::Closed),
@@ -195,37 +202,37 @@ impl Frames {
         }
     }
 
-    /// Receives the rest of a frame of `wanted` bytes whose beginning is staged. `before` is the length of the
-    /// previous frame: a client that sent a large one gets a large buffer at once.
-    async fn large(
+    /// Receives the rest of the frame that has begun, into a buffer that counts in `memory`.
+    pub async fn rest(
         &mut self,
         connection: &Stream,
-        wanted: usize,
-        before: usize,
+        memory: &ArrivingMemory,
     ) -> Result<Frame, FrameError> {
+        let wanted = self.last - PREFIX_LEN;
         // The next frame is probably as large. A small receive for its beginning is enough: the rest is
         // received into its own buffer.
-        if wanted > self.room {
-            self.room = RECEIVE_BYTES_MIN;
+        if wanted > self.size {
+            self.size = RECEIVE_BYTES_MIN;
         }
-        let mut arriving = ArrivingFrame::new(&self.memory, &self.arrival, wanted);
-        let came = before.max(self.staged.len());
+        let mut arriving = ArrivingFrame::new(memory, &self.arrival, wanted);
+        // A client that has sent a large frame gets a large buffer at once.
+        let came = self.before_last.max(self.staged.len());
         let first = wanted.min((came * GROWTH).max(RECEIVE_BYTES_MIN));
-        let mut room = arriving.grow(connection, self.staged.len(), first).await;
-        let mut buffer = Buffer::with_capacity(room);
+        let mut size = arriving.grow(connection, self.staged.len(), first).await;
+        let mut buffer = Buffer::with_capacity(size);
         buffer.extend_from_slice(&std::mem::take(&mut self.staged));
         self.held.set(0);
         loop {
             let received;
-            (received, buffer) = connection.recv_exact(buffer, room).await;
-            if received.is_err() || room == wanted {
-                let arrived = Some(arriving.end());
+            (received, buffer) = connection.recv_exact(buffer, size).await;
+            if received.is_err() || size == wanted {
+                let memory = Some(arriving.end());
                 received?;
-                return Ok(Frame { bytes: buffer.freeze(), arrived });
+                return Ok(Frame { bytes: buffer.freeze(), memory });
             }
-            let next = wanted.min((room * GROWTH).max(LARGE_BYTES_MIN));
-            room = arriving.grow(connection, room, next).await;
-            let mut larger = Buffer::with_capacity(room);
+            let next = wanted.min((size * GROWTH).max(LARGE_BYTES_MIN));
+            size = arriving.grow(connection, size, next).await;
+            let mut larger = Buffer::with_capacity(size);
             larger.extend_from_slice(&buffer);
             buffer = larger;
         }

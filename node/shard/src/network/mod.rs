@@ -1,10 +1,14 @@
-//! A shard's connections: frames, clients, their memory, and the order of responses.
+//! A shard's connections: frames, the request loop, clients, their memory, and the order of responses.
 
 pub mod client;
 pub mod client_memory;
+pub mod connection;
 pub mod connection_counts;
+pub mod end;
 pub mod frames;
 pub mod lost_coordinators;
 pub mod open_connections;
 pub mod partial_frames;
 pub mod replies;
+mod requests;
+pub mod shares;

@@ -19,7 +19,7 @@ use std::time::Duration;
 const WAITING: Duration = Duration::from_secs(1);
 /// How long a client may read nothing of its response while others wait for memory.
 const UNREAD_MAX: Duration = Duration::from_secs(1);
-/// The same while others only get smaller responses. That is while less than one in [`FREE_SHARE`] bytes is free.
+/// The same while others only get smaller responses, or have fewer produces at a time. That is while less than one in [`FREE_SHARE`] bytes is free.
 const UNREAD_BESIDE_SMALL_MAX: Duration = Duration::from_secs(10);
 const FREE_SHARE: u64 = 8;
 /// A response counts as unread after this time, even if its client reads a little: the default of `request.timeout.ms`.
@@ -50,8 +50,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// A new connection.
-    pub fn new(socket: Stream, listener: &'static str) -> Self {
+    /// A new connection, on the shard with this memory.
+    pub fn new(socket: Stream, listener: &'static str, memory: &ClientMemory) -> Self {
         Self {
             socket,
             listener,
@@ -61,7 +61,7 @@ impl Handle {
             may_hang: Cell::new(false),
             arrival: Rc::default(),
             waiting: Rc::default(),
-            replies: Replies::default(),
+            replies: Replies::new(&memory.unanswered),
             is_closed: Cell::new(false),
         }
     }
@@ -133,7 +133,7 @@ impl Connections {
     pub fn new(node: &Node) -> Self {
         Self {
             counts: ConnectionCounts::new(node.shards),
-            memory: ClientMemory::new(&node.memory),
+            memory: ClientMemory::new(node.memory.shares),
             fetched: Cell::default(),
             open: RefCell::default(),
             next: Cell::new(0),
@@ -176,12 +176,12 @@ impl Connections {
                 *headroom += if is_needed { bytes as i64 } else { 0 };
                 is_needed
             });
-            // Requests behind the response hold their memory until the response is sent.
-            let holds_requests = handle.working.get() || handle.replies.has_queued();
+            // The produces behind the response count until it is sent.
+            let unanswered = &self.memory.unanswered;
             is_needed
-                || holds_requests
-                    && self.memory.do_requests_wait()
-                    && handle.leaves_unread(UNREAD_MAX, now)
+                || handle.replies.has_queued()
+                    && unanswered.free() < unanswered.limit() / FREE_SHARE
+                    && handle.leaves_unread(UNREAD_BESIDE_SMALL_MAX, now)
         });
         all
     }

@@ -1,4 +1,4 @@
-//! The memory for frames that have arrived in part, and which peer is to blame when it is used up.
+//! The memory for frames that need a buffer of their own, and which peer is to blame when it is used up.
 //!
 //! A peer that stands still in the middle of a frame keeps its memory until it is closed, and many such peers are
 //! closed one after the other. A frame that the kernel has received completely does not wait for them: it has memory of
@@ -9,83 +9,69 @@ use flowstone_runtime::{Buffer, now, sleep};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use futures_lite::future::or;
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
+use thiserror::Error;
 
 /// Part of the memory is reserved for frames up to this size. A batch of a busy producer fits.
 const ORDINARY_BYTES_MAX: usize = 256 * 1024;
 /// The reserved part: one in this many.
-const ORDINARY_SHARE: u64 = 4;
-/// The part for frames that the kernel has received completely: one in this many. As much again is for receives of
-/// several frames at once.
-const COMPLETE_SHARE: u64 = 8;
+const ORDINARY_SHARE: u64 = 3;
+/// The part for frames that the kernel has received completely: one in this many.
+const COMPLETE_SHARE: u64 = 6;
 
 /// The most bytes that the kernel is asked to hold for a frame that waits.
 const KERNEL_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The same, for all frames of a shard together. The memory of TCP is limited for the whole host.
-const KERNEL_ALL_BYTES_MAX: u64 = 64 * 1024 * 1024;
+pub const KERNEL_ALL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A frame that has waited this long for memory is looked for in the kernel. Each further pause is twice as long.
-const LOOK_FIRST: Duration = Duration::from_millis(5);
-/// The longest pause between two looks.
-const LOOK_MAX: Duration = Duration::from_millis(200);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// A peer that sends nothing for this long in the middle of a frame has stalled: Kafka's clients write a
 /// request at once. It is disconnected if others wait for the memory that its frame holds.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A peer that could not send because it waited for us has this long to resume.
 const RESUMPTION: Duration = Duration::from_secs(1);
-/// How long a frame that goes over the budget may take while others wait for memory.
-const OVERDRAFT_MAX: Duration = Duration::from_secs(10);
+/// How long a frame that goes over the budget may take while others wait for memory: the default of `request.timeout.ms`.
+const OVERDRAFT_MAX: Duration = Duration::from_secs(30);
 
-/// Memory for frames that have arrived in part, of all connections of a shard.
+/// Memory for the frames of one share, of all connections of a shard.
 pub struct ArrivingMemory {
     ordinary: Rc<Budget>,
     large: Rc<Budget>,
     complete: Rc<Budget>,
-    /// For receives of several frames. Nobody waits for it: without it, a connection receives a page.
-    pub receives: Rc<Budget>,
     /// What the kernel was asked to hold. It is not the memory of this process.
     kernel: Rc<Budget>,
 }
 
-/// One of the budgets of [`ArrivingMemory`].
-#[derive(Clone, Copy)]
-enum Part {
-    Ordinary,
-    Large,
-    Complete,
-}
-
 impl ArrivingMemory {
-    /// `bytes` is the total.
-    pub fn new(bytes: u64) -> Rc<Self> {
-        let (ordinary, complete) = (bytes / ORDINARY_SHARE, bytes / COMPLETE_SHARE);
-        Rc::new(Self {
-            ordinary: Budget::new(ordinary),
-            large: Budget::new(bytes - ordinary - 2 * complete),
-            receives: Budget::new(complete),
-            complete: Budget::new(complete),
-            kernel: Budget::new(KERNEL_ALL_BYTES_MAX),
-        })
+    /// It has no bytes before [`ArrivingMemory::set_limit`]. `kernel` is the shard's budget of [`KERNEL_ALL_BYTES_MAX`].
+    pub fn new(kernel: &Rc<Budget>) -> Self {
+        Self {
+            ordinary: Budget::new(0),
+            large: Budget::new(0),
+            complete: Budget::new(0),
+            kernel: Rc::clone(kernel),
+        }
     }
 
-    /// Bytes in use now.
-    pub fn used(&self) -> u64 {
-        self.ordinary.used() + self.large.used() + self.complete.used() + self.receives.used()
+    /// Sets the total.
+    pub fn set_limit(&self, bytes: u64) {
+        self.ordinary.set_limit(bytes / ORDINARY_SHARE);
+        self.complete.set_limit(bytes / COMPLETE_SHARE);
+        self.large.set_limit(bytes - self.ordinary.limit() - self.complete.limit());
+    }
+
+    /// Its parts.
+    pub const fn budgets(&self) -> [&Rc<Budget>; 3] {
+        [&self.ordinary, &self.large, &self.complete]
     }
 
     /// Whether a frame waits for memory.
     pub fn is_awaited(&self) -> bool {
-        self.ordinary.is_awaited() || self.large.is_awaited() || self.complete.is_awaited()
-    }
-
-    const fn budget(&self, part: Part) -> &Rc<Budget> {
-        match part {
-            Part::Ordinary => &self.ordinary,
-            Part::Large => &self.large,
-            Part::Complete => &self.complete,
-        }
+        self.budgets().iter().any(|budget| budget.is_awaited())
     }
 
     /// Whether the kernel may be asked to hold `missing` bytes more. A frame takes a quarter of what is left at most, so
@@ -98,7 +84,8 @@ impl ArrivingMemory {
 
     /// Takes memory for a whole frame once the kernel has its `missing` bytes.
     async fn once_complete(&self, connection: &Stream, frame: usize, missing: usize) -> Growing {
-        let (mut pause, mut asked) = (LOOK_FIRST, Held::none(&self.kernel));
+        let mut pause = POLL_INTERVAL_MIN;
+        let mut asked = Held::none(&self.kernel);
         loop {
             sleep(pause).await;
             if connection.arrived_bytes() >= missing {
@@ -110,7 +97,7 @@ impl ArrivingMemory {
                 asked.set(missing as u64);
                 connection.make_room(missing);
             }
-            pause = LOOK_MAX.min(pause * 2);
+            pause = POLL_INTERVAL_MAX.min(pause * 2);
         }
     }
 }
@@ -122,23 +109,23 @@ pub struct ArrivingFrame<'a> {
     /// Bytes of the whole frame.
     frame: usize,
     held: Growing,
-    piece: Piece,
+    /// When the frame went over the budget.
+    overdrawn_since: Option<Instant>,
 }
 
 impl<'a> ArrivingFrame<'a> {
     /// A frame of `frame` bytes that holds nothing yet. `arrival` is that of its connection.
     pub fn new(memory: &'a ArrivingMemory, arrival: &'a Arrival, frame: usize) -> Self {
-        let part = if frame <= ORDINARY_BYTES_MAX { Part::Ordinary } else { Part::Large };
-        let piece = Piece { part, since: now(), overdrawn_since: None };
-        Self { memory, arrival, frame, held: Growing::new(memory.budget(part)), piece }
+        let budget = if frame <= ORDINARY_BYTES_MAX { &memory.ordinary } else { &memory.large };
+        Self { memory, arrival, frame, held: Growing::new(budget), overdrawn_since: None }
     }
 
     /// Takes memory for `bytes` of the frame, of which `received` are here, and notes that the connection waits for
     /// them. Returns how many it has memory for: those, or the whole frame.
     pub async fn grow(&mut self, connection: &Stream, received: usize, bytes: usize) -> usize {
-        let Self { memory, arrival, frame, held, piece } = self;
-        arrival.0.set(None);
-        let in_turn = async {
+        let Self { memory, arrival, frame, held, overdrawn_since } = self;
+        arrival.0.take();
+        let in_order = async {
             held.grow(Buffer::capacity_for(bytes) as u64).await;
             None
         };
@@ -147,63 +134,75 @@ impl<'a> ArrivingFrame<'a> {
             Some(Box::pin(memory.once_complete(connection, *frame, *frame - received)).await)
         };
         let mut bytes = bytes;
-        if let Some(complete) = or(in_turn, complete).await {
-            (*held, piece.part, bytes) = (complete, Part::Complete, *frame);
+        if let Some(complete) = or(in_order, complete).await {
+            *held = complete;
+            bytes = *frame;
         }
-        piece.since = now();
+        let since = now();
         if held.is_overdrawn() {
-            piece.overdrawn_since.get_or_insert(piece.since);
+            overdrawn_since.get_or_insert(since);
         }
-        arrival.0.set(Some(*piece));
+        let budget = Rc::clone(held.budget());
+        arrival.0.replace(Some(Piece { budget, since, overdrawn_since: *overdrawn_since }));
         bytes
     }
 
     /// Notes that the connection no longer waits for its peer. Returns the memory.
     pub fn end(self) -> Growing {
-        self.arrival.0.set(None);
+        self.arrival.0.take();
         self.held
     }
 }
 
 /// The frame that a connection is receiving in pieces. It tells the connection watch who holds memory.
 #[derive(Default)]
-pub struct Arrival(Cell<Option<Piece>>);
+pub struct Arrival(RefCell<Option<Piece>>);
 
 /// A piece of a frame that the connection waits for.
-#[derive(Clone, Copy)]
 struct Piece {
     /// Where its memory is from.
-    part: Part,
+    budget: Rc<Budget>,
     since: Instant,
     /// When the frame went over the budget.
     overdrawn_since: Option<Instant>,
 }
 
+/// Why a peer is to blame that others wait for memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum Hindrance {
+    /// It sends nothing.
+    #[error("the client stalled within a request, and other clients wait for the memory")]
+    Stalled,
+    /// It sends, but its frame is over the budget for too long.
+    #[error(
+        "the client has not finished a request within {} seconds, and other clients wait for the memory",
+        OVERDRAFT_MAX.as_secs()
+    )]
+    TooSlow,
+}
+
 impl Arrival {
-    /// Whether other connections wait for memory that this frame holds, and its peer is to blame: it sent
-    /// nothing for `silence`, or takes too long for a frame that is over the budget.
-    pub fn is_in_the_way(
-        &self,
-        memory: &ArrivingMemory,
-        now: Instant,
-        silence: impl FnOnce() -> Duration,
-    ) -> bool {
-        let Some(piece) = self.0.get() else { return false };
-        if !memory.budget(piece.part).is_awaited() {
-            return false;
+    /// Whether other connections wait for memory that this frame holds, and its peer is to blame. The peer has sent nothing for
+    /// `silence`.
+    pub fn hindrance(&self, now: Instant, silence: impl FnOnce() -> Duration) -> Option<Hindrance> {
+        let piece = self.0.borrow();
+        let piece = piece.as_ref().filter(|piece| piece.budget.is_awaited())?;
+        if now.since(piece.since) >= RESUMPTION && silence() >= SILENCE_MAX {
+            return Some(Hindrance::Stalled);
         }
-        piece.overdrawn_since.is_some_and(|since| now.since(since) >= OVERDRAFT_MAX)
-            || now.since(piece.since) >= RESUMPTION && silence() >= SILENCE_MAX
+        (now.since(piece.overdrawn_since?) >= OVERDRAFT_MAX).then_some(Hindrance::TooSlow)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
 
     #[test]
     fn large_frames_that_stand_still_leave_the_kernel_room_for_smaller_ones() {
-        let memory = ArrivingMemory::new(8 << 20);
+        let memory = ArrivingMemory::new(&Budget::new(KERNEL_ALL_BYTES_MAX));
         let mut asked = Held::none(&memory.kernel);
         for _ in 0..1000 {
             if memory.may_ask_kernel(KERNEL_BYTES_MAX) {
@@ -212,5 +211,24 @@ mod tests {
         }
         assert_eq!(asked.bytes(), 52 << 20);
         assert!(memory.may_ask_kernel(1 << 20));
+    }
+
+    #[test]
+    fn a_steady_sender_has_as_long_as_its_client_waits() {
+        let budget = Budget::new(10);
+        let _frame = budget.hold(20);
+        let since = Instant(0);
+        let piece = Piece { budget: Rc::clone(&budget), since, overdrawn_since: Some(since) };
+        let arrival = Arrival(RefCell::new(Some(piece)));
+        let after = |seconds, silence| {
+            let now = since.after(Duration::from_secs(seconds));
+            arrival.hindrance(now, || Duration::from_secs(silence))
+        };
+        assert_eq!(after(60, 60), None, "nobody needs the memory");
+        let mut other = pin!(budget.take(1));
+        assert!(other.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(after(29, 0), None);
+        assert_eq!(after(30, 0), Some(Hindrance::TooSlow));
+        assert_eq!(after(3, 3), Some(Hindrance::Stalled));
     }
 }

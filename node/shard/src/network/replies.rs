@@ -2,6 +2,9 @@
 //!
 //! Separate from reading, so that a produce that waits for the disk does not hold up the next one. This queue
 //! keeps the order. Replies that are ready together leave in one send.
+//!
+//! Invariant: a connection with many unanswered produces waits for its own replies, never for those of others. So a partition
+//! that waits for a follower holds up only its own producers.
 
 use bytes::Bytes;
 use flowstone_base::budget::{Budget, Held};
@@ -44,23 +47,27 @@ pub type Pending = Pin<Box<dyn Future<Output = Reply>>>;
 /// One send gathers about this many bytes. Waiting for more replies gains nothing.
 const SEND_BYTES_MAX: usize = 1024 * 1024;
 
-/// The memory that a request holds.
-pub struct Share {
-    /// Counted for its connection until its reply is sent.
-    pub of_connection: Held,
-    /// Counted for its shard until its reply is made. `None` if the request is small or only waits.
-    pub of_shard: Option<Held>,
-}
+/// What a produce counts besides its frame until its reply is sent.
+const REPLY_BYTES: u64 = 1024;
+/// A connection may always go on while its unanswered requests count less than this.
+const OWN_BYTES: u64 = 8 * 1024;
+/// It never does from this size on. Five batches (`max.in.flight.requests.per.connection`) of Kafka's default maximum size fit.
+const CONNECTION_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// Between the two, it may have one in this many of the shard's free bytes. So one connection takes a fifth of the budget at most,
+/// and a newcomer finds as much as the others have.
+const FREE_SHARE: u64 = 4;
 
 struct Queued {
     pending: Pending,
-    share: Share,
+    /// What its request counts in `Replies::unanswered`.
+    bytes: u64,
 }
 
 /// The replies of one connection that are not yet sent.
-#[derive(Default)]
 pub struct Replies {
     queue: RefCell<VecDeque<Queued>>,
+    /// The produces among their requests. Whole frames count, which also limits how far followers can fall behind.
+    unanswered: RefCell<Held>,
     /// Replies queued or being sent.
     open: Cell<usize>,
     changed: Notify,
@@ -75,11 +82,48 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// Queues the reply to the request that was read last.
-    pub fn push(&self, pending: Pending, share: Share) {
-        self.queue.borrow_mut().push_back(Queued { pending, share });
+    /// No replies yet. Their produces count in `unanswered`.
+    pub fn new(unanswered: &Rc<Budget>) -> Self {
+        Self {
+            queue: RefCell::default(),
+            unanswered: RefCell::new(Held::none(unanswered)),
+            open: Cell::new(0),
+            changed: Notify::new(),
+            sending: Cell::new(None),
+            memory: RefCell::default(),
+            complete: Cell::new(false),
+            broken: RefCell::default(),
+        }
+    }
+
+    /// Whether the connection may read another request.
+    pub fn has_capacity(&self) -> bool {
+        let unanswered = self.unanswered.borrow();
+        unanswered.bytes() < OWN_BYTES
+            || unanswered.bytes()
+                < CONNECTION_BYTES_MAX.min(unanswered.budget().free() / FREE_SHARE)
+    }
+
+    /// Waits until it may.
+    pub async fn capacity(&self) {
+        while !self.has_capacity() {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Queues the reply to the request that was read last. `request_bytes` is the size of a produce, and 0 for other requests.
+    pub fn push(&self, pending: Pending, request_bytes: usize) {
+        let bytes = if request_bytes > 0 { request_bytes as u64 + REPLY_BYTES } else { 0 };
+        self.count_unanswered(|before| before + bytes);
+        self.queue.borrow_mut().push_back(Queued { pending, bytes });
         self.open.set(self.open.get() + 1);
         self.changed.notify_all();
+    }
+
+    fn count_unanswered(&self, change: impl FnOnce(u64) -> u64) {
+        let mut unanswered = self.unanswered.borrow_mut();
+        let bytes = change(unanswered.bytes());
+        unanswered.set(bytes);
     }
 
     /// When the current send began. The peer has not taken all of it yet.
@@ -138,13 +182,13 @@ impl Replies {
                 continue;
             };
             let mut batch = Batch::default();
-            batch.add(first.pending.await, first.share);
+            batch.add(first.pending.await, first.bytes);
             while batch.takes_more()
-                && let Some((reply, share)) = self.pop_ready()
+                && let Some((reply, bytes)) = self.pop_ready()
             {
-                batch.add(reply, share);
+                batch.add(reply, bytes);
             }
-            let sent = batch.held.len();
+            let Batch { count, request_bytes, .. } = batch;
             self.sending.set(Some(turn_began()));
             let fetched = batch.memory.is_some().then_some(fetched);
             let mut memory = batch.memory.take().unwrap_or_else(|| Held::none(budget));
@@ -160,17 +204,18 @@ impl Replies {
             }
             self.sending.set(None);
             self.memory.take();
-            self.open.set(self.open.get() - sent);
+            self.count_unanswered(|before| before - request_bytes);
+            self.open.set(self.open.get() - count);
             self.changed.notify_all();
         }
     }
 
     /// The next reply, if it is ready now.
-    fn pop_ready(&self) -> Option<(Reply, Share)> {
+    fn pop_ready(&self) -> Option<(Reply, u64)> {
         let mut next = self.queue.borrow_mut().pop_front()?;
         // Whoever awaits the reply later registers a waker, so this poll needs none.
         match next.pending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(reply) => Some((reply, next.share)),
+            Poll::Ready(reply) => Some((reply, next.bytes)),
             Poll::Pending => {
                 self.queue.borrow_mut().push_front(next);
                 None
@@ -184,15 +229,17 @@ impl Replies {
 struct Batch {
     parts: Vec<Bytes>,
     bytes: usize,
-    held: Vec<Held>,
+    count: usize,
+    /// What their requests count in `Replies::unanswered`.
+    request_bytes: u64,
     memory: Option<Held>,
     hang_up: Option<String>,
 }
 
 impl Batch {
-    fn add(&mut self, reply: Reply, share: Share) {
-        drop(share.of_shard);
-        self.held.push(share.of_connection);
+    fn add(&mut self, reply: Reply, request_bytes: u64) {
+        self.count += 1;
+        self.request_bytes += request_bytes;
         match reply {
             Reply::Parts(parts) => self.add_parts(parts),
             Reply::Fetched(parts, memory) => {
@@ -225,5 +272,37 @@ impl Batch {
         };
         result.map_err(|error| Broken::Lost(error.to_string()))?;
         self.hang_up.map_or(Ok(()), |why| Err(Broken::HungUp(why)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KIB: usize = 1024;
+
+    /// A connection that sends produces of this size as long as it may. None is answered.
+    fn filled(budget: &Rc<Budget>, request_bytes: usize) -> Replies {
+        let replies = Replies::new(budget);
+        while replies.has_capacity() {
+            replies.push(Box::pin(std::future::pending()), request_bytes);
+        }
+        replies
+    }
+
+    #[test]
+    fn one_connection_takes_a_small_part_of_the_budget() {
+        let budget = Budget::new(1000 * KIB as u64);
+        assert_eq!(filled(&budget, KIB).open.get(), 100);
+        assert_eq!(budget.used(), 0, "it has ended");
+        assert_eq!(filled(&Budget::new(1 << 30), 1023 * KIB).open.get(), 8);
+    }
+
+    #[test]
+    fn a_full_budget_stops_no_connection() {
+        let budget = Budget::new(1000 * KIB as u64);
+        let waiting: Vec<_> = (0..50).map(|_| filled(&budget, 140 * KIB)).collect();
+        assert_eq!((budget.free(), waiting[49].open.get()), (0, 1));
+        assert!(filled(&budget, 100).open.get() >= 5);
     }
 }

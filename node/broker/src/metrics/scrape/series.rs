@@ -16,6 +16,7 @@ use flowstone_replicas::replication::broker_address;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::Space;
 use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
+use flowstone_shard::network::client_memory::ClientMemory;
 use flowstone_types::NodeId;
 use flowstone_wire::{Api, ErrorCode};
 use std::collections::BTreeMap;
@@ -159,6 +160,15 @@ impl Scrape {
             out.put(&[&index, "responses"], shard.response_bytes);
             out.put(&[&index, "pinned"], shard.pinned_bytes);
         }
+    }
+
+    /// The limits of a shard that has its even part of the memory.
+    pub fn memory_limits(&self, out: &mut Series<'_>) {
+        let even = ClientMemory::new(self.node.memory.shares);
+        out.put(&["store"], self.node.memory.shard_bytes);
+        out.put(&["arriving"], even.request_budgets().map(|it| it.limit()).sum::<u64>());
+        out.put(&["requests"], even.unanswered.limit());
+        out.put(&["responses"], even.response_budgets().iter().map(|it| it.limit()).sum::<u64>());
     }
 
     /// What was counted under each name.

@@ -6,6 +6,7 @@ mod consumer_groups;
 mod control_plane;
 mod data_path;
 mod membership;
+mod overload;
 mod pending_offsets;
 mod placement;
 mod producer;

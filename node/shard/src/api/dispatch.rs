@@ -1,0 +1,49 @@
+//! Passes a request to its handler: Produce and Fetch in this crate, all others in node/broker.
+
+use super::call::{Answering, Call, Fetching};
+use super::{fetch, produce};
+use crate::network::client::{Client, ConnectionState};
+use crate::shard::Shard;
+use flowstone_replicas::wakes::FetchWait;
+use flowstone_runtime::turn_began;
+use flowstone_security::permissions::Permissions;
+use flowstone_wire::{Api, Request, RequestBody};
+use std::rc::Rc;
+
+/// Handles a request. The returned future gives the reply: at once, or, for a produce, once its records are committed.
+///
+/// It is boxed, so that an idle connection does not hold its memory, and so that each API's future has only its own size.
+#[allow(clippy::async_yields_async, reason = "the queue of replies awaits the second future")]
+pub fn answer<'a>(
+    shard: &'a Rc<Shard>,
+    state: &'a mut ConnectionState,
+    waiting: &'a Rc<FetchWait>,
+    Request { header, body }: Request,
+) -> Answering<'a> {
+    // The header is dropped here. It holds the frame, and a request may wait long.
+    let reply_to = header.reply_to();
+    match body {
+        // node/broker knows what a policy must be asked first.
+        RequestBody::Produce(request) if shard.security.policy.get().is_none() => {
+            let client = &state.client;
+            Box::pin(async move {
+                let permissions = &permissions(shard, client, Api::Produce);
+                let call = Call { shard, client, permissions, reply_to, began: turn_began() };
+                produce::answer(request, call).await
+            })
+        }
+        RequestBody::Fetch(request) => {
+            let ConnectionState { client, sessions, share_sessions, .. } = state;
+            Box::pin(async move {
+                let permissions = &permissions(shard, client, Api::Fetch);
+                let call = Call { shard, client, permissions, reply_to, began: turn_began() };
+                fetch::answer(request, call, Fetching { sessions, share_sessions, waiting }).await
+            })
+        }
+        body => shard.services().answer(state, waiting, Request { header, body }),
+    }
+}
+
+fn permissions<'a>(shard: &'a Shard, client: &'a Client, api: Api) -> Permissions<'a> {
+    Permissions::new(&shard.view, client, api.row().name, &shard.security)
+}

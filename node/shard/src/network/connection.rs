@@ -1,0 +1,136 @@
+//! One client connection, from its arrival on a shard to its end.
+//!
+//! One task reads its requests (`requests.rs`) and sends its replies (`replies.rs`). A connection moves to the shard that owns
+//! most of the partitions that it uses, unless its own work is costly.
+
+use super::client::{Client, ConnectionState};
+use super::end::End;
+use super::frames::Frames;
+use super::open_connections::Handle;
+use super::requests::Requests;
+use crate::shard::Shard;
+use bytes::Bytes;
+use flowstone_base::node::LISTENER_SHARD;
+use flowstone_runtime::spawn;
+use flowstone_security::identity::Identity;
+use flowstone_tls::PrincipalRules;
+use flowstone_transport::{Detached, HandshakeError, Stream};
+use futures_lite::future::zip;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// A connection on its way to a shard.
+pub struct Moving {
+    socket: Detached,
+    /// For a TLS connection that was just accepted: what makes a principal of its client's certificate.
+    rules: Option<Arc<PrincipalRules>>,
+    /// Received bytes of its next requests.
+    staged: Bytes,
+    state: ConnectionState,
+    /// The shard that it comes from; none if it was just accepted.
+    from: Option<usize>,
+}
+
+impl Moving {
+    /// A connection that was just accepted.
+    pub fn accepted(
+        socket: Detached,
+        rules: Option<Arc<PrincipalRules>>,
+        state: ConnectionState,
+    ) -> Self {
+        Self { socket, rules, staged: Bytes::new(), state, from: None }
+    }
+
+    /// Starts the connection's task on this shard. Not inlined, so that the task is compiled in this crate.
+    #[inline(never)]
+    pub fn arrive(self, shard: &Rc<Shard>) {
+        spawn(serve(Rc::clone(shard), self));
+    }
+}
+
+/// Serves a connection until it ends or moves away.
+async fn serve(shard: Rc<Shard>, arrived: Moving) {
+    let Moving { socket, rules, staged, mut state, from } = arrived;
+    let here = shard.index;
+    if let Some(from) = from {
+        // The new shard sends this, so that the listener's shard counts the move before the connection's end.
+        let moved = move |shard: &Rc<Shard>| shard.connections.counts.moved(from, here);
+        shard.mail.send(LISTENER_SHARD, Box::new(moved)).await;
+    }
+    let socket = socket.attach();
+    let memory = &shard.connections.memory;
+    let handle = Rc::new(Handle::new(socket.clone(), state.client.listener, memory));
+    let entry = shard.connections.enter(Rc::clone(&handle));
+    let limit = shard.node.config.settings.socket_request_bytes_max as usize;
+    let mut frames = Frames::new(staged, limit, &memory.receives, Rc::clone(&handle.arrival));
+    let reading = async {
+        let identified = match rules {
+            Some(rules) => Box::pin(identify(&shard, &socket, &rules, &mut state)).await,
+            None => Ok(()),
+        };
+        let ended = match identified {
+            Ok(()) => Requests::new(&shard, &handle, &mut frames, &mut state).serve().await,
+            Err(end) => Err(end),
+        };
+        handle.replies.complete();
+        ended
+    };
+    let sending = handle.replies.send_all(&socket, &memory.responses, &shard.connections.fetched);
+    let (ended, ()) = zip(reading, sending).await;
+    // If a reply failed, that is the reason. The read error only followed from it.
+    let ended = handle.replies.check().map_err(End::Replies).and(ended);
+    shard.connections.leave(entry);
+    let is_closed_here = handle.is_closed.get();
+    drop(handle);
+    match ended {
+        Ok(to) => {
+            let staged = frames.into_staged();
+            let moving =
+                Moving { socket: socket.detach(), rules: None, staged, state, from: Some(here) };
+            shard.mail.send(to, Box::new(move |shard| moving.arrive(shard))).await;
+        }
+        Err(end) => {
+            socket.close().await;
+            let is_lost = !is_closed_here && end.is_of_peer();
+            shard.services().disconnected(&mut state, &end, is_lost).await;
+            let Identity { address, listener, on_controller_listener, .. } = state.client.identity;
+            let left = move |shard: &Rc<Shard>| {
+                shard.connections.counts.left(address.ip(), here, listener, on_controller_listener);
+            };
+            shard.mail.send(LISTENER_SHARD, Box::new(left)).await;
+        }
+    }
+}
+
+/// Performs the TLS handshake. The client's certificate says who it is, unless a login follows.
+async fn identify(
+    shard: &Shard,
+    socket: &Stream,
+    rules: &PrincipalRules,
+    ConnectionState { client, login, .. }: &mut ConnectionState,
+) -> Result<(), End> {
+    let is_for_nodes =
+        client.on_controller_listener || client.listener == shard.node.config.inter_broker_listener;
+    let permits =
+        if is_for_nodes { &shard.security.tls.turns_of_nodes } else { &shard.security.tls.turns };
+    let shaken = socket.handshake(permits).await;
+    let refused = |client: &Client, why: String| {
+        shard.metrics.authenticated(client.listener, false);
+        shard.security.audit.login_failed(client, None, &why);
+    };
+    match &shaken {
+        Ok(()) | Err(HandshakeError::Lost(_)) => {}
+        Err(why) => refused(client, why.to_string()),
+    }
+    shaken?;
+    if login.is_some() {
+        return Ok(());
+    }
+    if let Some(subject) = socket.peer_subject() {
+        let name = rules.apply(&subject).inspect_err(|why| refused(client, why.to_string()))?;
+        client.principal = format!("User:{name}").into();
+        shard.security.audit.login(client, "SSL");
+    }
+    shard.metrics.authenticated(client.listener, true);
+    Ok(())
+}

@@ -1,0 +1,322 @@
+//! The request loop of one connection. Each request is admitted, dispatched and finished.
+//!
+//! As in Kafka, the requests of a connection are handled one after the other. Only produce requests overlap: each is appended
+//! before the next is read, but the next does not wait for its commit. A follower's next request may end the wait of its fetch.
+//!
+//! Invariant: a request that waits for the earlier responses of its connection holds no memory that others wait for.
+
+use super::client::{Client, ConnectionState};
+use super::end::End;
+use super::frames::{Frame, Frames, Next};
+use super::lost_coordinators::may_hang_after;
+use super::open_connections::Handle;
+use super::replies::Pending;
+use super::shares::{Peer, Share, api_of, is_for_admin_clients, share_of};
+use crate::api::{dispatch, fetch};
+use crate::quotas::enforce;
+use crate::shard::Shard;
+use bytes::Bytes;
+use flowstone_access::Question;
+use flowstone_base::budget::{Growing, Held};
+use flowstone_base::life::Stage;
+use flowstone_quotas::Kind;
+use flowstone_runtime::{now, yield_now};
+use flowstone_security::permissions::Permissions;
+use flowstone_types::AclOperation;
+use flowstone_wire::{self as wire, Api, DecodeError, Request, RequestBody, Wait};
+use futures_lite::future::{or, zip};
+use std::future::ready;
+use std::rc::Rc;
+
+/// How many overlapping requests of one connection are handled before other tasks run. One receive may bring thousands of small
+/// ones.
+const REQUESTS_IN_A_ROW_MAX: usize = 64;
+
+/// The requests of one connection.
+pub struct Requests<'a> {
+    shard: &'a Rc<Shard>,
+    handle: &'a Handle,
+    frames: &'a mut Frames,
+    state: &'a mut ConnectionState,
+    /// Overlapping requests since other tasks last ran for certain.
+    in_a_row: usize,
+}
+
+/// A request that may be handled now.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
+enum Admitted {
+    /// A request of the API table.
+    Request(Request, RequestMemory),
+    /// The SaslHandshake with which the client authenticates again (KIP-368).
+    Login(Bytes),
+    /// A request of another node to the metadata quorum or to the active controller.
+    OfNode(Bytes),
+}
+
+/// What a request holds until it is handled.
+struct RequestMemory {
+    _buffer: Option<Growing>,
+    /// For the partitions of a full fetch.
+    _partitions: Option<Held>,
+}
+
+impl<'a> Requests<'a> {
+    pub fn new(
+        shard: &'a Rc<Shard>,
+        handle: &'a Handle,
+        frames: &'a mut Frames,
+        state: &'a mut ConnectionState,
+    ) -> Self {
+        Self { shard, handle, frames, state, in_a_row: 0 }
+    }
+
+    /// Reads requests and has them answered. Returns the shard that the connection should move to.
+    pub async fn serve(mut self) -> Result<usize, End> {
+        if self.state.login.as_ref().is_some_and(|login| !login.is_done()) {
+            self.shard
+                .services()
+                .log_in(&self.handle.socket, self.frames, self.state, None)
+                .await?;
+        }
+        loop {
+            let admitted = self.admit().await?;
+            // The quorum is needed until the node has stopped.
+            let is_of_node = matches!(admitted, Admitted::OfNode(_));
+            self.dispatch(admitted).await?;
+            if let Some(to) =
+                self.finish(if is_of_node { Stage::Ended } else { Stage::Stopping })?
+            {
+                self.handle.replies.drained().await?;
+                return Ok(to);
+            }
+        }
+    }
+
+    /// Waits until the connection may go on, and for its next request with all the memory that it needs.
+    async fn admit(&mut self) -> Result<Admitted, End> {
+        let Self { shard, handle, .. } = *self;
+        if self.state.client.limits.is_throttled() && self.frames.can_wait() {
+            Box::pin(enforce::wait(shard, &self.state.client, &handle.waiting)).await;
+        }
+        if !handle.replies.has_capacity() {
+            handle.working.set(true);
+            Box::pin(handle.replies.capacity()).await;
+            handle.working.set(false);
+        }
+        let Frame { bytes: frame, memory: buffer } = match self.frames.next(&handle.socket).await? {
+            Next::Whole(bytes) => Frame { bytes, memory: None },
+            Next::Begun => self.receive_large().await?,
+        };
+        handle.working.set(true);
+        let api = api_of(&frame);
+        let is_login = self.renews_login(api)?;
+        if !overlaps(api) {
+            handle.replies.drained().await?;
+        } else if self.has_had_its_time_slice()? {
+            yield_now().await;
+        }
+        if is_login {
+            return Ok(Admitted::Login(frame));
+        }
+        if self.state.client.on_controller_listener && !is_for_admin_clients(api) {
+            return Ok(Admitted::OfNode(frame));
+        }
+        let mut request = self.decode(&frame)?;
+        let mut partitions = None;
+        if let bytes @ 1.. = partition_memory(&request) {
+            let fetches = &shard.connections.memory.fetches;
+            if bytes <= fetches.free() {
+                partitions = Some(fetches.hold(bytes));
+            } else {
+                drop(request); // The frame alone takes much less memory while it waits.
+                partitions = Some(Box::pin(fetches.take(bytes)).await);
+                request = wire::decode(frame.clone())?;
+            }
+        }
+        self.note(&request, frame.len());
+        // A request that waits for others has dropped its frame by then.
+        let buffer = buffer.filter(|_| request.header.api.row().wait == Wait::Short);
+        Ok(Admitted::Request(request, RequestMemory { _buffer: buffer, _partitions: partitions }))
+    }
+
+    /// Has a request handled, and queues its reply.
+    async fn dispatch(&mut self, admitted: Admitted) -> Result<(), End> {
+        let Self { shard, handle, .. } = *self;
+        let (request, _memory) = match admitted {
+            Admitted::Request(request, memory) => (request, memory),
+            Admitted::Login(frame) => return Box::pin(self.log_in_again(frame)).await,
+            Admitted::OfNode(frame) => {
+                let reply =
+                    shard.services().answer_node(handle, &mut self.state.client, frame).await?;
+                return queue_reply(handle, Box::pin(ready(reply)), 0);
+            }
+        };
+        let client = &mut self.state.client;
+        if !client.limits.are_of(shard.quotas.state()) {
+            Box::pin(enforce::look_up(shard, client)).await;
+        }
+        let row = request.header.api.row();
+        let unanswered = if row.overlaps { client.limits.request_bytes } else { 0 };
+        let has_quota = client.limits.pace(Kind::Request).is_some();
+        let is_pipelined =
+            matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
+        handle.awaits_others.set(row.wait != Wait::Short);
+        let answer = dispatch::answer(shard, self.state, &handle.waiting, request);
+        let answer = enforce::measured(shard, has_quota, answer);
+        match row.wait {
+            _ if is_pipelined => Box::pin(pipelined_fetch(handle, self.frames, answer)).await,
+            Wait::Short | Wait::ForRecords => queue_reply(handle, answer.await, unanswered),
+            Wait::ForMembers => Box::pin(unless_closed(handle, answer)).await,
+        }
+    }
+
+    /// Decides whether the connection ends after a request, which it does from the stage `last` on. Returns the shard that it
+    /// should move to.
+    fn finish(&self, last: Stage) -> Result<Option<usize>, End> {
+        let client = &self.state.client;
+        if self.shard.life.stage() >= last {
+            return Err(End::Stopping);
+        }
+        if client.is_sent_away.get() {
+            return Err(End::Closed);
+        }
+        Ok(client.preferred_shard(self.shard.index))
+    }
+
+    /// Receives a request that needs a buffer of its own, within its share of the memory.
+    async fn receive_large(&mut self) -> Result<Frame, End> {
+        let client = &self.state.client;
+        let head = self.frames.head();
+        if !overlaps(api_of(&head)) {
+            self.handle.replies.drained().await?;
+        }
+        let peer = if client.on_controller_listener { Peer::OfController } else { Peer::Permitted };
+        let mut share = share_of(&head, peer);
+        if share == Share::Nodes
+            && peer == Peer::Permitted
+            && !Box::pin(has_cluster_action(self.shard, client)).await
+        {
+            share = share_of(&head, Peer::Client);
+        }
+        let memory = self.shard.connections.memory.for_requests(share);
+        let mut frame = self.frames.rest(&self.handle.socket, memory).await?;
+        if share == Share::Nodes {
+            // It may wait for other requests of this share. Nodes have few connections.
+            frame.memory = None;
+        }
+        Ok(frame)
+    }
+
+    /// Whether the request begins another login. Any other request ends a connection whose SASL session has expired.
+    fn renews_login(&mut self, api: Option<Api>) -> Result<bool, End> {
+        let Some(login) = &mut self.state.login else { return Ok(false) };
+        if api == Some(Api::SaslHandshake) && login.renews(now()) {
+            return Ok(true);
+        }
+        if login.is_expired(now) { Err(End::Expired) } else { Ok(false) }
+    }
+
+    async fn log_in_again(&mut self, handshake: Bytes) -> Result<(), End> {
+        let socket = &self.handle.socket;
+        self.shard.services().log_in(socket, self.frames, self.state, Some(handshake)).await?;
+        // Another token may allow other topics.
+        self.state.sessions.outdate();
+        self.handle.rests();
+        Ok(())
+    }
+
+    /// Counts an overlapping request, and returns whether other tasks should run first. Fails if its reply could not be sent.
+    fn has_had_its_time_slice(&mut self) -> Result<bool, End> {
+        self.handle.replies.check()?;
+        self.in_a_row = (self.in_a_row + 1) % REQUESTS_IN_A_ROW_MAX;
+        Ok(self.in_a_row == 0)
+    }
+
+    fn decode(&mut self, frame: &Bytes) -> Result<Request, DecodeError> {
+        wire::decode(frame.clone())
+            .inspect_err(|why| note_refused_version(self.shard, &mut self.state.client, why))
+    }
+
+    /// Notes what a request of so many bytes tells about its client.
+    fn note(&mut self, request: &Request, bytes: usize) {
+        let client = &mut self.state.client;
+        client.limits.request_bytes = bytes;
+        client.asks(&request.header);
+        self.handle.may_hang.set(may_hang_after(request.header.api, client));
+        if matches!(&request.body, RequestBody::Fetch(it) if fetch::follower(it).is_some()) {
+            client.follows(self.shard.owners.generation());
+        } else if self.handle.socket.is_secured() {
+            client.stay();
+        } else {
+            client.transfers(bytes);
+        }
+    }
+}
+
+/// Whether a request may be handled before the earlier responses of its connection are sent.
+fn overlaps(api: Option<Api>) -> bool {
+    api.is_some_and(|api| api.row().overlaps)
+}
+
+fn partition_memory(request: &Request) -> u64 {
+    if let RequestBody::Fetch(it) = &request.body { fetch::partition_memory(it) } else { 0 }
+}
+
+/// Whether the client has the permission that brokers need. A denial is not logged: the request's handler does that.
+async fn has_cluster_action(shard: &Shard, client: &Client) -> bool {
+    let permissions = Permissions::new(&shard.view, client, "", &shard.security);
+    permissions.foresee([Question::cluster(AclOperation::ClusterAction)]).await;
+    permissions.allows_cluster(AclOperation::ClusterAction)
+}
+
+/// `unanswered` is the size of a request that others may overlap.
+fn queue_reply(handle: &Handle, reply: Pending, unanswered: usize) -> Result<(), End> {
+    if handle.waiting.is_over() {
+        return Err(End::Closed);
+    }
+    handle.replies.push(reply, unanswered);
+    handle.rests();
+    Ok(())
+}
+
+/// Answers a request that waits for the other members of a group, unless this node closes the connection meanwhile.
+async fn unless_closed(handle: &Handle, answer: impl Future<Output = Pending>) -> Result<(), End> {
+    let closed = async {
+        handle.waiting.over().await;
+        Err(End::Closed)
+    };
+    or(async { queue_reply(handle, answer.await, 0) }, closed).await
+}
+
+/// Answers a fetch whose wait ends with the follower's next request. Returns once that request arrives, because a receive cannot
+/// be cancelled.
+async fn pipelined_fetch(
+    handle: &Handle,
+    frames: &mut Frames,
+    answer: impl Future<Output = Pending>,
+) -> Result<(), End> {
+    let next = async {
+        let begun = frames.next_begins(&handle.socket).await;
+        handle.waiting.set_successor(true);
+        begun
+    };
+    let (begun, queued) = zip(next, async { queue_reply(handle, answer.await, 0) }).await;
+    handle.waiting.set_successor(false);
+    queued.and(begun.map_err(End::Frame))
+}
+
+/// A client with an unsupported version sees only a closed connection (KIP-896), so the operator must be able to find it.
+#[cold]
+fn note_refused_version(shard: &Shard, client: &mut Client, why: &DecodeError) {
+    let DecodeError::UnsupportedVersion { client_id, api, version } = why else { return };
+    let client_id = flowstone_audit::kept(client_id);
+    let subject = format!("{} of client {client_id:?} at {}", api.row().name, client.address.ip());
+    shard.metrics.symptoms.borrow_mut().note(
+        now(),
+        wire::symptoms::Kind::RefusedVersion,
+        subject,
+        || why.to_string(),
+    );
+    shard.metrics.version_refused(api.row().name, *version);
+    client.id = Some(wire::string(client_id));
+}

@@ -1,0 +1,162 @@
+//! Clients fill all their shares of a leader's memory, while its producers wait for a follower.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_broker::Probe;
+use flowstone_runtime::sim::World;
+use flowstone_runtime::{Buffer, Connection, connect, now, sleep, spawn};
+use flowstone_simulator::client::{CLIENT_ID, Client, fetch_request, one_record, produce_request};
+use flowstone_simulator::scenarios::cluster::members_with;
+use flowstone_types::Instant;
+use flowstone_wire::client::{decode, encode};
+use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest};
+use flowstone_wire::{Api, topic_name};
+
+/// A follower that is cut off stays in the ISR, so produces wait for it.
+const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\nflowstone.silence.ms=0\nmin.insync.replicas=1\n";
+const MEMORY_BYTES: u64 = 16 << 20;
+/// So many that a follower's fetch needs a buffer of its own.
+const PARTITIONS: i32 = 160;
+const PRODUCE_VERSION: i16 = 9;
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest time without an acknowledgement.
+const GAP_MAX: Duration = Duration::from_secs(1);
+
+/// How many producers send how many requests of which size, each without waiting for responses.
+const PRODUCERS: [(usize, usize, usize); 2] = [(2, 1000, 10), (24, 4, 140_000)];
+
+/// When each produce was acknowledged.
+type Acks = Rc<RefCell<Vec<Instant>>>;
+
+async fn create(leader: SocketAddr, name: &str, partitions: i32, brokers: &[i32]) {
+    let assigned = |index| {
+        let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
+        assignment.with_broker_ids(brokers.iter().copied().map(BrokerId).collect())
+    };
+    let topic = CreatableTopic::default()
+        .with_name(topic_name(name))
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_assignments((0..partitions).map(assigned).collect());
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+    let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
+    assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
+}
+
+async fn receive(connection: &Connection, bytes: usize) -> Bytes {
+    let (received, buffer) = connection.recv_exact(Buffer::with_capacity(bytes), bytes).await;
+    received.expect("a producer is never disconnected");
+    buffer.freeze()
+}
+
+/// Sends `count` requests at once, to one partition after the other, as librdkafka does.
+async fn produce(leader: SocketAddr, first: usize, count: usize, bytes: usize, acks: Acks) {
+    let batch = one_record(&vec![7; bytes]);
+    let frame = |number: usize| {
+        let request = produce_request("wide", number as i32 % PARTITIONS, batch.clone());
+        let request = request.with_timeout_ms(TIMEOUT.as_millis() as i32);
+        encode(&request, PRODUCE_VERSION, 0, Some(CLIENT_ID)).unwrap()
+    };
+    let frames = (first..first + count).map(frame).collect();
+    let connection = connect(leader).await.unwrap();
+    let sender = connection.clone();
+    spawn(async move { sender.send(frames).await.unwrap() });
+    for _ in 0..count {
+        let length = i32::from_be_bytes(receive(&connection, 4).await[..].try_into().unwrap());
+        let frame = receive(&connection, length as usize).await;
+        let response = decode::<ProduceRequest>(PRODUCE_VERSION, frame).unwrap();
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        acks.borrow_mut().push(now());
+    }
+}
+
+/// Begins a large request, and then sends a byte now and then until the broker closes the connection.
+async fn send_slowly(leader: SocketAddr, api: Api) {
+    let mut bytes = 200_000_i32.to_be_bytes().to_vec();
+    bytes.extend((api as i16).to_be_bytes());
+    bytes.resize(100_000, 0);
+    let connection = connect(leader).await.unwrap();
+    while connection.send(vec![bytes.into()]).await.is_ok() {
+        sleep(Duration::from_millis(500)).await;
+        bytes = vec![0];
+    }
+}
+
+/// Asks for more records than its socket takes, and reads none.
+async fn leave_unread(leader: SocketAddr) {
+    let connection = connect(leader).await.unwrap();
+    let frame = encode(&fetch_request("alone", 0, 0), 11, 0, Some(CLIENT_ID)).unwrap();
+    connection.send(vec![frame]).await.unwrap();
+    sleep(TIMEOUT).await;
+}
+
+/// A producer of a topic without followers is served at once.
+async fn produce_alone(client: &mut Client, bytes: usize) {
+    let request = produce_request("alone", 0, one_record(&vec![7; bytes]));
+    let began = now();
+    let response = client.ask(PRODUCE_VERSION, &request).await.unwrap();
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    assert!(now().since(began) < GAP_MAX, "{bytes} bytes took {:?}", now().since(began));
+}
+
+#[test]
+fn overload_slows_clients_down_and_stops_nothing() {
+    let world = World::new(1);
+    let members = members_with(&world, 1, false, PROPERTIES, || 1);
+    let control = world.control();
+    world.run(async move {
+        let probes: Rc<RefCell<Vec<Probe>>> = Rc::default();
+        for member in &members {
+            member.format(&control).await;
+            let probes = Rc::clone(&probes);
+            let started = move |probe| probes.borrow_mut().push(probe);
+            member.boot_probed(&control, MEMORY_BYTES, Rc::new(started));
+        }
+        sleep(Duration::from_secs(4)).await;
+        let leader = members[1].address(&control);
+        create(leader, "wide", PARTITIONS, &[2, 3, 4]).await;
+        create(leader, "alone", 1, &[2]).await;
+        sleep(Duration::from_secs(3)).await;
+        let mut alone = Client::connect(leader, TIMEOUT).await.unwrap();
+        produce_alone(&mut alone, 900_000).await;
+
+        let link = [members[1].machine, members[3].machine];
+        control.cut(link[0], link[1]);
+        let acks = Acks::default();
+        for (producers, count, bytes) in PRODUCERS {
+            for producer in 0..producers {
+                spawn(produce(leader, producer * count, count, bytes, Rc::clone(&acks)));
+            }
+        }
+        for _ in 0..8 {
+            spawn(send_slowly(leader, Api::Fetch));
+            spawn(send_slowly(leader, Api::Metadata));
+            spawn(leave_unread(leader));
+        }
+        for bytes in [10, 10_000, 100_000].repeat(4) {
+            sleep(Duration::from_millis(250)).await;
+            produce_alone(&mut alone, bytes).await;
+        }
+        assert!(acks.borrow().is_empty(), "the producers wait for the follower");
+
+        control.heal(link[0], link[1]);
+        let healed = now();
+        let all: usize = PRODUCERS.iter().map(|(producers, count, _)| producers * count).sum();
+        while acks.borrow().len() < all {
+            let last = acks.borrow().last().copied().unwrap_or(healed);
+            assert!(now().since(last) < GAP_MAX, "{} of {all} acknowledged", acks.borrow().len());
+            sleep(Duration::from_millis(100)).await;
+            produce_alone(&mut alone, 10_000).await;
+        }
+        for probe in probes.borrow().iter() {
+            let (image, _) = probe.image().unwrap();
+            let mut partitions = image.topics.named("wide").unwrap().partitions();
+            assert!(partitions.all(|(_, it)| it.partition_epoch == 0), "an ISR has changed");
+        }
+    });
+}
