@@ -198,6 +198,7 @@ fn start_replication(broker: &Rc<Broker>) {
         base: Rc::clone(&broker.base),
         replicas: Rc::clone(&broker.replicas),
         to_brokers: broker.security.tls.to_brokers.clone(),
+        responses: Rc::clone(&broker.connections.memory.from_leaders),
     };
     let (asking, leading) = (Rc::clone(broker), Rc::clone(broker));
     let alter_partition = async move |request| controller_link::ask(&asking, request).await;

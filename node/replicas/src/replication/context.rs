@@ -2,6 +2,7 @@
 
 use crate::replicas::Replicas;
 use flowstone_base::Base;
+use flowstone_base::budget::Budget;
 use flowstone_links::Security;
 use std::rc::Rc;
 
@@ -13,4 +14,6 @@ pub struct Context {
     pub replicas: Rc<Replicas>,
     /// TLS and SASL of the connections to other brokers.
     pub to_brokers: Security,
+    /// The memory for the responses of leaders.
+    pub responses: Rc<Budget>,
 }

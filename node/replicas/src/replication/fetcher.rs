@@ -11,6 +11,7 @@ use super::broker_address;
 use super::context::Context;
 use super::follower_session::{Answer, Asking, Session};
 use super::ranges;
+use super::response_size::ResponseSize;
 use super::work::Source;
 use crate::partition::Partition;
 use flowstone_base::life::Stage;
@@ -67,6 +68,7 @@ struct Fetcher {
     source: Source,
     link: RefCell<Option<Link>>,
     session: RefCell<Session>,
+    size: RefCell<ResponseSize>,
     /// A replica has changed, or a request has ended.
     changed: Notify,
     /// The replicas whose throttle must be asked again after the next response.
@@ -78,9 +80,10 @@ struct Fetcher {
 impl Fetcher {
     fn start(context: &Rc<Context>, source: Source) -> Rc<Self> {
         let (link, session, changed, throttled, is_failing) = Default::default();
+        let size = RefCell::new(ResponseSize::new(&context.responses));
         let context = Rc::clone(context);
         let fetcher =
-            Rc::new(Self { context, source, link, session, changed, throttled, is_failing });
+            Rc::new(Self { context, source, link, session, size, changed, throttled, is_failing });
         Rc::clone(&fetcher).spawn_request();
         fetcher
     }
@@ -99,6 +102,9 @@ impl Fetcher {
                     self.failed(error.map_or("an unknown error", ErrorCode::name));
                 }
                 Err(why) => self.failed(&why),
+            }
+            if self.session.borrow().counts().replicas == 0 {
+                self.size.borrow_mut().release();
             }
             for id in self.throttled.take() {
                 self.context.replicas.work.fetch(self.source, id);
@@ -190,7 +196,9 @@ impl Fetcher {
         // With `replica.fetch.min.bytes`, records wait for this time too.
         let limit = if settings.replica_fetch_bytes_min > 1 { usual } else { lag.min(timeout) / 2 };
         let wait = self.session.borrow().wait(usual, limit);
-        let request = request(&self.context.base.node, settings, wait, asking);
+        let mut request = request(&self.context.base.node, settings, wait, asking);
+        request.max_bytes =
+            self.size.borrow_mut().for_request(settings.replica_fetch_response_bytes_max);
         link.call(&request, timeout).await.map_err(|why| why.to_string())
     }
 
@@ -227,12 +235,20 @@ impl Fetcher {
         let (before, answers) = (self.session.borrow().counts(), by_partition(response.responses));
         let answers = self.session.borrow_mut().answered(asking, response.session_id, answers);
         let mut copied = 0;
+        let mut yields_at = COPIED_AT_ONCE;
         for answer in answers {
-            if copied >= COPIED_AT_ONCE {
-                copied = 0;
+            if copied >= yields_at {
+                yields_at = copied + COPIED_AT_ONCE;
                 yield_now().await;
             }
             copied += self.give(asking, answer).await;
+        }
+        // A response that has crossed one with records is empty, however far the replicas are behind.
+        if had_records || leader.is_none_or(|it| it.has_waited) {
+            let config = self.context.base.view.config();
+            self.size
+                .borrow_mut()
+                .answered(copied, config.settings.replica_fetch_response_bytes_max);
         }
         if self.responses_before(asking).is_some() {
             self.session.borrow_mut().handled(leader, had_records, before, now());
@@ -336,7 +352,6 @@ fn request(node: &Node, settings: &Settings, wait: Duration, asking: &Asking) ->
         },
         max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
         min_bytes: settings.replica_fetch_bytes_min,
-        max_bytes: settings.replica_fetch_response_bytes_max,
         session_id: asking.id,
         session_epoch: asking.epoch,
         topics: topics.collect(),

@@ -8,6 +8,7 @@
 //! | `work.rs` | what the replicas want, and when they must be looked at |
 //! | `fetcher.rs` | copies the logs of the leaders that this shard's replicas follow |
 //! | `pacing.rs` | when the next request is sent, and how long it waits at the leader |
+//! | `response_size.rs` | how many bytes a request asks for |
 //! | `follower_session.rs` | the replicas of one connection, and what a request and its response leave out |
 //! | `answers.rs` | gives a leader's answer to its replica |
 //! | `first_writes.rs` | tells followers which new logs to open first |
@@ -23,6 +24,7 @@ mod follower_session;
 mod isr_changes;
 mod pacing;
 mod ranges;
+mod response_size;
 #[cfg(test)]
 mod tests;
 pub mod work;
