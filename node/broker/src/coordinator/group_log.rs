@@ -60,9 +60,9 @@ impl GroupReplay {
 
 #[cfg(test)]
 mod tests {
-    use super::group_cluster::{GroupCluster, TopicHashes};
-    use super::log::{admit, admit_together, replay_batches, split};
     use super::*;
+    use crate::coordinator::group_cluster::{GroupCluster, TopicHashes};
+    use crate::coordinator::log::{admit, admit_together, replay_batches, split};
     use bytes::Bytes;
     use flowstone_base::cluster_view::ClusterView;
     use flowstone_batch::{BatchBuilder, Codec, ControlType, EndTxnMarker, Rules, check};

@@ -68,8 +68,8 @@ fn put_each(image: &Image, out: &mut Series<'_>, of: impl Fn(&Partition) -> Opti
 
 #[cfg(test)]
 mod tests {
-    use super::METRICS;
     use super::*;
+    use crate::metrics::METRICS;
 
     #[test]
     fn too_many_partitions_have_no_series() {

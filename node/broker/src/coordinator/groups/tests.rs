@@ -197,16 +197,14 @@ fn one_confirmation_counts_for_all_groups_of_a_request() {
         };
         let fetches = (0..3).map(of_group).collect();
         let answers = broker
-            .coordinators()
+            .coordinators
             .fetch_offsets(PARTITION, fetches, async |_| std::future::pending().await)
             .await;
         let is_told = |answer: &&Answer| matches!(answer, Answer::Fetch(Ok(it)) if it.len() == 1);
         assert_eq!(answers.iter().filter(is_told).count(), 3, "{answers:?}");
         // The follower hangs now.
-        let answers = broker
-            .coordinators()
-            .fetch_offsets(PARTITION, vec![of_group(0)], async |_| Ok(()))
-            .await;
+        let answers =
+            broker.coordinators.fetch_offsets(PARTITION, vec![of_group(0)], async |_| Ok(())).await;
         assert!(is_told(&&answers[0]), "{answers:?}");
     });
 }
@@ -221,14 +219,12 @@ fn a_coordinator_whose_log_failed_is_given_up_without_a_write() {
         shell.failed(&StorageError::Closed);
         for id in broker.work.take_leaderships() {
             assert!(!partition.is_led());
-            broker.coordinators().give_up(id);
+            broker.coordinators.give_up(id);
         }
         let heartbeat =
             Heartbeat { group: "g".into(), generation: 1, member: "m".into(), instance: None };
-        let answer = broker
-            .coordinators()
-            .ask(PARTITION, Request::Heartbeat(heartbeat), Sender::BROKER)
-            .await;
+        let answer =
+            broker.coordinators.ask(PARTITION, Request::Heartbeat(heartbeat), Sender::BROKER).await;
         assert_eq!(answer, Answer::Heartbeat(Err(Error::NotCoordinator)));
     });
 }
