@@ -261,8 +261,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot use the store of tiered storage"
-          action: "`flowstone tiered status` has the reason. Consumers of remote records wait, and tiered topics grow on the disks."
+          summary: "{{ $labels.instance }} cannot use the store of tiered storage, or the store does not match a log"
+          action: "`flowstone tiered status` has the reason and the remedy. Tiered topics grow on the disks, and a partition may refuse records or lack remote ones."
       - alert: FlowstoneTieredReadsFail
         expr: increase(kafka_server_brokertopicmetrics_remotefetcherrors_total{job="flowstone", topic!=""}[5m]) > 0
         for: 10m

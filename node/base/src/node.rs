@@ -97,6 +97,8 @@ pub struct Status {
     quorum_leader: AtomicI32,
     /// Whether it is the active controller, and there is no other one.
     is_only_controller: AtomicBool,
+    /// Whether no other copy of this broker uses the store of tiered storage.
+    pub holds_store: AtomicBool,
     /// The throttles of replication.
     pub throttles: Arc<Throttles>,
     /// The limits of log compaction.
@@ -114,6 +116,7 @@ impl Default for Status {
             kraft_version: AtomicI16::new(0),
             quorum_leader: AtomicI32::new(NodeId::NONE.0),
             is_only_controller: AtomicBool::new(false),
+            holds_store: AtomicBool::new(false),
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),

@@ -19,16 +19,19 @@ pub async fn gather(shard: &Rc<Shard>) -> Option<TieredStatus> {
         is_read_only: tier.is_read_only(),
         is_encrypted: tier.settings.keyring.active().is_some()
             || (is_bucket && config.settings.tiered_sse.is_some()),
+        can_restore: true,
+        holds_store: tier.may_change(),
         ..TieredStatus::default()
     };
+    let mut problems = Vec::new();
     for (problem, partitions) in
         shard.survey(|shard: Rc<Shard>| async move { of_shard(&shard) }).await
     {
-        if let Some(problem) = problem {
-            let problem = config.without_secrets(problem);
-            status.problem = problem.chars().take(PROBLEM_CHARS_MAX).collect();
-        }
+        problems.extend(problem);
         status.partitions.extend(partitions);
+    }
+    if let Some((_, problem)) = problems.into_iter().min() {
+        status.problem = config.without_secrets(problem).chars().take(PROBLEM_CHARS_MAX).collect();
     }
     for dir in shard.node.dirs.iter().filter(|dir| dir.failure().is_none()) {
         status.has_encrypted_disks |= is_encrypted(dir).await == Some(true);
@@ -36,16 +39,30 @@ pub async fn gather(shard: &Rc<Shard>) -> Option<TieredStatus> {
     Some(status)
 }
 
-fn of_shard(shard: &Shard) -> (Option<String>, Vec<TieredPartition>) {
-    let problem = shard.replicas.tier.as_ref().and_then(|tier| tier.problem());
+/// A broker shows its first problem in this order. An earlier one may be the cause of a later one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Conflict,
+    Broker,
+    Store,
+    Replica,
+}
+
+fn of_shard(shard: &Shard) -> (Option<(Rank, String)>, Vec<TieredPartition>) {
+    let Some(tier) = &shard.replicas.tier else { return (None, Vec::new()) };
     let replicas = shard.replicas.all();
-    let of_replica = || replicas.iter().find_map(|it| it.remote()?.problem());
-    let problem = problem.map(|it| it.to_string()).or_else(of_replica);
+    let remotes = || replicas.iter().filter_map(|it| it.remote());
+    let conflict = remotes().find(|it| it.conflict().is_some()).and_then(|it| it.problem());
+    let problem = (conflict.map(|it| (Rank::Conflict, it)))
+        .or_else(|| Some((Rank::Broker, tier.reported_problem()?)))
+        .or_else(|| Some((Rank::Store, tier.problem()?.to_string())))
+        .or_else(|| Some((Rank::Replica, remotes().find_map(|it| it.problem())?)));
     (problem, replicas.iter().filter_map(|it| of_leader(it)).collect())
 }
 
 fn of_leader(partition: &Partition) -> Option<TieredPartition> {
-    let (log, status) = (&partition.log, partition.remote()?.status());
+    let (log, remote) = (&partition.log, partition.remote()?);
+    let status = remote.status();
     let is_tiered = log.config().is_tiered || log.has_remote_part();
     (is_tiered && partition.is_led()).then(|| TieredPartition {
         topic: partition.topic.to_string(),
@@ -61,6 +78,8 @@ fn of_leader(partition: &Partition) -> Option<TieredPartition> {
         copy_lag_segments: status.copy_lag_segments as i64,
         delete_lag_bytes: status.delete_lag_bytes as i64,
         delete_lag_segments: status.delete_lag_segments as i64,
+        conflict: remote.conflict().unwrap_or_default(),
+        different: remote.different(),
         ..TieredPartition::default()
     })
 }

@@ -27,6 +27,12 @@ pub enum RemoteError {
         /// What is wrong.
         what: String,
     },
+    /// No key pair of this broker decrypts a segment.
+    #[error("{0}")]
+    Locked(String),
+    /// The object with this name has other batches than the log.
+    #[error("the object {0} has other records than the log has at the same offsets")]
+    Different(String),
     /// The store lacks the object that names this cluster.
     #[error("{0}")]
     Unmarked(String),
@@ -42,6 +48,11 @@ impl RemoteError {
     pub(crate) fn damaged(key: &str, what: impl Display) -> Self {
         Self::Damaged { key: key.to_owned(), what: what.to_string() }
     }
+
+    /// Whether it is about the content of a segment, so that another attempt would end alike.
+    pub(crate) const fn is_verdict(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Locked(_) | Self::Different(_))
+    }
 }
 
 /// No code makes a consumer reset its offset. The names of objects are only in the broker's log.
@@ -53,6 +64,8 @@ impl From<RemoteError> for Refusal {
             }
             RemoteError::Store(_)
             | RemoteError::Hole(_)
+            | RemoteError::Locked(_)
+            | RemoteError::Different(_)
             | RemoteError::Unmarked(_)
             | RemoteError::Local(_) => ErrorCode::KafkaStorageError,
             RemoteError::Closed => return ErrorCode::NotLeaderOrFollower.into(),

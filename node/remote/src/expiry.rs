@@ -2,13 +2,14 @@
 
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, local_segments};
+use crate::peers::{Peers, Question};
 use flowstone_base::remote_counters::RemoteWork;
 use flowstone_runtime::local::Permit;
-use flowstone_runtime::{deadline, guarded_clock, now, sleep, yield_now};
+use flowstone_runtime::{guarded_clock, now, sleep, yield_now};
 use flowstone_segments::{Part, SegmentId, StartMarker};
 use flowstone_store::gather;
 use flowstone_tiering::{Catalogue, Extent, Retention};
-use flowstone_types::{Instant, LeaderEpoch, Offset};
+use flowstone_types::{Instant, LeaderEpoch, Offset, Timestamp};
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::info;
@@ -20,8 +21,12 @@ const FOLLOWERS_OFF_MAX: Duration = Duration::from_secs(2);
 const FOLLOWERS_OFF_PAUSE: Duration = Duration::from_millis(100);
 /// The pause until the high watermark is compared with a start marker again.
 const MARKER_PAUSE: Duration = Duration::from_millis(100);
+/// The pause until a leader checks again whether its broker holds the store.
+const CLAIM_PAUSE: Duration = Duration::from_millis(500);
+/// Foreign and unreadable segments that are deleted at a time.
+const LEFTOVERS_AT_ONCE: usize = 16;
 /// After a deletion, the store is listed once more after this time. A listing may be late, and so may a former leader's upload.
-const SECOND_LOOK: Duration = Duration::from_secs(30);
+const SECOND_LISTING: Duration = Duration::from_secs(30);
 
 /// The state of that task.
 #[derive(Default)]
@@ -30,7 +35,7 @@ pub(crate) struct Expiry {
     is_check_due: bool,
     /// The offset below which segments were last looked for.
     deleting_below: Offset,
-    second_look: Option<Instant>,
+    second_listing: Option<Instant>,
 }
 
 /// A replica that leads.
@@ -66,7 +71,11 @@ impl Expiry {
             return Ok(Instant::NEVER);
         }
         let leader = Leader { remote, term, epoch };
-        let mut turn = Some(remote.tier.chores.acquire().await);
+        // Neither the markers nor the segments of a store in doubt are known to be this log's.
+        if term.is_tiered && !remote.is_open() {
+            return Ok(Instant::NEVER);
+        }
+        let mut permit = Some(remote.tier.chores.acquire().await);
         if !leader.adopt_marker().await? {
             return Ok(now().after(MARKER_PAUSE));
         }
@@ -75,7 +84,7 @@ impl Expiry {
         let mut has_more = matches!(counted, Ok(false));
         if !term.is_read_only {
             // Records also expire while the store refuses deletions.
-            let deleted = self.delete_obsolete(leader, &mut turn).await;
+            let deleted = self.delete_obsolete(leader, &mut permit).await;
             has_more |= matches!(deleted, Ok(true));
             if self.is_check_due {
                 has_more |= leader.retain().await?;
@@ -84,35 +93,49 @@ impl Expiry {
             }
             deleted?;
         }
-        if has_more { Ok(now()) } else { counted.map(|_| Instant::NEVER) }
+        let waits = term.is_read_only && !remote.tier.is_read_only();
+        let next = if waits { now().after(CLAIM_PAUSE) } else { Instant::NEVER };
+        if has_more { Ok(now()) } else { counted.map(|_| next) }
     }
 
     /// Deletes some segments below the log start. Returns whether there were any.
     async fn delete_obsolete(
         &mut self,
         leader: Leader<'_>,
-        turn: &mut Option<Permit>,
+        permit: &mut Option<Permit>,
     ) -> Result<bool, RemoteError> {
         let Leader { remote, term, epoch } = leader;
         let start = remote.log_in(term)?.log_start();
         let deletes_all = leader.may_delete_all();
         let below = if deletes_all { Offset(i64::MAX) } else { start };
-        if self.second_look.take_if(|at| *at <= now()).is_some() {
+        if self.second_listing.take_if(|at| *at <= now()).is_some() {
             remote.outdate(Catalogue::outdate).await;
         }
         if std::mem::replace(&mut self.deleting_below, below) != below {
-            self.second_look.get_or_insert(now().after(SECOND_LOOK));
+            self.second_listing.get_or_insert(now().after(SECOND_LISTING));
         }
         // The segments below the log start go first, because they need no follower's consent.
         let mut ids = remote.resolve(|it, _| it.obsolete(start, epoch)).await?;
+        if ids.is_empty() && remote.findings.borrow().has_leftovers {
+            ids = remote.expired(start, epoch, leader.foreign_expired_before())?;
+            ids.truncate(LEFTOVERS_AT_ONCE);
+        }
         let are_copies = ids.is_empty() && deletes_all;
         if are_copies {
             ids = remote.resolve(|it, _| it.obsolete(below, epoch)).await?;
         }
+        let marker = StartMarker { offset: start, epoch };
         if ids.is_empty() {
+            // Otherwise a restore from the store would bring back the deleted records of the first segment.
+            let is_cut = term.is_tiered && remote.known_at(start).is_some_and(|it| it.base < start);
+            if is_cut
+                && remote.ask(|it, history| it.marked_start(epoch, history))? < start
+                && leader.confirm().await.is_ok()
+            {
+                leader.mark(marker).await?;
+            }
             return Ok(false);
         }
-        let marker = StartMarker { offset: start, epoch };
         let is_marked = start == Offset::ZERO || remote.catalogue.borrow().has_marker(marker);
         // Segments above the log start count again if another leader has tiered storage turned on.
         if !is_marked || term.deletes_all {
@@ -122,12 +145,18 @@ impl Expiry {
             leader.mark(marker).await?;
         }
         if are_copies {
-            // A follower may never answer, and other partitions need the turn.
-            *turn = None;
+            // A follower may never answer, and other partitions need the permit.
+            *permit = None;
             let are_off = leader.await_followers_off().await;
-            *turn = Some(remote.tier.chores.acquire().await);
+            *permit = Some(remote.tier.chores.acquire().await);
             are_off?;
         }
+        let is_needed = |id: &SegmentId| remote.ask(|it, history| it.serves(*id, start, history));
+        remote.log_in(term)?;
+        assert!(
+            are_copies || !ids.iter().any(|id| matches!(is_needed(id), Ok(true))),
+            "a segment is deleted without a record of that, and the log needs it"
+        );
         leader.delete(ids).await?;
         Ok(true)
     }
@@ -140,25 +169,45 @@ impl Leader<'_> {
             && self.remote.replica.upgrade().is_some_and(|it| it.is_fully_replicated())
     }
 
-    /// A follower may have deleted its own segments for these copies. If it gets no metadata until tiered storage is turned on
-    /// again, it keeps its log start, and still needs them.
+    /// Segments of a lost history expire by their age, once no replica can bring that history back.
+    fn foreign_expired_before(self) -> Option<Timestamp> {
+        let config = self.remote.log().ok()?.config();
+        let is_lost = self.remote.replica.upgrade()?.is_fully_replicated();
+        let expires = is_lost && config.delete && config.retention_ms >= 0;
+        expires.then(|| Timestamp(guarded_clock().0.saturating_sub(config.retention_ms)))
+    }
+
+    /// A follower may have deleted its own segments for these copies, and needs them until it has downloaded them.
     async fn await_followers_off(self) -> Result<(), RemoteError> {
         let until = now().after(FOLLOWERS_OFF_MAX);
-        let mut why = "a follower does not answer".to_owned();
         loop {
             self.remote.log_in(self.term)?;
-            let asked = self.remote.replica.upgrade().map(|it| it.ask_followers_off());
-            match deadline(until, asked.ok_or(RemoteError::Closed)?).await.flatten() {
-                Some(Ok(())) => return Ok(()),
-                Some(Err(told)) => why = told,
-                None => {}
-            }
+            let why = match self.followers_off().await {
+                Err(RemoteError::Local(why)) => why,
+                done => return done,
+            };
             sleep(FOLLOWERS_OFF_PAUSE).await;
             if now() >= until {
                 return Err(RemoteError::Local(format!(
                     "the copies stay until all replicas have turned tiered storage off, and {why}. Check that broker's log"
                 )));
             }
+        }
+    }
+
+    /// Only a replica that has turned tiered storage off has neither an offset that waits for its upload, nor a remote part.
+    async fn followers_off(self) -> Result<(), RemoteError> {
+        let ask = |question| self.remote.ask_peers(Peers::Followers, question);
+        let pending = ask(Question::PendingUpload).await?;
+        let starts = ask(Question::Start).await?;
+        let local_starts = ask(Question::LocalStart).await?;
+        let uploading = pending.iter().find(|it| it.1 >= Offset::ZERO);
+        let reading = local_starts
+            .iter()
+            .find(|it| !starts.iter().any(|start| start.0 == it.0 && start.1 >= it.1));
+        match uploading.or(reading) {
+            Some((follower, _)) => Err(RemoteError::Local(format!("broker {follower} has not"))),
+            None => Ok(()),
         }
     }
 
@@ -169,6 +218,8 @@ impl Leader<'_> {
             .resolve(|it, history| it.has_markers().map(|()| it.marked_start(self.epoch, history)));
         let marked = marked.await?;
         let log = self.remote.log_in(self.term)?;
+        // Another copy of this cluster may have written the marker, and its offsets may have other records here.
+        let marked = if self.term.is_read_only { marked.min(log.local_start()) } else { marked };
         Ok(marked <= log.log_start() || log.advance_log_start(marked).await? >= marked)
     }
 
@@ -253,6 +304,7 @@ impl Leader<'_> {
 
     /// A manifest goes last. Only it tells the next leader that the other two objects may go.
     async fn delete(self, ids: Vec<SegmentId>) -> Result<(), RemoteError> {
+        assert!(!self.term.is_read_only, "only the broker that holds the store deletes");
         let remote = self.remote;
         remote.log_in(self.term)?;
         remote.catalogue.borrow_mut().condemn(&ids);

@@ -10,6 +10,7 @@ use flowstone_runtime::wall_clock;
 use flowstone_segments::{Manifest, Part};
 use flowstone_tiering::{RemoteSegment, Summary, Wanted};
 use flowstone_types::{LeaderEpoch, Offset};
+use std::fmt::Display;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -62,7 +63,8 @@ impl RemoteLog {
         }
     }
 
-    async fn read_state(
+    /// The leader epochs from `log_start` on and the producers, at the end of a whole segment.
+    pub(crate) async fn read_state(
         &self,
         log_start: Offset,
         segment: &RemoteSegment,
@@ -70,6 +72,10 @@ impl RemoteLog {
     ) -> Result<(RemotePart, ProducerState), RemoteError> {
         let (tier, key) = (&self.tier, self.key(segment, Part::Indexes));
         let decoder = self.decoder(manifest).await?;
+        let damaged = |what: &dyn Display| {
+            self.distrust(segment.segment_id());
+            RemoteError::damaged(&key, what)
+        };
         let read = async |range: &Range<u64>| -> Result<Bytes, RemoteError> {
             if range.is_empty() {
                 return Ok(Bytes::new());
@@ -78,20 +84,17 @@ impl RemoteLog {
             if matches!(stored, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
                 self.list_again(segment);
             }
-            decoder.index(range, stored?).map_err(|what| RemoteError::damaged(&key, what))
+            decoder.index(range, stored?).map_err(|what| damaged(&what))
         };
         let epochs = read(&manifest.indexes.leader_epoch).await?;
         let epochs = Epochs::decode(&String::from_utf8_lossy(&epochs));
-        let epochs = epochs.map_err(|what| RemoteError::damaged(&key, what))?;
+        let epochs = epochs.map_err(|what| damaged(&what))?;
         let part = RemotePart::new(log_start, segment.end, epochs);
         if part.epochs.latest() != Some(Summary::of(manifest).last_epoch()) {
-            return Err(RemoteError::damaged(
-                &key,
-                "its leader epochs differ from those of the manifest",
-            ));
+            return Err(damaged(&"its leader epochs differ from those of the manifest"));
         }
         let snapshot = read(&manifest.indexes.producer_snapshot).await?;
         let producers = ProducerState::load(&snapshot, segment.end, wall_clock());
-        Ok((part, producers.map_err(|what| RemoteError::damaged(&key, what))?))
+        Ok((part, producers.map_err(|what| damaged(&what))?))
     }
 }

@@ -5,21 +5,27 @@
 //! | `tier.rs` | the store, whether it is available, and the limits of a shard |
 //! | `log.rs`, `lookup.rs` | one replica; listings and manifests for its catalogue |
 //! | `tasks.rs` | when a replica's work runs, and is tried again |
+//! | `reconciliation.rs`, `admission.rs` | the leader's comparison with the store; whether it takes records |
 //! | `upload.rs`, `offload.rs` | one upload; uploads and local retention |
 //! | `expiry.rs` | total retention, start markers and deletions |
+//! | `ending.rs`, `peers.rs` | the end of tiered storage; questions to the other replicas |
 //! | `follower.rs` | the epochs and producers for a follower that skips the remote records |
 //! | `read/` | records, aborted transactions and searches by time, for consumers |
-//! | `topics/` | the cluster's object, and the objects of deleted topics |
+//! | `topics/` | the objects of the cluster and of the broker, the descriptions of topics, and deleted topics |
 //!
 //! Invariant: no task holds a log while it waits for the store.
 
+mod admission;
+mod ending;
 mod error;
 mod expiry;
 mod follower;
 mod log;
 mod lookup;
 mod offload;
+mod peers;
 mod read;
+mod reconciliation;
 mod tasks;
 mod tier;
 mod topics;
@@ -27,5 +33,6 @@ mod upload;
 
 pub use error::RemoteError;
 pub use log::{Leadership, RemoteLog, Status};
+pub use peers::{Answers, Peers, Question};
 pub use read::{Aborts, ConsumerId, Reads, RemoteFetch, RemoteRecords};
 pub use tier::Tier;

@@ -1,20 +1,29 @@
 //! The remote side of one replica. All of it is derived from the store, so a move to another shard or disk loses nothing.
 
+use crate::admission::Admission;
 use crate::error::RemoteError;
+use crate::peers::{Answers, Peers, Question};
+use crate::read::TimeBound;
+use crate::reconciliation::Findings;
 use crate::tier::Tier;
 use flowstone_base::budget::Held;
+use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
+use flowstone_log::{ProducerState, RemotePart};
 use flowstone_runtime::local::{Notify, Receiver, Semaphore};
 use flowstone_runtime::{guarded_clock, now};
-use flowstone_segments::{Part, names};
+use flowstone_segments::{Part, SegmentId, names};
 use flowstone_store::Log;
-use flowstone_tiering::{Catalogue, Extent, History, LocalSegments, RemoteSegment};
-use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
+use flowstone_tiering::{Catalogue, Extent, History, LocalSegments, RemoteSegment, Verdict};
+use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Uuid};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+
+/// The most segments that a status names. `flowstone tiered discard` can be repeated for the others.
+const DIFFERENT_MAX: usize = 10_000;
 
 /// What a [`RemoteLog`] asks of its replica.
 pub trait Leadership {
@@ -24,8 +33,12 @@ pub trait Leadership {
     fn is_fully_replicated(&self) -> bool;
     /// Whether the in-sync replicas confirm by `until` that this broker leads.
     fn confirm(self: Rc<Self>, until: Instant) -> Pin<Box<dyn Future<Output = bool>>>;
-    /// Asks each follower whether it [is off](RemoteLog::is_off). The error names one that is not.
-    fn ask_followers_off(&self) -> Receiver<Result<(), String>>;
+    /// Asks other replicas for an offset.
+    fn ask_peers(&self, peers: Peers, question: Question) -> Receiver<Answers>;
+    /// Empties this leader's log, and continues behind `part`, where the producers had this state.
+    fn continue_behind(&self, part: RemotePart, producers: ProducerState);
+    /// Aborts the open transactions, and has all replicas forget the producers.
+    fn forget_producers(&self) -> Result<(), Refusal>;
 }
 
 /// What a leader knows of its remote segments.
@@ -67,6 +80,7 @@ pub(crate) struct Term {
     pub is_tiered: bool,
     /// Tiered storage was turned off with `remote.log.delete.on.disable` (KIP-950).
     pub deletes_all: bool,
+    /// Nothing is uploaded or deleted: see [`Tier::may_change`].
     pub is_read_only: bool,
 }
 
@@ -92,6 +106,19 @@ pub struct RemoteLog {
     /// Old temporary objects.
     pub(crate) leftovers: RefCell<Vec<String>>,
     pub(crate) progress: Cell<Progress>,
+    pub(crate) admission: RefCell<Admission>,
+    /// Whether this replica was elected uncleanly, and has not been compared with the store since.
+    pub(crate) is_unclean: Cell<bool>,
+    /// The epoch in which this leader has continued behind the store's end, until it takes records.
+    pub(crate) continued_in: Cell<Option<LeaderEpoch>>,
+    pub(crate) findings: RefCell<Findings>,
+    /// Whether the next reconciliation is due at once.
+    pub(crate) is_suspect: Cell<bool>,
+    /// The end and the time of an upload that no listing may have shown yet.
+    pub(crate) unlisted: Cell<Option<(Offset, Instant)>>,
+    /// Whether this replica has led since tiered storage was turned off.
+    pub(crate) led_at_end: Cell<bool>,
+    pub(crate) time_bound: Cell<Option<TimeBound>>,
     pub(crate) changed: Notify,
     /// The tasks that keep failing, each with its last error.
     pub(crate) failing: RefCell<BTreeMap<&'static str, RemoteError>>,
@@ -117,6 +144,14 @@ impl RemoteLog {
             next_search: Cell::default(),
             leftovers: RefCell::default(),
             progress: Cell::default(),
+            admission: RefCell::new(Admission::Open),
+            is_unclean: Cell::new(false),
+            continued_in: Cell::new(None),
+            findings: RefCell::default(),
+            is_suspect: Cell::new(false),
+            unlisted: Cell::new(None),
+            led_at_end: Cell::new(false),
+            time_bound: Cell::new(None),
             changed: Notify::new(),
             failing: RefCell::default(),
             memory: RefCell::new(Held::none(&tier.catalogues)),
@@ -173,6 +208,25 @@ impl RemoteLog {
         }
     }
 
+    /// The uploads that have other batches than this leader's log.
+    pub fn different(&self) -> Vec<Uuid> {
+        self.findings.borrow().different.iter().take(DIFFERENT_MAX).map(|it| it.id).collect()
+    }
+
+    /// Has the leader reconcile at once.
+    pub(crate) fn suspect(&self) {
+        self.is_suspect.set(true);
+        self.wake();
+    }
+
+    /// A segment is damaged, or cannot be decrypted. Readers prefer another copy, and it replaces no local segment.
+    pub(crate) fn distrust(&self, id: SegmentId) {
+        let was_sound = self.catalogue.borrow_mut().judge(id, Verdict::Unusable(guarded_clock()));
+        if was_sound {
+            self.suspect();
+        }
+    }
+
     /// Whether tiered storage was turned off, and the stored log start says that this replica needs no remote segment.
     pub fn is_off(&self) -> bool {
         self.term().is_ok() && self.progress.get().is_off
@@ -192,9 +246,12 @@ impl RemoteLog {
             deletes_all: settings.tiering.is_none()
                 && settings.deletes_on_disable
                 && !self.tier.base.view.config().settings.repair_pending,
-            is_read_only: self.tier.is_read_only(),
+            is_read_only: !self.tier.may_change(),
         };
-        if term != self.progress.get().term {
+        let before = self.progress.get().term;
+        if term != before {
+            let leads_on = term.led_epoch.is_some() && term.led_epoch == before.led_epoch;
+            self.led_at_end.update(|it| leads_on && term.deletes_all && (it || before.is_tiered));
             self.progress.set(Progress { term, ..Progress::default() });
             self.catalogue.borrow_mut().outdate();
         }

@@ -3,6 +3,7 @@
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, first_base};
 use crate::tier::Tier;
+use flowstone_log::names::MANIFEST_CACHE;
 use flowstone_objects::ObjectError;
 use flowstone_runtime::{guarded_clock, now, offload};
 use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, names};
@@ -55,8 +56,10 @@ impl RemoteLog {
         let key = self.key(segment, Part::Manifest);
         let manifest =
             read_manifest(Rc::clone(&self.tier), self.id, segment.segment_id(), key).await;
-        if matches!(manifest, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
-            self.list_again(segment);
+        match manifest {
+            Err(RemoteError::Store(ObjectError::NotFound(_))) => self.list_again(segment),
+            Err(RemoteError::Damaged { .. }) => self.distrust(segment.segment_id()),
+            Ok(_) | Err(_) => {}
         }
         manifest
     }
@@ -68,7 +71,8 @@ impl RemoteLog {
         let decoder = if manifest.key.is_some() { offload(make).await } else { make() };
         decoder.map_err(|why| {
             let key = manifest.metadata.segment.key(&self.prefix, Part::Manifest);
-            RemoteError::Local(format!("{key}: {why}"))
+            self.distrust(manifest.metadata.segment);
+            RemoteError::Locked(format!("{key}: {why}"))
         })
     }
 
@@ -228,7 +232,7 @@ impl RemoteLog {
     }
 
     async fn read_cache(&self) -> Result<(), RemoteError> {
-        let file = self.log()?.read_manifest_cache().await;
+        let file = self.log()?.read_hint(MANIFEST_CACHE).await;
         if let Some(bytes) = file
             && let Some(catalogue) = offload(move || Catalogue::from_cache(&bytes)).await
         {
@@ -242,7 +246,7 @@ impl RemoteLog {
     pub(crate) async fn write_cache(&self) {
         let bytes = self.catalogue.borrow_mut().take_cache();
         if let (Some(bytes), Ok(log)) = (bytes, self.log())
-            && let Err(error) = log.write_manifest_cache(bytes).await
+            && let Err(error) = log.write_hint(MANIFEST_CACHE, bytes).await
         {
             debug!(%error, "the manifests are not cached, and the next start reads them again");
         }

@@ -1,11 +1,12 @@
-//! The two tasks of a replica. Each runs a round after a change, and at each retention check. An idle round makes no call.
+//! The tasks of a replica. Each runs a round after a change, and at each retention check. Only the periodic reconciliation makes calls for an idle replica.
 //!
-//! They are two, so that neither a slow upload nor a long count of segments delays the other.
+//! They are separate, so that neither a slow upload nor a long listing delays the others.
 
 use crate::error::RemoteError;
 use crate::expiry::Expiry;
 use crate::log::RemoteLog;
 use crate::offload::Offload;
+use crate::reconciliation::Reconciler;
 use flowstone_runtime::{deadline, now, sleep, spawn, yield_now};
 use flowstone_types::Instant;
 use std::rc::Rc;
@@ -17,8 +18,6 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A task counts as failing once its pause has grown to this, which is at the third failure in a row.
 const RETRY_OF_FAILING: Duration = Duration::from_secs(2);
-/// The shortest time between two retention checks.
-const CHECK_MS_MIN: i64 = 500;
 
 impl RemoteLog {
     pub(crate) fn spawn_tasks(self: &Rc<Self>) {
@@ -31,19 +30,21 @@ impl RemoteLog {
         spawn(run(Rc::clone(self), what, async move |it, is_check| {
             expiry.round(it, is_check).await
         }));
+        let mut reconciler = Reconciler::default();
+        let what = "compare the log with the store";
+        spawn(run(Rc::clone(self), what, async move |it, _| reconciler.round(it).await));
     }
 
-    /// What keeps failing for this replica although the store answers: it may be full, or lack a segment, or a key pair may be wrong.
+    /// What is wrong with this replica although the store answers: the store may be full, lack a segment, or be ahead of the log.
     pub fn problem(&self) -> Option<String> {
-        let failing = self.failing.borrow();
-        let (what, error) = failing.first_key_value()?;
-        Some(format!("{}-{}: cannot {what}: {error}", self.topic, self.id.index))
-    }
-
-    fn check_interval(&self) -> Duration {
-        let settings = &self.tier.base.node.config.settings;
-        let ms = settings.log_retention_check_interval_ms.min(settings.remote_task_interval_ms);
-        Duration::from_millis(ms.max(CHECK_MS_MIN).unsigned_abs())
+        let failing = || {
+            let failing = self.failing.borrow();
+            failing.first_key_value().map(|(what, error)| format!("cannot {what}: {error}"))
+        };
+        let conflict = self.conflict().map(|why| format!("refuses records: {why}"));
+        let problem =
+            conflict.or_else(failing).or_else(|| self.findings.borrow().mismatch.clone())?;
+        Some(format!("{}-{}: {problem}", self.topic, self.id.index))
     }
 }
 
@@ -51,13 +52,13 @@ impl RemoteLog {
 async fn run(
     remote: Rc<RemoteLog>,
     what: &'static str,
-    mut round: impl AsyncFnMut(&RemoteLog, bool) -> Result<Instant, RemoteError>,
+    mut round: impl AsyncFnMut(&Rc<RemoteLog>, bool) -> Result<Instant, RemoteError>,
 ) {
     let (mut next_check, mut pause) = (now(), RETRY_MIN);
     while remote.log().is_ok() {
         let (changed, is_check) = (remote.changed.notified(), now() >= next_check);
         if is_check {
-            next_check = now().after(remote.check_interval());
+            next_check = now().after(remote.tier.check_interval());
         }
         // Boxed, so that an idle replica takes little memory.
         let result = Box::pin(round(&remote, is_check)).await;

@@ -19,7 +19,9 @@ use flowstone_segments::{Manifest, SegmentId, names};
 use flowstone_store::Lru;
 use flowstone_types::{Instant, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -31,6 +33,8 @@ const CHORES_AT_ONCE: usize = 8;
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// The pause between two checks of a store that is down.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
+/// The shortest time between two retention checks.
+const CHECK_MS_MIN: i64 = 500;
 /// How long a refused call counts as a problem. It is longer than the pause between two attempts, so an alert does not flap.
 const REFUSAL_SHOWN: Duration = Duration::from_secs(45);
 
@@ -69,6 +73,8 @@ pub struct Tier {
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
     probed: Notify,
+    /// What keeps failing in the work for the whole broker, by its job.
+    reports: RefCell<BTreeMap<&'static str, String>>,
 }
 
 impl Tier {
@@ -94,6 +100,7 @@ impl Tier {
             problem: RefCell::default(),
             shown_until: Cell::default(),
             probed: Notify::new(),
+            reports: RefCell::default(),
         }))
     }
 
@@ -112,6 +119,33 @@ impl Tier {
         let (image, config) = (self.base.view.image(), self.base.view.config());
         config.settings.repair_pending
             || image.brokers.values().any(|broker| !features::is_flowstone(&broker.features))
+    }
+
+    /// What keeps failing in the work for the whole broker. It is the cause of the other problems.
+    pub fn reported_problem(&self) -> Option<String> {
+        self.reports.borrow().values().next().cloned()
+    }
+
+    /// Sets or clears the problem of a job. Returns it if the job had none before.
+    pub(crate) fn report(&self, job: &'static str, problem: Option<String>) -> Option<String> {
+        let mut reports = self.reports.borrow_mut();
+        let Some(problem) = problem else {
+            reports.remove(job);
+            return None;
+        };
+        reports.insert(job, problem.clone()).is_none().then_some(problem)
+    }
+
+    /// Whether this broker may upload and delete.
+    pub fn may_change(&self) -> bool {
+        self.base.node.status.holds_store.load(Relaxed) && !self.is_read_only()
+    }
+
+    /// The time between two retention checks.
+    pub(crate) fn check_interval(&self) -> Duration {
+        let settings = &self.base.node.config.settings;
+        let ms = settings.log_retention_check_interval_ms.min(settings.remote_task_interval_ms);
+        Duration::from_millis(ms.max(CHECK_MS_MIN).unsigned_abs())
     }
 
     /// Whether a broker can tell the log start of a tiered partition. A release without tiered storage tells its local start.
@@ -211,6 +245,15 @@ impl Tier {
         });
         self.availability.set(Availability::Up);
         self.probed.notify_all();
+    }
+
+    /// Checks that a store which counts as up is still this cluster's. Somebody may have emptied it.
+    pub(crate) async fn check_cluster(&self) -> Result<(), RemoteError> {
+        self.check().await?;
+        self.read_cluster().await.inspect_err(|error| {
+            self.problem.replace(Some(error.clone()));
+            self.probe();
+        })
     }
 
     /// Checks that the store is this cluster's.

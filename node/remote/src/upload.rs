@@ -8,7 +8,7 @@ use flowstone_batch::{BatchHeader, Codec};
 use flowstone_runtime::{guarded_clock, now, offload, random_bytes, sleep, wall_clock};
 use flowstone_segments::{Encoder, Indexes, Manifest, Part, SegmentId, SegmentMetadata};
 use flowstone_store::{SegmentCopy, SegmentReader};
-use flowstone_tiering::Summary;
+use flowstone_tiering::{RemoteSegment, Summary};
 use flowstone_types::{Instant, Offset, Uuid};
 use std::time::Duration;
 use tracing::debug;
@@ -23,19 +23,20 @@ pub(crate) async fn upload(
     remote: &RemoteLog,
     term: Term,
     base: Offset,
-) -> Result<(), RemoteError> {
+) -> Result<RemoteSegment, RemoteError> {
+    assert!(term.led_epoch.is_some() && !term.is_read_only, "only the store's leader uploads");
     let tier = &remote.tier;
-    let _turn = tier.uploads.acquire().await;
+    let _permit = tier.uploads.acquire().await;
     wait_for_quota(remote, term, Instant::NEVER).await?;
-    let id =
-        std::iter::repeat_with(random_bytes).find_map(Uuid::from_random).expect("it has no end");
-    let (id, began) = (SegmentId { start: base, id }, now());
-    match write_all(remote, term, id).await {
-        Ok(summary) => {
+    let began = now();
+    match write_all(remote, term, base).await {
+        Ok((id, summary)) => {
             debug!(prefix = remote.prefix, %base, end = %summary.end, took = ?now().since(began), "uploaded a segment");
             tier.counters.succeeded(&remote.topic, RemoteWork::Copy, summary.bytes);
+            let segment = summary.up_to(id, summary.end);
             remote.catalogue.borrow_mut().uploaded(id, summary, guarded_clock());
-            Ok(())
+            remote.unlisted.update(|it| it.or(Some((segment.end, now()))));
+            Ok(segment)
         }
         Err(RemoteError::Closed) => Err(RemoteError::Closed),
         Err(error) => {
@@ -45,17 +46,25 @@ pub(crate) async fn upload(
     }
 }
 
-async fn write_all(remote: &RemoteLog, term: Term, id: SegmentId) -> Result<Summary, RemoteError> {
+async fn write_all(
+    remote: &RemoteLog,
+    term: Term,
+    base: Offset,
+) -> Result<(SegmentId, Summary), RemoteError> {
     let tier = &remote.tier;
     tier.check().await?;
-    let copy = remote.log_in(term)?.segment_copy(id.start).await?;
+    let copy = remote.log_in(term)?.segment_copy(base).await?;
+    let random =
+        std::iter::repeat_with(random_bytes).find_map(Uuid::from_random).expect("it has no end");
+    let aborted = copy.transaction_index.as_deref().unwrap_or_default();
+    let id = SegmentId::with_checksums(base, random, &copy.time_index, aborted);
     let manifest = write_data(remote, term, id, copy).await;
     let manifest = manifest.inspect_err(|_| remote.catalogue.borrow_mut().abandon(id))?;
     let (key, json) = (id.key(&remote.prefix, Part::Manifest), manifest.to_json(&remote.topic));
     let written = tier.call(tier.store.put(&key, json.into())).await;
     // The manifest may have arrived all the same.
     written.inspect_err(|_| remote.catalogue.borrow_mut().outdate_near(id.start))?;
-    Ok(Summary::of(&manifest))
+    Ok((id, Summary::of(&manifest)))
 }
 
 /// Writes the first two objects.

@@ -206,6 +206,9 @@ impl Replicas {
         if let Ok(settings) = view.settings(id.topic) {
             partition.throttle(me, &settings);
             partition.follow_tiering(self.tier.as_ref(), &settings);
+            if let Some(remote) = partition.remote() {
+                remote.opened(partition.log.log_end());
+            }
         }
         self.open.borrow_mut().insert(id, Rc::clone(&partition));
         Some(partition)

@@ -160,18 +160,18 @@ impl Log {
         Ok(())
     }
 
-    /// The file `flowstone-remote`, if it can be read.
-    pub async fn read_manifest_cache(&self) -> Option<Vec<u8>> {
+    /// A file that only saves calls to the store, if it can be read.
+    pub async fn read_hint(&self, name: &str) -> Option<Vec<u8>> {
         let _reading = self.0.tasks.begin(Activity::Read).await;
         self.0.state.borrow().must_go_on().ok()?;
-        fs::read(&self.path().join(names::MANIFEST_CACHE)).await.ok()
+        fs::read(&self.path().join(name)).await.ok()
     }
 
-    /// Replaces that file.
-    pub async fn write_manifest_cache(&self, bytes: Vec<u8>) -> Result<(), StorageError> {
+    /// Replaces such a file.
+    pub async fn write_hint(&self, name: &str, bytes: Vec<u8>) -> Result<(), StorageError> {
         let _storing = self.0.tasks.begin(Activity::Tombstones).await;
         self.0.state.borrow().must_go_on()?;
-        write_file(&self.path(), names::MANIFEST_CACHE, bytes).await
+        write_file(&self.path(), name, bytes).await
     }
 }
 

@@ -233,7 +233,7 @@ fn alter_one(
     }
     let refuse = |kind| move |what| ApiError::new(kind, what);
     match resource.kind {
-        ResourceKind::Topic => check_topic_configs(image, before, &after, config)?,
+        ResourceKind::Topic => check_topic_configs(image, &resource.name, before, &after, config)?,
         ResourceKind::Broker if sender != Sender::OwnClient => check_sizes(&after)?,
         ResourceKind::Broker => {
             check_sizes(&after)?;
@@ -326,13 +326,14 @@ fn check_resource(image: &Image, resource: &ConfigResource) -> Result<(), ApiErr
 /// Checks a topic's configs when it is created, and when they change.
 pub(crate) fn check_topic_configs(
     image: &Image,
+    topic: &str,
     before: Option<&BTreeMap<String, String>>,
     configs: &BTreeMap<String, String>,
     config: &Config,
 ) -> Result<(), ApiError> {
     check_sizes(configs)?;
     config.check_topic(configs).map_err(|what| ApiError::new(ErrorKind::InvalidConfig, what))?;
-    check_tiering(image, before, configs, config)
+    check_tiering(image, topic, before, configs, config)
 }
 
 /// Whether the brokers can compact what this config wants compacted. Without compaction, a topic with this policy

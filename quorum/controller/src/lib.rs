@@ -78,6 +78,7 @@ pub use scram::{
     alter_user_scram_credentials, describe_user_scram_credentials,
 };
 pub use sessions::{ConnectedBroker, ConnectionId, Silence, neighbours};
+pub use tiered::{Restore, restore_topic};
 pub use topics::{
     CreatedTopic, DeletedTopic, NewTopic, TopicChoice, TopicDefaults, create_topics,
     create_topics_within, delete_topics, delete_topics_within,

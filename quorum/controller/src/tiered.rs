@@ -1,17 +1,30 @@
-//! When tiered storage may be turned on or off for a topic, and which brokers may join a cluster that uses it.
+//! When tiered storage may be turned on or off for a topic, which brokers may join a cluster that uses it, and how a topic
+//! comes back from the store.
 
+use crate::batch::check_batch;
 use crate::error::{ApiError, ErrorKind};
+use crate::topics::{CreatedTopic, NewTopic, TopicDefaults, create_topics};
+use crate::{Decision, Random};
+use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::vec::Vec;
 use flowstone_config::{Config, Overrides, TopicTiering};
 use flowstone_metadata::features::{self, TIERED};
 use flowstone_metadata::records::BrokerFeature;
-use flowstone_metadata::{Image, ResourceKind};
+use flowstone_metadata::{Image, MetadataRecord, Partition, ResourceKind, Topic};
+use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
+
+/// Kafka reserves the ids below this one.
+const RESERVED_IDS: u128 = 100;
+/// The highest epoch of a restore. It leaves room for a billion elections.
+const RESTORED_EPOCH_MAX: i32 = 1 << 30;
 
 const DISABLED: &str = "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.";
 
 /// Checks a change of a topic's configs. A new topic has none `before`.
 pub(crate) fn check_tiering(
     image: &Image,
+    topic: &str,
     before: Option<&Overrides>,
     after: &Overrides,
     config: &Config,
@@ -24,6 +37,8 @@ pub(crate) fn check_tiering(
                 format!("{DISABLED} Start broker {id} with remote.log.storage.system.enable=true and a store, or unregister it if it is gone.")
             } else if has_kafka && !config.settings.remote_storage_enable {
                 format!("{DISABLED} Set remote.log.storage.system.enable=true on the controllers too.")
+            } else if config.tiered.as_ref().is_some_and(|it| !it.backend.can_hold(topic)) {
+                "The topic's name is too long for tiered storage in a directory: with its id, it must fit into a file name of 255 bytes.".into()
             } else {
                 return Ok(());
             }
@@ -55,4 +70,80 @@ pub(crate) fn check_knows_tiering(image: &Image, listed: &[BrokerFeature]) -> Re
         topic.name
     );
     Err(ApiError::new(ErrorKind::UnsupportedVersion, message))
+}
+
+/// A topic whose records are in the store.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Restore {
+    /// How it is created, if the cluster lacks it.
+    pub topic: NewTopic,
+    /// The id in the names of its objects.
+    pub id: Uuid,
+    /// Above all leader epochs of its objects.
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// Creates a topic with the id of its objects. If it exists, only its leader epochs are raised. Its leaders then continue behind
+/// the store's records.
+pub fn restore_topic(
+    image: &Image,
+    restore: &Restore,
+    defaults: TopicDefaults,
+    config: &Config,
+    random: &mut Random<'_>,
+) -> Result<Decision<CreatedTopic>, ApiError> {
+    let Restore { topic, id, leader_epoch } = restore;
+    let refuse = |message: &str| Err(ApiError::new(ErrorKind::InvalidRequest, message));
+    if id.0 < RESERVED_IDS || !(1..=RESTORED_EPOCH_MAX).contains(&leader_epoch.0) {
+        return refuse("The topic id or the leader epoch cannot be that of a tiered topic.");
+    }
+    match image.topics.with_id(*id) {
+        Some(known) if *known.name == *topic.name => {
+            return Ok(raise_epochs(image, known, *leader_epoch));
+        }
+        Some(_) => return refuse("Another topic has this id."),
+        None if image.kept.with_id(*id).is_some() => {
+            return refuse("The topic was deleted. `flowstone topics undelete` brings it back.");
+        }
+        None => {}
+    }
+    let topics = core::slice::from_ref(topic);
+    let Decision { mut records, mut response, .. } =
+        create_topics(image, topics, defaults, false, config, random);
+    let created = response.pop().expect("each topic has an answer").1?;
+    if !TopicTiering::is_set(&created.configs) {
+        return refuse("A restored topic needs remote.storage.enable=true.");
+    }
+    for record in &mut records {
+        match record {
+            MetadataRecord::TopicRecord(it) => it.topic_id = *id,
+            MetadataRecord::PartitionRecord(it) => {
+                it.topic_id = *id;
+                it.leader_epoch = leader_epoch.0;
+                it.partition_epoch = leader_epoch.0;
+            }
+            _ => {}
+        }
+    }
+    check_batch(image, &records)?;
+    Ok(Decision::atomic(records, CreatedTopic { id: *id, ..created }))
+}
+
+/// A PartitionChangeRecord can raise an epoch only by one.
+fn raise_epochs(image: &Image, topic: &Topic, leader_epoch: LeaderEpoch) -> Decision<CreatedTopic> {
+    let behind = topic.partitions().filter(|(_, it)| it.leader_epoch < leader_epoch);
+    let records: Vec<MetadataRecord> = behind
+        .map(|(index, before)| {
+            let partition_epoch = leader_epoch.0.max(before.partition_epoch + 1);
+            let after = Partition { leader_epoch, partition_epoch, ..Partition::clone(before) };
+            after.to_record(PartitionId { topic: topic.id, index }, image.metadata_version()).into()
+        })
+        .collect();
+    let existing = CreatedTopic {
+        id: topic.id,
+        partitions: topic.partition_count() as i32,
+        replication_factor: topic.partition(0).map_or(0, |it| it.replicas.len() as i16),
+        configs: BTreeMap::new(),
+    };
+    Decision::each(records, existing)
 }

@@ -132,7 +132,7 @@ fn create_topic(
     let image = placer.image;
     check_name(image, &topic.name)?;
     let configs = creation_configs(topic)?;
-    check_topic_configs(image, None, &configs, config)?;
+    check_topic_configs(image, &topic.name, None, &configs, config)?;
     let resource = ConfigResource::topic(&topic.name);
     for (key, value) in &configs {
         check_compaction(image, &resource, key, Some(value))?;

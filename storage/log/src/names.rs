@@ -54,7 +54,7 @@ pub const DELETED: &str = ".deleted";
 /// Ends the name of an unfinished result of compaction.
 pub const CLEANED: &str = ".cleaned";
 /// Ends the name of a file that is written, and then takes the place of another one.
-const TEMPORARY: &str = ".tmp";
+pub const TEMPORARY: &str = ".tmp";
 /// Ends the name of a finished result of compaction that is not in its place yet.
 pub const SWAP: &str = ".swap";
 /// The leader epochs of a log and where each began.
@@ -68,6 +68,8 @@ pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state.deleted";
 pub const TIERED: &str = "flowstone-tiered";
 /// What the manifests of a log's remote segments say. It may be deleted. Kafka has no such file.
 pub const MANIFEST_CACHE: &str = "flowstone-remote";
+/// The largest timestamp of the records that a log has only in tiered storage. It may be deleted. Kafka has no such file.
+pub const REMOTE_TIME: &str = "flowstone-remote-time";
 /// The topic id of a log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 /// Identity of a log directory.
@@ -124,7 +126,7 @@ pub fn classify(name: &str) -> Named {
     if let Some(whole) = name.strip_suffix(TEMPORARY) {
         let is_ours =
             matches!(whole, EPOCHS | PARTITION_METADATA | CLEANER_CHECKPOINT | TOMBSTONE_STATE)
-                || matches!(whole, TIERED | MANIFEST_CACHE)
+                || matches!(whole, TIERED | MANIFEST_CACHE | REMOTE_TIME)
                 || matches!(classify(whole), Named::Segment(..));
         return if is_ours { Named::Leftover } else { Named::Other };
     }

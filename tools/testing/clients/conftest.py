@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-pytest.register_assert_rewrite("harness.requests")
+pytest.register_assert_rewrite("harness.requests", "harness.tiered_topic")
 
 from harness import broker as brokers  # noqa: E402
 from harness import s3  # noqa: E402

@@ -1,7 +1,7 @@
 //! CreateTopics (key 19): creates topics with configs and replica assignments, or only validates the request.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use super::{config_changes, undelete_topic};
+use super::{config_changes, restore_topic, undelete_topic};
 use crate::cluster::auto_create::topic_defaults;
 use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::{Change, packed};
@@ -17,6 +17,7 @@ use flowstone_wire::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
 use flowstone_wire::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use flowstone_wire::tiered::RestoreTopic;
 use flowstone_wire::undelete::Undelete;
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
@@ -56,6 +57,20 @@ impl Respond for CreateTopicsRequest {
                 Ok(created) => succeeded(name, &created),
                 Err(refusal) => failed(name, &refusal),
             });
+            return CreateTopicsResponse::default().with_topics(refused);
+        }
+        if let [topic] = &request.topics[..]
+            && let Some(field) = RestoreTopic::of(topic)
+        {
+            let asked = (new_topic(topic), field);
+            refused.push(
+                match restore_topic::restore(broker, permissions, asked, request.validate_only)
+                    .await
+                {
+                    Ok(created) => succeeded(&topic.name, &created),
+                    Err(refusal) => failed(&topic.name, &refusal),
+                },
+            );
             return CreateTopicsResponse::default().with_topics(refused);
         }
         let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
@@ -111,6 +126,9 @@ impl Handler for CreateTopicsRequest {
         for topic in &request.topics {
             ask.topic(AclOperation::Create, &topic.name);
             ask.topic(AclOperation::DescribeConfigs, &topic.name);
+            if RestoreTopic::of(topic).is_some() {
+                ask.cluster(AclOperation::Alter);
+            }
             if Undelete::of(topic).is_some() {
                 ask.cluster(AclOperation::Delete);
                 ask.topic(AclOperation::Delete, &topic.name);
@@ -198,9 +216,15 @@ fn details(topic: &CreatableTopic) -> Vec<String> {
     }
     let (kind, configs) = (ResourceKind::Topic.number(), topic.configs.iter());
     let configs = configs.map(|it| config_changes::shown(kind, &it.name, "=", it.value.as_ref()));
+    let restore = RestoreTopic::of(topic);
     let counts = [
-        format!("partitions={}", topic.num_partitions),
+        format!("partitions={}", restore.as_ref().map_or(topic.num_partitions, |it| it.partitions)),
         format!("replication factor={}", topic.replication_factor),
     ];
-    packed(counts.into_iter().chain(configs))
+    packed(
+        counts
+            .into_iter()
+            .chain(restore.map(|it| format!("restore={}", it.topic_id)))
+            .chain(configs),
+    )
 }

@@ -77,6 +77,7 @@ mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
 mod raft_voters;
+mod restore_topic;
 mod sasl;
 mod share_acknowledge;
 mod share_fetch;

@@ -8,8 +8,10 @@ use flowstone_store::LogState;
 /// Called once a second.
 pub fn look_after(shard: &Shard) {
     let (dirs, work) = (&shard.node.dirs, &shard.replicas.work);
-    // A single broker with a single directory neither truncates nor moves a log.
-    if shard.index == CONTROLLER_SHARD && (dirs.len() > 1 || shard.view.image().brokers.len() > 1) {
+    // A single broker with a single directory neither truncates nor moves a log. But local retention writes before it frees space.
+    let needs_reserve =
+        dirs.len() > 1 || shard.view.image().brokers.len() > 1 || shard.replicas.tier.is_some();
+    if shard.index == CONTROLLER_SHARD && needs_reserve {
         for dir in dirs {
             let dir = dir.clone();
             spawn(async move { dir.keep_reserve().await });

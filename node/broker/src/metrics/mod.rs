@@ -153,7 +153,7 @@ metrics! {
     Gauge "kafka_server_brokertopicmetrics_remotelogmetadatacount" [topic]
         "Remote segments of the partitions that this broker leads." = |all, out| all.remote_sum(out, |it| it.remote_segments);
     Gauge "flowstone_tiered_store_failing" []
-        "1 while the tiered store is down or refuses this broker, or a replica's uploads or retention keep failing." = |all, out| all.store_flag(out, |it| !it.problem.is_empty());
+        "1 while the tiered store is down, refuses this broker, is used by a clone or does not match a log, or a replica's uploads or retention keep failing." = |all, out| all.store_flag(out, |it| !it.problem.is_empty());
     Gauge "flowstone_tiered_encrypted" []
         "1 if this broker encrypts its uploads, or asks the store to encrypt them." = |all, out| all.store_flag(out, |it| it.is_encrypted);
 

@@ -13,6 +13,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 /// A draft is flushed after so many bytes, so that its last flush ends in time.
 const UNFLUSHED_BYTES_MAX: usize = 16 << 20;
+const FILE_NAME_BYTES_MAX: usize = 255;
 /// The most objects of a page. Each page reads the directories again.
 pub const PAGE_OBJECTS_MAX: usize = 10_000;
 
@@ -109,8 +110,10 @@ pub struct Draft {
 
 impl Draft {
     pub fn create(path: &Path) -> io::Result<Self> {
+        let suffix = format!("{:016x}.tmp", flowstone_runtime::random_u64());
+        let fits = path.file_name().is_some_and(|it| it.len() + suffix.len() < FILE_NAME_BYTES_MAX);
         let temporary =
-            path.with_added_extension(format!("{:016x}.tmp", flowstone_runtime::random_u64()));
+            if fits { path.with_added_extension(suffix) } else { path.with_file_name(suffix) };
         let create = || {
             create_parents(path)?;
             File::options().write(true).create_new(true).mode(0o640).open(&temporary)

@@ -9,8 +9,10 @@
 //! An [`Encoder`] makes the objects, and a [`Decoder`] reads them. Each segment has its own key, which the manifest holds
 //! under an RSA key of the [`Keyring`].
 
+mod checksums;
 mod chunks;
 mod decoder;
+mod description;
 mod encoder;
 mod error;
 mod json;
@@ -20,6 +22,7 @@ pub mod names;
 
 pub use chunks::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Chunks, Span};
 pub use decoder::Decoder;
+pub use description::TopicDescription;
 pub use encoder::{Encoder, Encoding};
 pub use error::FormatError;
 pub use flowstone_tls::{RsaKeyError, RsaKeyPair};

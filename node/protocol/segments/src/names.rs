@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! flowstone-cluster                                  names the cluster that owns the store
+//! flowstone-brokers/NODEID                           which process of this broker may change the store
+//! flowstone-topics/TOPICID                           the topic's partitions and configs
 //! flowstone-deleted/TOPIC-TOPICID                    the topic was deleted
 //! TOPIC-TOPICID/PARTITION/OFFSET-UUID.log            with .indexes and .rsm-manifest: a segment
 //! TOPIC-TOPICID/PARTITION/start-OFFSET-EPOCH         the log start offset has reached OFFSET
@@ -10,13 +12,29 @@
 //! Only segments are the plugin's. It never lists the store, so the other objects do not disturb it.
 //! A listing of a partition has the segments in the order of their offsets, and then the start markers.
 
-use flowstone_types::{LeaderEpoch, Offset, PartitionId, Uuid, valid_topic_name};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid, valid_topic_name};
 
 /// The object that names the cluster.
 pub const CLUSTER: &str = "flowstone-cluster";
 
 /// The prefix of the markers of deleted topics.
 pub const DELETED: &str = "flowstone-deleted/";
+
+/// The prefix of the brokers' objects.
+pub const BROKERS: &str = "flowstone-brokers/";
+
+/// The prefix of the descriptions of topics.
+pub const TOPICS: &str = "flowstone-topics/";
+
+/// The object of a broker.
+pub fn broker(id: NodeId) -> String {
+    format!("{BROKERS}{id}")
+}
+
+/// The description of a topic.
+pub fn description(id: Uuid) -> String {
+    format!("{TOPICS}{id}")
+}
 
 /// The prefix of all objects of a topic. It ends with a slash.
 pub fn topic_prefix(topic: &str, id: Uuid) -> String {

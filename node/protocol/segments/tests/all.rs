@@ -254,3 +254,12 @@ fn only_exact_names_are_understood() {
         assert_eq!(names::parse_key(&key.replace(old, new)), None, "{new}");
     }
 }
+
+#[test]
+fn only_an_id_with_checksums_refuses_an_index() {
+    let random = Uuid::from_random([7; 16]).unwrap();
+    let id = SegmentId::with_checksums(Offset(0), random, b"times", b"aborts");
+    assert!(id.admits_times(b"times") && id.admits_transactions(b"aborts"));
+    assert!(!id.admits_times(b"timer") && !id.admits_transactions(b""));
+    assert!(SegmentId { id: random, ..id }.admits_transactions(b""));
+}

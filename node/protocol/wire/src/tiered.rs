@@ -1,8 +1,13 @@
 //! The state of a broker's tiered storage. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it needs
 //! Describe on the cluster. A broker without a store answers without the field.
+//!
+//! CreateTopics carries the request of `flowstone tiered restore` in such a field. The request has 0 partitions, so a controller
+//! that does not know the field refuses it.
 
 use flowstone_schema::{Message, schema};
+use flowstone_types::Uuid;
 
+use crate::messages::create_topics_request::CreatableTopic;
 use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
 const TAG: u32 = 0x4661;
@@ -20,6 +25,10 @@ schema! {
         has_encrypted_disks: bool,
         /// The tiered partitions that the broker leads.
         partitions: Vec<TieredPartition>,
+        /// Whether the broker continues a log behind a store that is ahead of it.
+        can_restore: bool [tag(0)],
+        /// Whether no other copy of the broker's disks uses the store, so that it may upload and delete.
+        holds_store: bool [tag(1)],
     }
 
     /// A tiered partition on its leader.
@@ -50,6 +59,32 @@ schema! {
         delete_lag_bytes: i64,
         /// Their number.
         delete_lag_segments: i64,
+        /// Why the leader refuses records. Empty if it does not.
+        conflict: String [tag(0)],
+        /// The ids of the uploads that have other batches than the log.
+        different: Vec<Uuid> [tag(1)],
+    }
+
+    /// Asks the controller for a topic whose records are in the store.
+    message RestoreTopic = 0, versions 0..=0, flexible 0 {
+        /// The id in the names of its objects.
+        topic_id: Uuid,
+        /// The number of its partitions.
+        partitions: i32,
+        /// Above all leader epochs of its objects.
+        leader_epoch: i32,
+    }
+}
+
+impl RestoreTopic {
+    /// Adds the field to the topic of a CreateTopics request.
+    pub fn add_to(&self, topic: CreatableTopic) -> CreatableTopic {
+        topic.with_num_partitions(0).with_tag(TAG, self.to_vec(0).expect("it has no text").into())
+    }
+
+    /// Reads the field. `None` if it is missing or not valid.
+    pub fn of(topic: &CreatableTopic) -> Option<Self> {
+        Self::decode(0, topic.unknown_tags.get(TAG)?).ok()
     }
 }
 

@@ -48,6 +48,10 @@ impl RemoteLog {
                 }
                 continue;
             }
+            if self.remote_time_bound().await.is_some_and(|bound| bound < timestamp) {
+                at = remote.end;
+                continue;
+            }
             let search = async {
                 for (segment, offsets) in self.next_segments(at..remote.end.min(below)).await? {
                     if segment.largest_timestamp >= timestamp {
@@ -80,6 +84,9 @@ impl RemoteLog {
         loop {
             let remote = self.remote_offsets(at)?;
             if remote.is_empty() {
+                return Ok(largest);
+            }
+            if self.remote_time_bound().await.is_some_and(|bound| Some(bound) <= largest) {
                 return Ok(largest);
             }
             let search = async {

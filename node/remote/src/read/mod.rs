@@ -2,15 +2,17 @@
 //!
 //! A fetch never awaits the store: `waiting.rs` continues its read in a task. `batches.rs` finds the records, `aborts.rs` their
 //! aborted transactions, and `by_time.rs` a timestamp. They all get the parts of a segment (`source.rs`) through `cache.rs`,
-//! which holds the memory. `ahead.rs` fills that cache for a consumer that continues.
+//! which holds the memory. `ahead.rs` fills that cache for a consumer that continues. `whole.rs` has the broker's own reads.
 
 mod aborts;
 mod ahead;
 mod batches;
 mod by_time;
 mod cache;
+mod largest;
 mod source;
 mod waiting;
+mod whole;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,6 +25,7 @@ use flowstone_store::Lru;
 use flowstone_types::Instant;
 
 pub use aborts::Aborts;
+pub use largest::TimeBound;
 pub use waiting::{RemoteFetch, RemoteRecords};
 
 /// The consumers that a shard remembers.
@@ -41,6 +44,8 @@ pub enum ConsumerId {
     ShareGroup(u64),
     /// The dead letters of a share group, by the same hash.
     DeadLetters(u64),
+    /// The broker itself, which compares and downloads segments.
+    Broker,
 }
 
 /// A consumer, and the number of a remote log.

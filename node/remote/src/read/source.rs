@@ -11,7 +11,7 @@ use flowstone_log::{OffsetIndex, ProducerState, TimeIndex, TransactionIndex};
 use flowstone_objects::ObjectError;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{PAGE_BYTES, offload};
-use flowstone_segments::{Decoder, Manifest, Part, Span};
+use flowstone_segments::{Decoder, Manifest, Part, SegmentId, Span};
 use flowstone_store::Lru;
 use flowstone_tiering::RemoteSegment;
 use flowstone_types::{Offset, Timestamp, Uuid};
@@ -185,8 +185,8 @@ impl Source {
         let span = self.span(item);
         let part = item.part();
         let (decoder, bytes) = (Arc::clone(&self.decoder), self.manifest.chunks.segment_bytes());
-        let offsets = self.segment.base..self.manifest.metadata.end;
-        let decode = move || decode(&decoder, item, &span, stored, &offsets, bytes);
+        let (id, end) = (self.segment.segment_id(), self.manifest.metadata.end);
+        let decode = move || decode(&decoder, item, &span, stored, (id, end), bytes);
         let is_cheap = part == Part::Log && self.decoder.is_plain();
         let content = if is_cheap { decode() } else { offload(decode).await };
         content.map_err(|why| damaged(log, &self.segment, part, why))
@@ -225,19 +225,27 @@ fn decode(
     item: Item,
     span: &Span,
     stored: Bytes,
-    offsets: &Range<Offset>,
+    (id, end): (SegmentId, Offset),
     segment_bytes: u64,
 ) -> Result<Content, Box<dyn std::error::Error + Send + Sync>> {
-    let (base, index) = (offsets.start, |stored| decoder.index(&span.stored, stored));
+    let (base, offsets) = (id.start, id.start..end);
+    let index = |stored| decoder.index(&span.stored, stored);
     Ok(match item {
         Item::Block(_) => Content::Block(decoder.decode(span, stored)?),
-        Item::Aborted => Content::Aborted(TransactionIndex::decode(&index(stored)?, offsets)?),
+        Item::Aborted => {
+            let bytes = index(stored)?;
+            if !id.admits_transactions(&bytes) {
+                return Err("the transaction index does not have its checksum".into());
+            }
+            Content::Aborted(TransactionIndex::decode(&bytes, &offsets)?)
+        }
         Item::Offsets => {
             let read = OffsetIndex::decode(base, &index(stored).unwrap_or_default(), segment_bytes);
             Content::Offsets(read.unwrap_or(OffsetIndex::new(base)))
         }
         Item::Times => {
-            let read = TimeIndex::decode(base, &index(stored).unwrap_or_default());
+            let bytes = index(stored).ok().filter(|it| id.admits_times(it));
+            let read = TimeIndex::decode(base, &bytes.unwrap_or_default());
             Content::Times(read.unwrap_or(TimeIndex::new(base)))
         }
         Item::Producers => {
@@ -258,5 +266,6 @@ fn key_of(log: &RemoteLog, segment: &RemoteSegment) -> SegmentKey {
 }
 
 fn damaged(log: &RemoteLog, segment: &RemoteSegment, part: Part, why: impl Display) -> RemoteError {
+    log.distrust(segment.segment_id());
     RemoteError::damaged(&log.key(segment, part), why)
 }

@@ -206,8 +206,9 @@ impl RemoteLog {
             next_tick().await;
         }
         let mut result = self.read_next(fetch, &share).await;
-        if matches!(result, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
-            // A new listing may show another copy.
+        let is_missing = matches!(result, Err(RemoteError::Store(ObjectError::NotFound(_))));
+        if is_missing || result.as_ref().is_err_and(RemoteError::is_verdict) {
+            // There may be another copy.
             result = self.read_next(fetch, &share).await;
         }
         if let Err(error) = &result {

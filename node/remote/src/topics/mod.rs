@@ -1,10 +1,12 @@
-//! What a broker does for all tiered topics, on one shard: it notes their deletions, and has their objects removed.
+//! What a broker does for all tiered topics, on one shard: it claims the store, describes the topics there, notes their
+//! deletions, and has their objects removed.
 //!
 //! Each broker notes in a local file which topics have used the store, and which of them a metadata record has deleted. Once
 //! such a topic cannot be undeleted, the broker writes its marker to the store. The lowest active broker sweeps marked topics.
 //!
 //! Invariant: a topic that the metadata only lacks, as after a repair, keeps its objects.
 
+mod claim;
 mod file;
 mod sweep;
 
@@ -25,7 +27,7 @@ use tracing::warn;
 /// In the directory of the metadata log.
 const FILE: &str = "flowstone-tiered-topics";
 /// How often a new image is looked for.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Tier {
     /// Starts the work for whole topics. The image must have this broker's registration, and `is_registered` tells that it still does.
@@ -48,6 +50,7 @@ impl Tier {
         }
         follow(&mut known, &image);
         let (tier, known) = (Rc::clone(self), Rc::new(RefCell::new(known)));
+        spawn(claim::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
         spawn(sweep::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
         spawn(async move {
             while is_registered() && !tier.is_stopping() {
@@ -64,7 +67,7 @@ impl Tier {
                     }),
                 }
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         });
     }

@@ -1,16 +1,20 @@
-//! The calls to the store for whole topics: the cluster's object before the first one, and the sweep of deleted ones.
+//! The calls to the store for whole topics: the cluster's object before the first one, their descriptions, and the sweep of
+//! deleted ones. A topic that fails does not delay the others.
 
 use super::file::{KnownTopics, StoreUse};
 use crate::error::RemoteError;
 use crate::tier::Tier;
 use bytes::Bytes;
+use flowstone_config::TopicTiering;
+use flowstone_metadata::{ConfigResource, Image};
 use flowstone_runtime::{now, sleep};
-use flowstone_segments::names;
+use flowstone_segments::{TopicDescription, names};
 use flowstone_store::gather;
 use flowstone_types::{Instant, Uuid};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -24,6 +28,7 @@ const LIST_EVERY: Duration = Duration::from_mins(10);
 const SWEEP_AGAIN: Duration = Duration::from_secs(30);
 /// Objects that one task deletes. A page of a listing makes 16 tasks.
 const KEYS_OF_A_TASK: usize = 64;
+const FIRST_OBJECT: &str = "first object";
 
 struct Sweeper {
     tier: Rc<Tier>,
@@ -32,6 +37,10 @@ struct Sweeper {
     listing_pause: Duration,
     /// Marked topics with their names, and when each was last swept.
     marked: BTreeMap<Uuid, (String, Option<Instant>)>,
+    /// The descriptions that this broker has written.
+    described: BTreeMap<Uuid, TopicDescription>,
+    /// They are complete for this image, and for these topics.
+    described_for: Option<(Arc<Image>, KnownTopics)>,
 }
 
 pub(super) async fn run(
@@ -45,15 +54,15 @@ pub(super) async fn run(
         next_listing: now(),
         listing_pause: SWEEP_AGAIN,
         marked: BTreeMap::new(),
+        described: BTreeMap::new(),
+        described_for: None,
     };
     while is_registered() && !tier.is_stopping() {
         let result = Box::pin(sweeper.round()).await;
-        if let Err(error) = &result
-            && !tier.is_down()
-        {
-            tier.lines.line(|left_out| {
-                warn!(left_out, "cannot prepare tiered storage, or remove a deleted topic from it; will try again: {error}");
-            });
+        // The tier reports an outage itself.
+        let problem = result.as_ref().err().filter(|_| !tier.is_down());
+        if let Some(why) = tier.report("topics", problem.map(ToString::to_string)) {
+            tier.lines.line(|left_out| warn!(left_out, "{why}; will try again"));
         }
         sleep(if result.is_ok() { PAUSE } else { RETRY }).await;
     }
@@ -62,49 +71,118 @@ pub(super) async fn run(
 impl Sweeper {
     async fn round(&mut self) -> Result<(), RemoteError> {
         let tier = Rc::clone(&self.tier);
-        if !self.claim_store().await? || tier.is_read_only() {
+        if !self.claim_store().await? || !tier.may_change() {
             return Ok(());
         }
-        let deleted: Vec<_> = self
-            .known
-            .borrow()
-            .deleted
-            .iter()
-            .filter(|it| self.is_gone(*it.0))
-            .map(|(id, name)| (*id, name.clone()))
-            .collect();
+        let mut result = Ok(());
+        let mut note = |what: &str, topic: &str, done: Result<(), RemoteError>| {
+            if let (Ok(()), Err(error)) = (&result, done) {
+                result = Err(RemoteError::Local(format!("cannot {what} {topic}: {error}")));
+            }
+        };
+        let mut deleted = self.known.borrow().deleted.clone();
+        deleted.retain(|id, _| self.is_gone(*id));
         for (id, name) in deleted {
-            tier.call(tier.store.put(&names::deleted_marker(&name, id), Bytes::new())).await?;
-            self.known.borrow_mut().deleted.remove(&id);
-            self.marked.insert(id, (name, None));
+            note("mark the deleted topic", &name, self.mark(&name, id).await);
         }
         let image = tier.base.view.image();
         if image.brokers.keys().filter(|id| image.is_active(**id)).min() != Some(&tier.base.node.id)
         {
             self.marked.clear();
+            self.described.clear();
+            self.described_for = None;
             (self.next_listing, self.listing_pause) = (now(), SWEEP_AGAIN);
-            return Ok(());
+            return result;
+        }
+        for (id, description) in self.outdated_descriptions(image) {
+            let name = description.name.clone();
+            note("describe the topic", &name, self.describe(id, description).await);
         }
         if now() >= self.next_listing {
-            let markers = tier.call(tier.store.list_all(names::DELETED, None)).await?;
-            for (name, id) in markers.iter().filter_map(|it| names::parse_deleted_marker(&it.key)) {
-                self.marked.entry(id).or_insert_with(|| (name.to_owned(), None));
-            }
-            self.next_listing = now().after(self.listing_pause);
-            self.listing_pause = (self.listing_pause * 2).min(LIST_EVERY);
+            note("list", names::DELETED, self.list_markers().await);
         }
         for (id, (name, swept)) in self.marked.clone() {
-            if !self.is_gone(id) || swept.is_some_and(|at| now().since(at) < SWEEP_AGAIN) {
-                continue;
-            }
-            if self.sweep(&name, id).await? == 0 && swept.is_some() {
-                tier.call(tier.store.delete(&[names::deleted_marker(&name, id)])).await?;
-                self.marked.remove(&id);
-            } else {
-                self.marked.insert(id, (name, Some(now())));
+            if self.is_gone(id) && swept.is_none_or(|at| now().since(at) >= SWEEP_AGAIN) {
+                note(
+                    "remove the deleted topic",
+                    &name,
+                    self.remove(&name, id, swept.is_some()).await,
+                );
             }
         }
+        result
+    }
+
+    async fn mark(&mut self, name: &str, id: Uuid) -> Result<(), RemoteError> {
+        if self.can_hold(name) {
+            let tier = &self.tier;
+            tier.call(tier.store.put(&names::deleted_marker(name, id), Bytes::new())).await?;
+            self.marked.insert(id, (name.to_owned(), None));
+        }
+        self.known.borrow_mut().deleted.remove(&id);
         Ok(())
+    }
+
+    async fn list_markers(&mut self) -> Result<(), RemoteError> {
+        let markers = self.tier.call(self.tier.store.list_all(names::DELETED, None)).await?;
+        for (name, id) in markers.iter().filter_map(|it| names::parse_deleted_marker(&it.key)) {
+            self.marked.entry(id).or_insert_with(|| (name.to_owned(), None));
+        }
+        self.next_listing = now().after(self.listing_pause);
+        self.listing_pause = (self.listing_pause * 2).min(LIST_EVERY);
+        Ok(())
+    }
+
+    /// Sweeps a marked topic. Its marker goes once a second sweep has found nothing.
+    async fn remove(&mut self, name: &str, id: Uuid, was_swept: bool) -> Result<(), RemoteError> {
+        let tier = Rc::clone(&self.tier);
+        let objects = self.sweep(name, id).await?;
+        tier.call(tier.store.delete(&[names::description(id)])).await?;
+        self.described.remove(&id);
+        if objects == 0 && was_swept {
+            tier.call(tier.store.delete(&[names::deleted_marker(name, id)])).await?;
+            self.marked.remove(&id);
+        } else {
+            self.marked.insert(id, (name.to_owned(), Some(now())));
+        }
+        Ok(())
+    }
+
+    /// The descriptions that must be written.
+    fn outdated_descriptions(&mut self, image: Arc<Image>) -> Vec<(Uuid, TopicDescription)> {
+        let known = Rc::clone(&self.known);
+        let known = known.borrow();
+        if self
+            .described_for
+            .as_ref()
+            .is_some_and(|it| Arc::ptr_eq(&it.0, &image) && it.1 == *known)
+        {
+            return Vec::new();
+        }
+        let topics = known.present.iter().chain(&known.deleted);
+        let topics = topics.filter(|(id, name)| !self.is_gone(**id) && self.can_hold(name));
+        let all = topics.map(|(id, name)| (*id, description(&image, *id, name)));
+        let outdated = all.filter(|(id, it)| self.described.get(id) != Some(it)).collect();
+        self.described_for = Some((image, known.clone()));
+        outdated
+    }
+
+    async fn describe(
+        &mut self,
+        id: Uuid,
+        description: TopicDescription,
+    ) -> Result<(), RemoteError> {
+        let tier = Rc::clone(&self.tier);
+        let written =
+            tier.call(tier.store.put(&names::description(id), description.to_json().into())).await;
+        written.inspect_err(|_| self.described_for = None)?;
+        self.described.insert(id, description);
+        Ok(())
+    }
+
+    /// A topic whose name the store cannot hold has no objects.
+    fn can_hold(&self, topic: &str) -> bool {
+        self.tier.base.node.config.tiered.as_ref().is_some_and(|it| it.backend.can_hold(topic))
     }
 
     /// Whether a topic neither exists nor can be undeleted.
@@ -119,6 +197,10 @@ impl Sweeper {
         let (mut objects, mut token) = (0, None::<String>);
         loop {
             let page = tier.call(tier.store.list(&prefix, None, token.as_deref())).await?;
+            // A large topic takes long, and the broker may have lost the store meanwhile.
+            if !tier.may_change() || !self.is_gone(id) {
+                return Err(RemoteError::Closed);
+            }
             let keys: Vec<_> = page
                 .objects
                 .into_iter()
@@ -156,17 +238,17 @@ impl Sweeper {
         let is_lowest = tier.base.view.image().brokers.keys().min() == Some(&node.id);
         let may_claim = store_use == StoreUse::Unused && is_lowest && !tier.is_read_only();
         if may_claim && matches!(tier.read_cluster().await, Err(RemoteError::Unmarked(_))) {
-            let claimed = self.write_cluster_object().await;
-            claimed.inspect_err(|error| {
-                tier.lines.line(|left_out| {
-                    warn!(
-                        left_out,
-                        "cannot write the first object to tiered storage; will try again: {error}"
-                    );
-                });
-            })?;
+            let failure = self.write_cluster_object().await.err();
+            let problem = failure
+                .as_ref()
+                .map(|it| format!("cannot write the first object to tiered storage: {it}"));
+            if let Some(why) = tier.report(FIRST_OBJECT, problem) {
+                warn!("{why}; will try again");
+            }
+            failure.map_or(Ok(()), Err)?;
         }
         tier.check().await?;
+        tier.report(FIRST_OBJECT, None);
         self.known.borrow_mut().store = StoreUse::Used;
         Ok(true)
     }
@@ -174,7 +256,10 @@ impl Sweeper {
     /// Does nothing if the store has the object of another cluster, or segments that nobody has verified.
     async fn write_cluster_object(&self) -> Result<(), RemoteError> {
         let (store, topics) = (&self.tier.unguarded, self.known.borrow().present.clone());
-        let prefixes = topics.iter().map(|(id, name)| names::topic_prefix(name, *id));
+        let prefixes = topics
+            .iter()
+            .filter(|it| self.can_hold(it.1))
+            .map(|(id, name)| names::topic_prefix(name, *id));
         for prefix in prefixes {
             if !store.list(&prefix, None, None).await?.objects.is_empty() {
                 return Ok(());
@@ -190,5 +275,21 @@ impl Sweeper {
                 .await?;
         }
         Ok(())
+    }
+}
+
+fn description(image: &Image, id: Uuid, name: &str) -> TopicDescription {
+    let Some(topic) = image.topics.with_id(id) else {
+        return TopicDescription { name: name.to_owned(), ..TopicDescription::default() };
+    };
+    let configs = image.configs.get(&ConfigResource::topic(name)).map(|it| BTreeMap::clone(it));
+    let configs = configs.unwrap_or_default();
+    let replicas = topic.partition(0).map_or(1, |it| it.replicas.len() - it.adding.len());
+    TopicDescription {
+        name: name.to_owned(),
+        is_tiered: TopicTiering::is_set(&configs),
+        partitions: topic.partition_count() as i32,
+        replication_factor: replicas as i16,
+        configs,
     }
 }

@@ -32,6 +32,7 @@ impl Partition {
             && Rc::strong_count(&self.log) == 1
             && self.log.may_detach()
             && self.replica().may_change_shard()
+            && self.shell.remote.get().is_none_or(|remote| !remote.is_in_doubt())
     }
 
     /// Ends its life on this shard. [`Partition::may_detach`] must allow it.

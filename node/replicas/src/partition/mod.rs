@@ -55,6 +55,8 @@ pub enum Uncommitted {
 pub enum NotAppended {
     /// The replica does not allow it.
     Refused(Refused),
+    /// The log may not continue what tiered storage has.
+    Tiered(Box<Refusal>),
     /// The log did not take it.
     Log(AppendError),
 }
@@ -63,6 +65,7 @@ impl From<NotAppended> for Refusal {
     fn from(error: NotAppended) -> Self {
         match error {
             NotAppended::Refused(refused) => refused.into(),
+            NotAppended::Tiered(refusal) => *refusal,
             NotAppended::Log(error) => error.into(),
         }
     }
@@ -123,6 +126,9 @@ impl Partition {
             }
             if led != matches!(replica.role(), Role::Leader(_)) {
                 shell.leadership_changed();
+                if let Some(remote) = shell.remote.get().filter(|_| !led && told.recovering) {
+                    remote.elected_uncleanly(log.log_end());
+                }
             }
             shell.wake_remote();
         });
@@ -193,9 +199,12 @@ impl Partition {
         let (bytes, count) = (batch.bytes.len() as u64, batch.header.count);
         add(&traffic.produce_requests, 1);
         let appended = match self.shell.may_append(acks) {
-            Ok(epoch) => {
-                self.log.append(batch, origin, epoch, wall_clock()).map_err(NotAppended::Log)
-            }
+            Ok(epoch) => match self.admit() {
+                Ok(()) => {
+                    self.log.append(batch, origin, epoch, wall_clock()).map_err(NotAppended::Log)
+                }
+                Err(refusal) => Err(NotAppended::Tiered(Box::new(refusal))),
+            },
             Err(Refused::Offline) => Err(NotAppended::Log(match self.log.state() {
                 LogState::Failed(error) => AppendError::Offline(error),
                 LogState::Online | LogState::Full | LogState::Closed => AppendError::Closed,

@@ -1,12 +1,13 @@
 //! Connects a partition with tiered storage (KIP-405).
 
 use super::Partition;
+use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
 use flowstone_log::{ProducerState, RemotePart};
 use flowstone_partition::Role;
-use flowstone_remote::{Leadership, RemoteLog, Tier};
+use flowstone_remote::{Answers, Leadership, Peers, Question, RemoteLog, Tier};
 use flowstone_runtime::local::Receiver;
-use flowstone_runtime::spawn;
+use flowstone_runtime::{spawn, wall_clock};
 use flowstone_store::Log;
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 use std::fmt::Display;
@@ -24,6 +25,12 @@ impl Partition {
     #[inline]
     pub fn has_moved(&self, offset: Offset) -> bool {
         self.shell.remote.get().is_some() && offset < self.log.local_start()
+    }
+
+    /// Whether tiered storage lets this leader append.
+    #[inline]
+    pub(super) fn admit(&self) -> Result<(), Refusal> {
+        self.shell.remote.get().map_or(Ok(()), |remote| remote.admit())
     }
 
     /// Applies the topic's settings for tiered storage. Remote records stay readable if the config is only missing, as it may be
@@ -96,7 +103,29 @@ impl Leadership for Partition {
         Box::pin(async move { self.confirm_leadership(until).await.is_ok() })
     }
 
-    fn ask_followers_off(&self) -> Receiver<Result<(), String>> {
-        self.shell.work.ask_followers_off(self.id)
+    fn ask_peers(&self, peers: Peers, question: Question) -> Receiver<Answers> {
+        self.shell.work.ask_peers(self.id, peers, question)
+    }
+
+    fn continue_behind(&self, part: RemotePart, producers: ProducerState) {
+        let Some(remote) = self.remote() else { return };
+        let (log_start, base) = (part.start, part.end);
+        self.shell.skipped.set((log_start < base).then(|| Box::new((part, producers))));
+        self.shell.run(|replica, effects| replica.lead_behind_tiered(log_start, base, effects));
+        self.shell.skipped.set(None);
+        self.shell.leadership_changed();
+        let (me, image) = (remote.tier.base.node.id, remote.tier.base.view.image());
+        if let Some(told) = image.topics.partition(self.id) {
+            self.apply(me, told, &image); // It waits for the disk.
+        }
+    }
+
+    fn forget_producers(&self) -> Result<(), Refusal> {
+        let epoch = self.shell.may_append(None)?;
+        self.log.takes()?;
+        self.log.append_promotion(epoch, wall_clock());
+        let end = self.log.log_end();
+        self.shell.run(|replica, effects| replica.appended(epoch, end, effects));
+        Ok(())
     }
 }

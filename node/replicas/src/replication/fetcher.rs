@@ -49,7 +49,7 @@ pub async fn run(context: Rc<Context>, links: Rc<Links>) {
     while context.base.life.stage() < Stage::Stopping {
         let more = work.fetches_wait.notified();
         ranges::ask(&context, &links);
-        ranges::ask_followers(&context, &links);
+        ranges::ask_peers(&context, &links);
         for source in work.sources() {
             fetchers
                 .entry(source)

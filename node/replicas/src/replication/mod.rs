@@ -12,7 +12,7 @@
 //! | `follower_session.rs` | the replicas of one connection, and what a request and its response leave out |
 //! | `answers.rs` | gives a leader's answer to its replica |
 //! | `first_writes.rs` | tells followers which new logs to open first |
-//! | `ranges.rs` | asks a leader where its log starts and ends, and a follower whether it needs tiered storage |
+//! | `ranges.rs` | asks a leader where its log starts and ends, and other replicas for the offsets that tiered storage needs |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
 
 mod answers;

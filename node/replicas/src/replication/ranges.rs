@@ -1,13 +1,14 @@
 //! Asks a leader where its logs start and end. A follower needs that if the leader does not have its fetch offset.
 //! A follower whose disk is full does not fetch, and asks for the high watermark too.
 //! A follower of a tiered partition skips the records that the leader has only in tiered storage (KIP-405, KIP-1023).
-//! A leader asks its followers for their offsets before it deletes remote segments above its log start.
+//! Tiered storage asks the other replicas for their offsets.
 
 use super::broker_address;
 use super::context::Context;
 use crate::partition::Partition;
 use flowstone_links::{Link, Links};
 use flowstone_partition::{LeaderRange, Role};
+use flowstone_remote::{Answers, Peers, Question};
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_store::LogState;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
@@ -99,42 +100,43 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
     }
 }
 
-/// Asks for all leaders that must know whether their followers have turned tiered storage off.
-pub fn ask_followers(context: &Rc<Context>, links: &Rc<Links>) {
-    for (id, answer) in context.replicas.work.take_followers_off() {
+/// Asks the questions of tiered storage.
+pub fn ask_peers(context: &Rc<Context>, links: &Rc<Links>) {
+    for ((id, peers, question), answer) in context.replicas.work.take_questions() {
         let Some(partition) = context.replicas.find(id) else { continue };
         let (context, links) = (Rc::clone(context), Rc::clone(links));
-        // The leader may have given up.
-        spawn(async move { drop(answer.send(followers_off(&context, &links, partition).await)) });
+        spawn(async move {
+            let answers = of_peers(&context, &links, partition, peers, question).await;
+            drop(answer.send(answers)); // The replica may have given up.
+        });
     }
 }
 
-/// Only a replica that has turned tiered storage off has neither an offset that waits for its upload, nor a remote part.
-async fn followers_off(
+async fn of_peers(
     context: &Context,
     links: &Links,
     partition: Rc<Partition>,
-) -> Result<(), String> {
-    let followers: Vec<NodeId> = match partition.replica().role() {
-        Role::Leader(leader) => leader.followers().iter().map(|it| it.node).collect(),
-        Role::Follower(_) | Role::Offline(_) => return Err("this broker does not lead".to_owned()),
+    peers: Peers,
+    question: Question,
+) -> Answers {
+    let (replica, nodes): (NodeId, Vec<NodeId>) = match (peers, partition.replica().role()) {
+        (Peers::Followers, Role::Leader(leader)) => {
+            (ANY_REPLICA, leader.followers().iter().map(|it| it.node).collect())
+        }
+        (Peers::Leader, Role::Follower(_)) => {
+            (context.base.node.id, vec![partition.leader().ok_or("there is no leader")?])
+        }
+        _ => return Err("this replica has another role now".to_owned()),
     };
     let asking = [(Rc::clone(&partition), partition.leader_epoch())];
-    for follower in followers {
-        let ask = async |timestamp| {
-            let found =
-                offsets(context, links, (ANY_REPLICA, Some(follower)), &asking, timestamp).await;
-            let found = found.map_err(|why| format!("broker {follower} cannot be asked: {why}"))?;
-            told(&partition, &found)
-                .ok_or_else(|| format!("broker {follower} answers with an error"))
-        };
-        if ask(EARLIEST_PENDING_UPLOAD).await? >= Offset::ZERO
-            || ask(EARLIEST).await? < ask(EARLIEST_LOCAL).await?
-        {
-            return Err(format!("broker {follower} has not"));
-        }
+    let mut answers = Vec::new();
+    for node in nodes {
+        let found = offsets(context, links, (replica, Some(node)), &asking, question as i64).await;
+        let found = found.map_err(|why| format!("broker {node} cannot be asked: {why}"))?;
+        let offset = told(&partition, &found);
+        answers.push((node, offset.ok_or_else(|| format!("broker {node} answers with an error"))?));
     }
-    Ok(())
+    Ok(answers)
 }
 
 /// Gives a replica what its leader has told.

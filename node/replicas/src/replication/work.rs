@@ -8,6 +8,7 @@ use crate::wakes::WaitingFetches;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::throttles::Throttles;
 use flowstone_partition::AlterPartition;
+use flowstone_remote::{Answers, Peers, Question};
 use flowstone_runtime::local::{Notify, Receiver, Sender, oneshot};
 use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
@@ -44,8 +45,8 @@ pub struct Work {
     fetches: RefCell<BTreeMap<Source, Vec<PartitionId>>>,
     /// Replicas that must know where the leader's log starts and ends.
     ranges: RefCell<Vec<(PartitionId, LeaderEpoch)>>,
-    /// Leaders that must know whether their followers have turned tiered storage off.
-    followers_off: RefCell<BTreeMap<PartitionId, Sender<Result<(), String>>>>,
+    /// The questions of tiered storage to other replicas.
+    questions: RefCell<BTreeMap<(PartitionId, Peers, Question), Sender<Answers>>>,
     /// There is something to fetch or to ask.
     pub fetches_wait: Notify,
     isr_changes: RefCell<BTreeMap<PartitionId, AlterPartition>>,
@@ -137,17 +138,22 @@ impl Work {
         self.ranges.take()
     }
 
-    /// This leader must know whether its followers have turned tiered storage off.
-    pub fn ask_followers_off(&self, id: PartitionId) -> Receiver<Result<(), String>> {
+    /// This replica must know an offset of other replicas.
+    pub fn ask_peers(
+        &self,
+        id: PartitionId,
+        peers: Peers,
+        question: Question,
+    ) -> Receiver<Answers> {
         let (answer, answered) = oneshot();
-        self.followers_off.borrow_mut().insert(id, answer);
+        self.questions.borrow_mut().insert((id, peers, question), answer);
         self.fetches_wait.notify_all();
         answered
     }
 
     /// Takes those questions.
-    pub fn take_followers_off(&self) -> BTreeMap<PartitionId, Sender<Result<(), String>>> {
-        self.followers_off.take()
+    pub fn take_questions(&self) -> BTreeMap<(PartitionId, Peers, Question), Sender<Answers>> {
+        self.questions.take()
     }
 
     /// The controller must be asked for this ISR.

@@ -10,7 +10,7 @@
 //!   KIP-279). It is truncated to the high watermark only if no epoch is known.
 //! - Truncation also removes the epochs that begin at the new end (KAFKA-10706).
 
-use crate::effect::{Effect, WhyCopyAgain};
+use crate::effect::{Effect, NotCommitted, WhyCopyAgain};
 use crate::metadata::{EpochCache, EpochEnd, LogEnds};
 use crate::replica::{Replica, Role};
 use crate::tombstones::{Expired, Source};
@@ -441,11 +441,30 @@ impl<A, W> Replica<A, W> {
         effects: &mut Vec<Effect<A, W>>,
     ) {
         if self.asks_range(epoch) {
-            self.log = LogEnds { start: log_start, end: base, durable: base };
-            effects.push(Effect::StartAt { base, log_start });
-            self.set_fetching(Fetching::Truncating);
-            self.set_high_watermark(base, effects);
+            self.start_behind(log_start, base, effects);
         }
+    }
+
+    /// A leader finds the records from `log_start` to `base` in tiered storage, and its log ends before them. It continues behind
+    /// them, and leads again once its metadata is applied again. Only committed records get there.
+    pub fn lead_behind_tiered(
+        &mut self,
+        log_start: Offset,
+        base: Offset,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        assert!(matches!(self.role, Role::Leader(_)), "only a leader decides that");
+        assert!(base > self.log.end, "no offset is used twice");
+        self.waits.dismiss(NotCommitted::NotLeader, effects);
+        self.role = Role::Follower(Follower::new(None, None));
+        self.start_behind(log_start, base, effects);
+    }
+
+    fn start_behind(&mut self, log_start: Offset, base: Offset, effects: &mut Vec<Effect<A, W>>) {
+        self.log = LogEnds { start: log_start, end: base, durable: base };
+        effects.push(Effect::StartAt { base, log_start });
+        self.set_fetching(Fetching::Truncating);
+        self.set_high_watermark(base, effects);
     }
 
     /// Tells the leader's high watermark to a follower that waits for disk space, and so does not fetch. Retention deletes only

@@ -42,7 +42,7 @@ impl Summary {
     }
 
     /// The segment as a part of a log that has its records up to `end`.
-    pub(crate) fn up_to(&self, id: SegmentId, end: Offset) -> RemoteSegment {
+    pub fn up_to(&self, id: SegmentId, end: Offset) -> RemoteSegment {
         RemoteSegment {
             base: id.start,
             id: id.id,
@@ -110,6 +110,11 @@ impl History<'_> {
             end = end.min(*start);
         }
         None
+    }
+
+    /// The epoch of the record before `offset`. `None` if the log has no such record.
+    pub fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.epochs.iter().rfind(|it| it.1 < offset).map(|it| it.0)
     }
 
     /// The log start that a marker proves. Its writer has deleted no record of a later epoch.

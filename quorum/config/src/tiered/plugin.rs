@@ -44,6 +44,13 @@ pub enum Backend {
     Directory(String),
 }
 
+impl Backend {
+    /// Whether the objects of this topic can have their names. A file name has at most 255 bytes, and one is `TOPIC-TOPICID`.
+    pub const fn can_hold(&self, topic: &str) -> bool {
+        matches!(self, Self::Bucket(_)) || topic.len() <= 255 - 23
+    }
+}
+
 /// Credentials for S3. `Debug` does not show them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AccessKey {

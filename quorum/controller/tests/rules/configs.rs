@@ -3,8 +3,8 @@
 use crate::common::{after, apply, broker_without_compaction, cluster, config};
 use flowstone_controller::ErrorKind::{self, *};
 use flowstone_controller::{
-    ApiError, BrokerRegistration, ConfigChange, ConfigOp, Decision, Sender, alter_configs,
-    register_broker, replace_configs,
+    ApiError, BrokerRegistration, ConfigChange, ConfigOp, Decision, NewTopic, Random, Restore,
+    Sender, TopicDefaults, alter_configs, register_broker, replace_configs, restore_topic,
 };
 use flowstone_metadata::features::{ELR_VERSION, TIERED, supported_with_store};
 use flowstone_metadata::records::{
@@ -540,6 +540,41 @@ fn tiering_needs_a_store_on_each_broker_and_ends_only_with_a_deletion() {
             &[set(key, "false"), set("remote.log.delete.on.disable", "true")]
         )),
         None
+    );
+}
+
+#[test]
+fn a_restored_topic_has_the_id_of_its_objects_and_only_later_epochs() {
+    let mut image = tiered_image();
+    let broker = RegisterBrokerRecord {
+        fenced: false,
+        ..RegisterBrokerRecord::clone(&image.brokers[&NodeId(1)])
+    };
+    apply(&mut image, [broker.into()]);
+    let restore = |image: &Image, name: &str, id, epoch| {
+        let topic = NewTopic {
+            name: name.into(),
+            partitions: 2,
+            replication_factor: 1,
+            assignments: vec![],
+            configs: vec![("remote.storage.enable".into(), Some("true".into()))],
+        };
+        let restore = Restore { topic, id: Uuid(id), leader_epoch: LeaderEpoch(epoch) };
+        let defaults = TopicDefaults { partitions: 1, replication_factor: 1 };
+        restore_topic(image, &restore, defaults, &config(), &mut Random(&mut || 0x1234_5678_9abc))
+    };
+    for (asked, epoch) in [(7, 7), (3, 7), (9, 9)] {
+        image = after(&image, &restore(&image, "u", 600, asked).unwrap());
+        let epochs =
+            image.topics.with_id(Uuid(600)).unwrap().partitions().map(|it| it.1.leader_epoch.0);
+        assert_eq!(epochs.collect::<Vec<_>>(), [epoch; 2]);
+    }
+    let refused = [("u", 700, 1), ("v", 600, 1), ("v", 1, 1), ("v", 700, i32::MAX)];
+    let kinds =
+        refused.map(|(name, id, epoch)| restore(&image, name, id, epoch).err().map(|it| it.kind));
+    assert_eq!(
+        kinds,
+        [TopicAlreadyExists, InvalidRequest, InvalidRequest, InvalidRequest].map(Some)
     );
 }
 

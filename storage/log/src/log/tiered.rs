@@ -9,6 +9,7 @@ use flowstone_types::{Offset, Timestamp};
 use super::Log;
 use crate::epochs::Epochs;
 use crate::producers::ProducerState;
+use crate::segment::Segment;
 
 /// The part of a log that has no local segments: the file [`crate::names::TIERED`].
 ///
@@ -68,6 +69,15 @@ impl Log {
     pub fn advance_local_start(&mut self, base: Offset) {
         assert!(base <= self.active.base, "the active segment has no copy");
         self.local = self.local.max(base);
+    }
+
+    /// Takes segments with all records that were only in tiered storage.
+    pub fn prepend(&mut self, segments: &[Segment]) {
+        let first = self.sealed.first().map_or(self.active.base, |segment| segment.base);
+        assert!(segments.is_sorted_by(|a, b| a.base < b.base), "the segments are in order");
+        assert!(segments.last().is_none_or(|last| last.base < first), "they precede the log");
+        self.sealed.splice(..0, segments.iter().copied());
+        self.local = self.start;
     }
 
     /// Removes everything, and continues behind `part`, where the producers had this state.

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use crate::Common;
 use crate::dump::{Decoder, Options, Report};
 use crate::failure::Failure;
+use crate::tiered::BlockingStore;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -17,8 +18,9 @@ Examples:
   flowstone log dump /var/lib/flowstone/__cluster_metadata-0 -r  the cluster's metadata in words
   flowstone log dump /var/lib/flowstone/__consumer_offsets-12 -r committed offsets and groups
   flowstone log dump orders-0 -r --json | jq '.records[]?.value'
+  flowstone log dump -c server.properties orders- -r             the remote segments whose names begin so
 
-Reads segments, offset and time indexes (held against their segment), aborted transactions, producer
+Reads local and remote segments, offset and time indexes (held against their segment), aborted transactions, producer
 snapshots, checkpoints, identities, journals, the metadata log and its snapshots. Files are never changed.
 The exit status is 5 if a file is damaged, and 1 if a file could not be read.";
 
@@ -33,7 +35,7 @@ pub enum Log {
 /// `flowstone log dump`.
 #[derive(Args, Debug)]
 pub struct Dump {
-    /// Files or directories
+    /// Files or directories. With --config, also the beginnings of names in the store
     #[arg(required = true)]
     paths: Vec<PathBuf>,
     /// Also print each record
@@ -42,6 +44,9 @@ pub struct Dump {
     /// How to decode records. Default: by the directory's name
     #[arg(short, long, value_enum)]
     decode: Option<Decoder>,
+    /// A broker's configuration, which names the store and the key pairs of tiered storage
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
 }
 
 impl Log {
@@ -50,7 +55,9 @@ impl Log {
         let Self::Dump(dump) = self;
         let options = Options { records: dump.records, decoder: dump.decode, json: common.json };
         let mut out = BufWriter::new(crate::streams::Stdout);
-        let mut report = Report::new(&mut out, options);
+        let store =
+            dump.config.as_ref().map(|it| BlockingStore::open(it, common.timeout)).transpose()?;
+        let mut report = Report::new(&mut out, options).with_store(store.as_ref());
         dump.paths.iter().try_for_each(|path| report.path(path))?;
         let (damaged, unread) = (report.damaged(), report.unread());
         out.flush()?;

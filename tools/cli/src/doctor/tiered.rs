@@ -28,7 +28,7 @@ fn store(cluster: &ClusterFacts) -> Finding {
     let evidence: Vec<_> =
         failing.chain(without.map(|it| format!("broker {}: {key} is false", it.id))).collect();
     let good = if is_used { "no broker reports a failure" } else { "no topic uses the store yet" };
-    let advice = "Consumers of remote records wait, and tiered topics grow on the disks. Repair the store or the broker's keys; see docs/tiered.md.";
+    let advice = "Consumers of remote records wait, and tiered topics grow on the disks. `flowstone tiered status` has the remedy; see docs/tiered.md.";
     judge("tiered store", State::Wrong, &evidence, good, advice)
 }
 

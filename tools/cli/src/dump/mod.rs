@@ -6,6 +6,7 @@
 mod decode;
 mod journal;
 mod json;
+mod remote;
 mod segment;
 mod small;
 
@@ -17,10 +18,12 @@ use std::rc::Rc;
 use anyhow::Context;
 use flowstone_log::{FileKind, decode_partition_metadata, names};
 use flowstone_raft::SnapshotId;
+use flowstone_segments::Part;
 use flowstone_types::{Offset, Uuid};
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
+use crate::tiered::BlockingStore;
 
 pub use decode::Decoder;
 
@@ -39,6 +42,8 @@ pub struct Options {
 pub struct Report<'a> {
     out: &'a mut dyn Write,
     options: Options,
+    /// The store and the key pairs of tiered storage.
+    store: Option<&'a BlockingStore>,
     damaged: usize,
     unread: usize,
     /// What the journals of the log directory that was read last bring.
@@ -48,7 +53,13 @@ pub struct Report<'a> {
 impl<'a> Report<'a> {
     /// A report on `out`.
     pub fn new(out: &'a mut dyn Write, options: Options) -> Self {
-        Self { out, options, damaged: 0, unread: 0, journaled: None }
+        Self { out, options, store: None, damaged: 0, unread: 0, journaled: None }
+    }
+
+    /// The same report, which also reads the segments of this store.
+    pub const fn with_store(mut self, store: Option<&'a BlockingStore>) -> Self {
+        self.store = store;
+        self
     }
 
     /// Number of damages told.
@@ -64,6 +75,15 @@ impl<'a> Report<'a> {
     /// Reads a file that was asked for, or everything in a directory.
     pub fn path(&mut self, path: &Path) -> anyhow::Result<()> {
         let context = || path.display().to_string();
+        if let Some(store) = self.store.filter(|_| path.is_relative() && !path.exists()) {
+            let has_any = self.remote_objects(store, path).with_context(context)?;
+            anyhow::ensure!(
+                has_any,
+                "{}: there is no such file, and no such segment in the store",
+                context()
+            );
+            return Ok(());
+        }
         if fs::metadata(path).with_context(context)?.is_dir() {
             return self.directory(path).with_context(context);
         }
@@ -97,9 +117,7 @@ impl<'a> Report<'a> {
             if !error.is::<io::Error>() {
                 return Err(error);
             }
-            self.unread += 1;
-            let line = format!("NOT READ: {}: {error:#}", path.display());
-            self.tell(&path, &line, json!({ "not_read": format!("{error:#}") }))?;
+            self.not_read(&path, &format!("{error:#}"))?;
         }
         Ok(())
     }
@@ -121,6 +139,12 @@ impl<'a> Report<'a> {
     /// Reads one file; `false` where its name does not tell how. One that was asked for is read although it waits for
     /// its removal or for the end of a compaction, or if it is a segment under another name.
     fn file(&mut self, path: &Path, is_asked: bool) -> anyhow::Result<bool> {
+        // In a directory, a remote segment is read once. A `.log` object without its manifest may still have plain batches.
+        if let Some(part) = remote::part_of(path).filter(|it| is_asked || *it == Part::Manifest)
+            && (part != Part::Log || path.with_extension(Part::Manifest.suffix()).exists())
+        {
+            return self.remote_file(path).map(|()| true);
+        }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let ends = [names::DELETED, names::CLEANED, names::SWAP];
         let data_name = ends.iter().find_map(|end| name.strip_suffix(end)).filter(|_| is_asked);
@@ -183,6 +207,13 @@ impl<'a> Report<'a> {
         } else {
             writeln!(self.out, "  {line}")
         }
+    }
+
+    /// Tells that something could not be read.
+    fn not_read(&mut self, path: &Path, why: &str) -> io::Result<()> {
+        self.unread += 1;
+        let line = format!("NOT READ: {}: {why}", path.display());
+        self.tell(path, &line, json!({ "not_read": why }))
     }
 
     /// Tells that something is damaged.

@@ -61,7 +61,7 @@ impl Report<'_> {
 
     /// The batches that `reader` has from `position` to `end`. Returns where they end: there, or where only zeros
     /// follow; `None` where damage ended them.
-    fn batches(
+    pub(super) fn batches(
         &mut self,
         path: &Path,
         reader: &mut impl Read,

@@ -1,15 +1,18 @@
-//! Reads all bytes of one remote segment, and compares them with its manifest.
+//! Reads all bytes of one remote segment, and compares them with its manifest and with each other.
 
 use std::fmt::Display;
 use std::ops::Range;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
+use flowstone_batch::ControlType;
 use flowstone_log::{
     Epochs, OffsetIndex, ProducerState, Scanner, Step, TimeIndex, TransactionIndex,
 };
 use flowstone_objects::{ObjectError, ObjectStore};
 use flowstone_segments::{Decoder, FormatError, Manifest, Part};
 use flowstone_types::Timestamp;
+
+use super::markers::Markers;
 
 /// The bytes of a segment in one request.
 const PIECE_BYTES: u64 = 4 << 20;
@@ -49,11 +52,11 @@ pub struct Contents<'a> {
 
 impl Contents<'_> {
     pub async fn check(&self) -> Result<(), Fault> {
-        self.check_indexes().await?;
-        self.check_batches().await
+        let aborted = self.check_indexes().await?;
+        self.check_batches(&aborted).await
     }
 
-    async fn check_indexes(&self) -> Result<(), Fault> {
+    async fn check_indexes(&self) -> Result<TransactionIndex, Fault> {
         let Manifest { metadata, indexes, chunks, .. } = self.manifest;
         let (base, part) = (metadata.segment.start, Part::Indexes);
         let object = self.get(part, 0..self.manifest.object_bytes()[1].1).await?;
@@ -63,20 +66,26 @@ impl Contents<'_> {
         });
         OffsetIndex::decode(base, &files.offset?, chunks.segment_bytes())
             .map_err(Fault::damaged(part))?;
-        TimeIndex::decode(base, &files.timestamp?).map_err(Fault::damaged(part))?;
+        let times = files.timestamp?;
+        TimeIndex::decode(base, &times).map_err(Fault::damaged(part))?;
         let snapshot = files.producer_snapshot?;
         ProducerState::load(&snapshot, metadata.end, Timestamp(0)).map_err(Fault::damaged(part))?;
         Epochs::decode(&String::from_utf8_lossy(&files.leader_epoch?))
             .map_err(Fault::damaged(part))?;
         let aborted = files.transaction.transpose()?.unwrap_or_default();
-        TransactionIndex::decode(&aborted, &(base..metadata.end)).map_err(Fault::damaged(part))?;
-        Ok(())
+        if !metadata.segment.admits_times(&times) || !metadata.segment.admits_transactions(&aborted)
+        {
+            return Err(Fault::Damaged(part, "an index does not have its checksum".to_owned()));
+        }
+        TransactionIndex::decode(&aborted, &(base..metadata.end)).map_err(Fault::damaged(part))
     }
 
-    async fn check_batches(&self) -> Result<(), Fault> {
+    async fn check_batches(&self, aborted: &TransactionIndex) -> Result<(), Fault> {
         let Manifest { metadata, chunks, .. } = self.manifest;
         let (base, size) = (metadata.segment.start, chunks.segment_bytes());
         let (mut scanner, mut window) = (Scanner::new(base, 0, base, size, true), BytesMut::new());
+        let mut markers =
+            Markers::new(aborted.entries(), metadata.epochs.first().map_or(base, |it| it.1));
         while scanner.position() < size {
             let position = scanner.position();
             let found = |what: &str| {
@@ -84,7 +93,12 @@ impl Contents<'_> {
             };
             match scanner.step(&window) {
                 Step::Batch(header) if scanner.next() <= metadata.end => {
-                    window.advance(header.total_len());
+                    let batch = window.split_to(header.total_len()).freeze();
+                    if header.attributes.is_transactional() {
+                        let is_abort = header.attributes.is_control()
+                            && ControlType::of_batch(&batch) == Ok(Some(ControlType::Abort));
+                        markers.take(&header, is_abort).map_err(Fault::damaged(Part::Indexes))?;
+                    }
                 }
                 Step::Batch(_) => return Err(found("offsets beyond the manifest's end offset")),
                 Step::End(end) => return Err(found(end.describe())),
@@ -98,7 +112,7 @@ impl Contents<'_> {
                 }
             }
         }
-        Ok(())
+        markers.finish().map_err(Fault::damaged(Part::Indexes))
     }
 
     async fn get(&self, part: Part, range: Range<u64>) -> Result<Bytes, Fault> {

@@ -12,7 +12,6 @@ use flowstone_client::NewTopic;
 use flowstone_types::{PartitionId, Uuid};
 use serde_json::json;
 
-use super::contents::Fault;
 use super::inventory::{Depth, Inventory};
 use super::leader::{TieredTopic, tiered_topics};
 use super::prefixes;
@@ -59,12 +58,7 @@ impl Export {
     }
 
     async fn export(&self, store: &Store, cluster: &mut Cluster) -> anyhow::Result<Table> {
-        if !store.is_adopted {
-            bail!(
-                "{} is not marked as this cluster's store. Check the place, and that it is mounted",
-                store.name
-            );
-        }
+        store.require_adopted()?;
         let topics = tiered_topics(cluster, &[])?;
         require_no_uploads(cluster, &topics)?;
         let others = prefixes::unknown(store, cluster, &topics).await?;
@@ -192,18 +186,16 @@ impl Difference {
         let (partition, mut difference) = (inventory.id, Self::default());
         let changed = |id, state| records::changed(topic, partition, id, state, clock());
         let stored: BTreeSet<Uuid> = inventory.segments.iter().map(|it| it.id.id).collect();
-        inventory.segments.retain(|it| {
-            known.get(&it.id.id) != Some(&DELETE_STARTED)
-                && !matches!(it.fault, Some(Fault::Key(_)))
-        });
-        let coverage = inventory.coverage(inventory.local_start);
-        if let Some(hole) = coverage.holes.first() {
+        inventory.segments.retain(|it| known.get(&it.id.id) != Some(&DELETE_STARTED));
+        inventory.uploaded_end = inventory.local_start;
+        let found = inventory.reconcile();
+        if let Some(hole) = found.holes.first() {
             return Err(Failure::Damaged(format!(
                 "{topic}-{} has no readable segment with offset {}, so the export is incomplete. `flowstone tiered verify` shows why",
                 partition.index, hole.start
             )));
         }
-        for manifest in coverage.segments {
+        for manifest in found.counted.iter().filter_map(|it| inventory.manifest(it.segment_id())) {
             let id = manifest.metadata.segment.id;
             match known.get(&id) {
                 Some(&COPY_FINISHED) => continue,

@@ -3,22 +3,21 @@
 //! The cluster keeps running. So the local start is asked before the listing, which then has all earlier offsets. The log
 //! start is asked afterwards, so that a segment that expires meanwhile is not missed.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::rc::Rc;
 
 use flowstone_objects::ObjectError;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
-use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, names};
-use flowstone_tiering::{History, Summary};
-use flowstone_types::{Offset, PartitionId};
+use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, StartMarker, names};
+use flowstone_tiering::{Condition, LeaderView, Reconciliation, Stored, Summary, reconcile};
+use flowstone_types::{Offset, PartitionId, Uuid};
 
 use super::contents::{Contents, Fault};
 use super::leader::{self, LeaderLog};
 use super::store::Store;
 use crate::client::{Cluster, Topic};
+use crate::failure::Failure;
 use crate::survey;
 
 /// Segments that are read at once. Each holds a few pieces of 4 MiB.
@@ -44,16 +43,15 @@ pub struct Inventory {
     pub prefix: String,
     /// In the order of their ids.
     pub segments: Vec<Segment>,
+    pub markers: Vec<StartMarker>,
     pub log: LeaderLog,
     pub local_start: Offset,
-}
-
-/// What the store has from the log start on.
-#[derive(Default)]
-pub struct Coverage<'a> {
-    /// Each begins and ends later than the one before it.
-    pub segments: Vec<&'a Manifest>,
-    pub holes: Vec<Range<Offset>>,
+    /// How far the leader counts the log as uploaded.
+    pub uploaded_end: Offset,
+    /// Why the leader refuses records. Empty if it does not.
+    pub conflict: String,
+    /// The uploads in which the leader has found other batches than in its log.
+    different: Vec<Uuid>,
 }
 
 /// The listed size of each object, in the order of [`Part::ALL`].
@@ -69,51 +67,170 @@ impl Inventory {
         depth: Depth,
     ) -> anyhow::Result<Self> {
         let local_start = leader::offset(cluster, &topic.name, index, survey::LOCAL_START)?;
+        let leader = topic.partition(index).map_or(-1, |it| it.leader);
+        // Apache Kafka does not tell this, and the user may lack Describe on the cluster.
+        let told =
+            survey::tiered_partitions(cluster, &[leader]).remove(&(topic.name.clone(), index));
+        let told = told.unwrap_or_default();
         let id = PartitionId { topic: topic.id, index };
         let prefix = names::partition_prefix(&topic.name, id);
-        let segments = segments(store, &prefix, id, depth).await?;
+        let (segments, markers) = objects(store, &prefix, id, depth).await?;
         let log = LeaderLog::ask(cluster, &topic.name, index)?;
-        Ok(Self { id, prefix, segments, log, local_start })
+        let (uploaded_end, conflict, different) =
+            (Offset(told.tiered_end), told.conflict, told.different);
+        Ok(Self {
+            id,
+            prefix,
+            segments,
+            markers,
+            log,
+            local_start,
+            uploaded_end,
+            conflict,
+            different,
+        })
     }
 
-    /// Holes are looked for up to the last segment, and at least up to `until`.
-    pub fn coverage(&self, until: Offset) -> Coverage<'_> {
-        let history = History { epochs: &self.log.epochs, end: self.log.end };
-        let sound =
-            self.segments.iter().filter(|it| matches!(it.fault, None | Some(Fault::Key(_))));
-        let mut counting: Vec<_> = sound
-            .filter_map(|it| it.manifest.as_ref())
-            .filter_map(|it| {
-                Some((it.metadata.segment.start..history.agrees_until(&Summary::of(it))?, it))
-            })
-            .filter(|(offsets, _)| !offsets.is_empty())
-            .collect();
-        counting.sort_by_key(|(offsets, _)| (offsets.start, Reverse(offsets.end)));
-        let (mut coverage, mut reached) = (Coverage::default(), self.log.start);
-        for (offsets, manifest) in counting {
-            if offsets.end > reached {
-                coverage.holes.push(reached..offsets.start);
-                coverage.segments.push(manifest);
-                reached = offsets.end;
-            }
+    /// The same for a partition that the cluster lacks.
+    pub async fn without_log(
+        store: &Store,
+        topic: &str,
+        id: PartitionId,
+    ) -> Result<Self, ObjectError> {
+        let prefix = names::partition_prefix(topic, id);
+        let (segments, markers) = objects(store, &prefix, id, Depth::Manifests).await?;
+        Ok(Self {
+            id,
+            prefix,
+            segments,
+            markers,
+            log: LeaderLog::EMPTY,
+            local_start: Offset::ZERO,
+            uploaded_end: Offset::ZERO,
+            conflict: String::new(),
+            different: Vec::new(),
+        })
+    }
+
+    /// What the leader decides by, too.
+    pub fn reconcile(&self) -> Reconciliation {
+        self.reconcile_with(|segment| Some(self.condition(segment)))
+    }
+
+    /// The same, if the missing key pairs were there.
+    pub fn reconcile_unlocked(&self) -> Reconciliation {
+        let is_locked = |it: &Segment| matches!(it.fault, Some(Fault::Key(_)));
+        self.reconcile_with(|it| {
+            Some(if is_locked(it) { Condition::Sound } else { self.condition(it) })
+        })
+    }
+
+    /// Those of these segments without which the log loses no record. A segment's records end where the next one begins, if its
+    /// manifest cannot be read.
+    pub fn dispensable(&self, ids: &[SegmentId]) -> Vec<SegmentId> {
+        let rest = self.reconcile_with(|it| (!ids.contains(&it.id)).then(|| self.condition(it)));
+        let is_dispensable = |id: &SegmentId| {
+            let end = match self.manifest(*id).map(Summary::of) {
+                Some(summary) => self.log.history().agrees_until(&summary).unwrap_or(id.start),
+                None => self
+                    .segments
+                    .iter()
+                    .map(|it| it.id.start)
+                    .find(|it| *it > id.start)
+                    .unwrap_or(self.local_start),
+            };
+            rest.hole_in(&(id.start..end.min(self.local_start))).is_none()
+        };
+        ids.iter().copied().filter(is_dispensable).collect()
+    }
+
+    pub fn manifest(&self, id: SegmentId) -> Option<&Manifest> {
+        let at = self.segments.binary_search_by_key(&id, |it| it.id).ok()?;
+        self.segments[at].manifest.as_ref()
+    }
+
+    /// The name of a segment's `.log` object.
+    pub fn name_of(&self, id: SegmentId) -> String {
+        id.key(&self.prefix, Part::Log)
+    }
+
+    /// The first offset that the store has not deleted.
+    pub fn first_offset(&self) -> Offset {
+        let first = self.segments.iter().find(|it| it.manifest.is_some()).map(|it| it.id.start);
+        first.max(self.markers.iter().map(|it| it.offset).max()).unwrap_or(Offset::ZERO)
+    }
+
+    /// Whether the leader still has the epochs that it had at the listing, and has skipped no offsets.
+    pub fn has_same_history(&self, cluster: &mut Cluster, topic: &str) -> Result<bool, Failure> {
+        let now = LeaderLog::ask(cluster, topic, self.id.index)?;
+        Ok((now.epoch, now.epochs.last()) == (self.log.epoch, self.log.epochs.last()))
+    }
+
+    /// Deletes segments. A manifest goes last, so that an interrupted run can be repeated.
+    pub async fn delete(&self, store: &Store, ids: &[SegmentId]) -> Result<(), ObjectError> {
+        assert!(self.dispensable(ids) == ids, "the log needs none of these segments");
+        let keys = ids.iter().flat_map(|id| Part::ALL.map(|part| id.key(&self.prefix, part)));
+        Box::pin(store.objects.delete(&keys.collect::<Vec<_>>())).await
+    }
+
+    /// Deletes the markers of another copy of the cluster, before this one takes them for its own.
+    pub async fn delete_markers(
+        &self,
+        store: &Store,
+        found: &Reconciliation,
+    ) -> Result<(), ObjectError> {
+        let keys: Vec<_> = found.foreign_markers.iter().map(|it| it.key(&self.prefix)).collect();
+        Box::pin(store.objects.delete(&keys)).await
+    }
+
+    fn condition(&self, segment: &Segment) -> Condition {
+        match segment.fault {
+            _ if self.different.contains(&segment.id.id) => Condition::Different,
+            None => Condition::Sound,
+            Some(Fault::Incomplete(_) | Fault::Store(_)) => Condition::Incomplete,
+            Some(Fault::Damaged(..) | Fault::Key(_)) => Condition::Unusable,
         }
-        coverage.holes.push(reached..until);
-        coverage.holes.retain(|hole| !hole.is_empty());
-        coverage
+    }
+
+    /// Segments without a condition are left out.
+    fn reconcile_with(&self, condition: impl Fn(&Segment) -> Option<Condition>) -> Reconciliation {
+        let summaries: Vec<_> =
+            self.segments.iter().map(|it| it.manifest.as_ref().map(Summary::of)).collect();
+        let stored = self.segments.iter().zip(&summaries).filter_map(|(segment, summary)| {
+            Some(Stored {
+                id: segment.id,
+                summary: summary.as_ref(),
+                condition: condition(segment)?,
+            })
+        });
+        let view = LeaderView {
+            start: self.log.start,
+            local_start: self.local_start.max(self.log.start),
+            uploaded_end: self.uploaded_end,
+            history: self.log.history(),
+            epoch: self.log.epoch,
+            expired_before: None,
+        };
+        reconcile(&view, &stored.collect::<Vec<_>>(), &self.markers)
     }
 }
 
-/// Reads the segments below a partition's prefix, in the order of their ids.
-pub async fn segments(
+/// Reads the segments below a partition's prefix, in the order of their ids, and lists its start markers.
+pub async fn objects(
     store: &Store,
     prefix: &str,
     partition: PartitionId,
     depth: Depth,
-) -> Result<Vec<Segment>, ObjectError> {
+) -> Result<(Vec<Segment>, Vec<StartMarker>), ObjectError> {
     let mut listed = BTreeMap::<SegmentId, Sizes>::new();
+    let mut markers = Vec::new();
     for object in Box::pin(store.objects.list_all(prefix, None)).await? {
-        if let Some((_, _, Object::Segment(segment, part))) = names::parse_key(&object.key) {
-            listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
+        match names::parse_key(&object.key) {
+            Some((_, _, Object::Segment(segment, part))) => {
+                listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
+            }
+            Some((_, _, Object::Start(marker))) => markers.push(marker),
+            None => {}
         }
     }
     let reader =
@@ -132,7 +249,7 @@ pub async fn segments(
         }
         under_way.extend(reads.next());
     }
-    Ok(segments)
+    Ok((segments, markers))
 }
 
 struct Reader {

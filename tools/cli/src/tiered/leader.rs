@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_tiering::History;
 use flowstone_types::{LeaderEpoch, Offset};
 use flowstone_wire::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -55,11 +56,25 @@ pub fn offset(cluster: &mut Cluster, topic: &str, index: i32, at: i64) -> Result
 pub struct LeaderLog {
     pub start: Offset,
     pub end: Offset,
+    /// The epoch in which it leads.
+    pub epoch: LeaderEpoch,
     /// Each epoch with its first offset, the oldest first.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl LeaderLog {
+    /// The log of a partition that does not exist yet.
+    pub const EMPTY: Self = Self {
+        start: Offset::ZERO,
+        end: Offset::ZERO,
+        epoch: LeaderEpoch(i32::MAX),
+        epochs: Vec::new(),
+    };
+
+    pub fn history(&self) -> History<'_> {
+        History { epochs: &self.epochs, end: self.end }
+    }
+
     /// Begins again if the leader changes.
     pub fn ask(cluster: &mut Cluster, topic: &str, index: i32) -> Result<Self, Failure> {
         until(cluster.timeout, || {
@@ -101,7 +116,7 @@ impl LeaderLog {
             epochs.push((later, first));
         }
         epochs.reverse();
-        Ok(Self { start, end, epochs })
+        Ok(Self { start, end, epoch: LeaderEpoch(partition.epoch), epochs })
     }
 }
 

@@ -1,11 +1,15 @@
-//! `flowstone tiered`: the state of tiered storage, a check of its objects, and the way back to Apache Kafka.
+//! `flowstone tiered`: the state of tiered storage, a check of its objects, a restore from them, and the way back to Apache Kafka.
 
+mod blocking;
 mod contents;
+mod discard;
 mod export;
 mod inventory;
 mod leader;
+mod markers;
 mod prefixes;
 mod records;
+mod restore;
 mod status;
 mod store;
 mod verify;
@@ -14,6 +18,8 @@ use clap::Subcommand;
 
 use crate::Common;
 
+pub use blocking::BlockingStore;
+
 /// `flowstone tiered`.
 #[derive(Subcommand, Debug)]
 pub enum Tiered {
@@ -21,6 +27,10 @@ pub enum Tiered {
     Status(status::Status),
     /// Read the store, and name missing offsets, damaged segments, missing keys and unknown objects
     Verify(verify::Verify),
+    /// Bring the store's topics into a new cluster, or continue behind its records after a restore of the disks
+    Restore(restore::Restore),
+    /// Delete a topic's segments whose records are not those of its log
+    Discard(discard::Discard),
     /// Tell Apache Kafka about the segments in the store, before a migration back to it
     Export(export::Export),
 }
@@ -31,6 +41,8 @@ impl Tiered {
         match self {
             Self::Status(status) => status.run(common),
             Self::Verify(verify) => verify.run(common.clone()),
+            Self::Restore(restore) => restore.run(common),
+            Self::Discard(discard) => discard.run(common),
             Self::Export(export) => export.run(common.clone()),
         }
     }

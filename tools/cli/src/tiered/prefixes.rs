@@ -37,7 +37,9 @@ pub async fn unknown(
         let page = Box::pin(store.objects.list("", None, token.as_deref())).await?;
         for object in &page.objects {
             let prefix = object.key.split_inclusive('/').next().unwrap_or_default();
-            if used.contains(prefix) || [names::CLUSTER, names::DELETED].contains(&prefix) {
+            if used.contains(prefix)
+                || [names::CLUSTER, names::BROKERS, names::TOPICS, names::DELETED].contains(&prefix)
+            {
                 continue;
             }
             let parsed = names::parse_key(&object.key).map(|(topic, id, _)| (topic, id));

@@ -1,18 +1,21 @@
-//! `flowstone tiered verify`. It deletes nothing, and what it could not read counts as a failure.
+//! `flowstone tiered verify`. What it could not read counts as a failure. Only `--repair` deletes segments.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Args;
 use flowstone_objects::ObjectError;
-use flowstone_segments::{Manifest, names};
+use flowstone_segments::{Manifest, SegmentId, names};
+use flowstone_tiering::Reconciliation;
 use flowstone_types::Offset;
 use indicatif::{ProgressBar, ProgressFinish, ProgressIterator};
 use serde_json::json;
 
 use super::contents::Fault;
 use super::inventory::{self, Depth, Inventory};
-use super::leader::{TieredTopic, tiered_topics};
+use super::leader::{self, TieredTopic, tiered_topics};
 use super::prefixes;
 use super::store::{Store, StoreOption};
 use crate::Common;
@@ -27,11 +30,14 @@ Examples:
   flowstone tiered verify -c server.properties
   flowstone tiered verify -c server.properties --quick orders
   flowstone tiered verify -c server.properties --adopt
+  flowstone tiered verify -c server.properties --repair
 
-It downloads every segment unless you give --quick, and deletes nothing. The brokers may run Apache Kafka.
-The exit status is 5 if records are missing, damaged or cannot be decrypted. It is 1 if a part could not be checked.";
+It downloads every segment unless you give --quick. The brokers may run Apache Kafka.
+The exit status is 5 if records are missing, damaged, cannot be decrypted, or are not in the log. It is 1 if a part could not be checked.";
 
-const HOLE: &str = "hole";
+/// A broker reads the object that names the cluster at least every ten seconds.
+const NOTICED_WITHIN: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `flowstone tiered verify`.
 #[derive(Args, Debug)]
@@ -48,12 +54,17 @@ pub struct Verify {
     /// If nothing is missing, mark the store as this cluster's. Flowstone needs that once for a store of Apache Kafka
     #[arg(long)]
     adopt: bool,
+    /// Delete the damaged segments whose records are on the leader's disk or in other segments. The leader uploads them again
+    #[arg(long)]
+    repair: bool,
 }
 
 struct Report {
     partitions: Table,
     /// The number of segments for each key pair. `None` has those that are not encrypted.
     keys: BTreeMap<Option<String>, u64>,
+    /// The segments of all tiered topics.
+    segments: u64,
     findings: Vec<Finding>,
 }
 
@@ -81,6 +92,7 @@ impl Verify {
                 "stored_bytes",
             ]),
             keys: store.keyring.ids().map(|id| (Some(id.to_owned()), 0)).collect(),
+            segments: 0,
             findings: Vec::new(),
         };
         if let Err(error) = Box::pin(self.check(&store, &mut cluster, &topics, &mut report)).await {
@@ -88,11 +100,13 @@ impl Verify {
                 .findings
                 .push(Finding::unknown("store", format!("the check has stopped: {error}")));
         }
-        let has_hole = report.findings.iter().any(|it| it.check == HOLE);
-        if self.adopt && !store.is_adopted && !has_hole && report.outcome().is_ok() {
+        if self.adopt && !store.is_adopted() && report.outcome().is_ok() {
+            if report.segments == 0 && !topics.is_empty() {
+                require_no_other_store(&mut cluster, &store.name)?;
+            }
             Box::pin(store.adopt()).await?;
         }
-        report.findings.push(if store.is_adopted {
+        report.findings.push(if store.is_adopted() {
             Finding::good("owner", format!("{} belongs to this cluster", store.name))
         } else {
             let found = format!("{} lacks the object {}, so Flowstone does not use it", store.name, names::CLUSTER);
@@ -110,8 +124,6 @@ impl Verify {
         report: &mut Report,
     ) -> Result<(), ObjectError> {
         let depth = if self.quick { Depth::Manifests } else { Depth::AllBytes };
-        let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
-        let led = survey::tiered_partitions(cluster, &brokers);
         let layouts = topics.iter().map(|it| &it.layout);
         let all: Vec<_> =
             layouts.flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))).collect();
@@ -125,10 +137,14 @@ impl Verify {
                 report.findings.push(unchecked("it has no leader"));
                 continue;
             }
-            let tiered_end = Offset(led.get(&(name.clone(), index)).map_or(0, |it| it.tiered_end));
             let taken = Inventory::take(store, cluster, topic, index, depth).await;
             match taken.map_err(anyhow::Error::downcast::<ObjectError>) {
-                Ok(inventory) => report.add(name, &inventory, tiered_end),
+                Ok(mut inventory) => {
+                    if self.repair && store.is_adopted() {
+                        report.findings.extend(repair(store, cluster, name, &mut inventory).await?);
+                    }
+                    report.add(name, &inventory);
+                }
                 Err(Ok(of_store)) => return Err(of_store),
                 Err(Err(of_cluster)) => report.findings.push(unchecked(&of_cluster.to_string())),
             }
@@ -138,7 +154,8 @@ impl Verify {
             report.findings.extend(unused.findings);
             // A deleted topic needs its key pairs if it is undeleted.
             for (prefix, id) in unused.partitions {
-                let segments = inventory::segments(store, &prefix, id, Depth::Manifests).await?;
+                let (segments, _) =
+                    inventory::objects(store, &prefix, id, Depth::Manifests).await?;
                 for manifest in segments.iter().filter_map(|it| it.manifest.as_ref()) {
                     report.count_key(manifest);
                 }
@@ -148,15 +165,64 @@ impl Verify {
     }
 }
 
+/// Deletes the damaged segments that the log does not need.
+async fn repair(
+    store: &Store,
+    cluster: &mut Cluster,
+    topic: &str,
+    inventory: &mut Inventory,
+) -> Result<Vec<Finding>, ObjectError> {
+    // The check may have taken long.
+    let Ok(local_start) = leader::offset(cluster, topic, inventory.id.index, survey::LOCAL_START)
+    else {
+        return Ok(Vec::new());
+    };
+    let checked_start = std::mem::replace(&mut inventory.local_start, local_start);
+    let foreign = inventory.reconcile().foreign;
+    let damaged =
+        inventory.segments.iter().filter(|it| matches!(it.fault, Some(Fault::Damaged(..))));
+    let ids: Vec<_> = damaged
+        .map(|it| it.id)
+        .filter(|id| !foreign.contains(id) && id.start < inventory.log.end)
+        .collect();
+    let ids = inventory.dispensable(&ids);
+    inventory.delete(store, &ids).await?;
+    inventory.local_start = checked_start;
+    inventory.segments.retain(|it| !ids.contains(&it.id));
+    let finding = |id: &SegmentId| {
+        Finding::good("repair", format!("deleted the damaged segment {}", inventory.name_of(*id)))
+    };
+    Ok(ids.iter().map(finding).collect())
+}
+
+/// An empty store would split the history if a broker has another one. That broker keeps reporting no problem.
+fn require_no_other_store(cluster: &mut Cluster, store: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + NOTICED_WITHIN;
+    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
+        while survey::tiered(cluster, id)?
+            .is_some_and(|it| !it.problem.contains(names::CLUSTER) && !it.is_read_only)
+        {
+            if Instant::now() >= deadline {
+                bail!(
+                    "broker {id} uses another store than {store}. All brokers need the same bucket and prefix, or the same mount"
+                );
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+    Ok(())
+}
+
 impl Report {
-    /// `tiered_end` is how far the leader counts the log as uploaded.
-    fn add(&mut self, topic: &str, inventory: &Inventory, tiered_end: Offset) {
-        let Inventory { id, prefix, segments, log, local_start } = inventory;
+    fn add(&mut self, topic: &str, inventory: &Inventory) {
+        let Inventory { id, prefix, segments, log, local_start, .. } = inventory;
         let name = format!("{topic}-{}", id.index);
+        let found = inventory.reconcile();
         let (mut count, mut stored_bytes, mut locked) = (0_u64, 0, BTreeMap::<String, u64>::new());
-        let kept = segments
-            .iter()
-            .filter(|it| it.manifest.as_ref().is_none_or(|it| it.metadata.end > log.start));
+        let kept = segments.iter().filter(|it| {
+            it.manifest.as_ref().is_none_or(|it| it.metadata.end > log.start)
+                && found.expired.binary_search(&it.id).is_err()
+        });
         for segment in kept {
             if let Some(manifest) = &segment.manifest {
                 count += 1;
@@ -176,7 +242,7 @@ impl Report {
                 }
                 Some(Fault::Damaged(part, why)) => {
                     let found = format!("{}: {why}", segment.id.key(prefix, *part));
-                    let advice = "Restore the object from a version or a backup of the store.";
+                    let advice = "--repair deletes it if its records are elsewhere. Otherwise restore the object from a backup of the store.";
                     self.findings.push(Finding::new(
                         "damaged segment",
                         State::Wrong,
@@ -188,11 +254,15 @@ impl Report {
                 Some(Fault::Store(_)) | None => {}
             }
         }
+        self.segments += count;
+        let unlocked = inventory.reconcile_unlocked();
+        // The leader replaces the copies that it cannot decrypt, as long as it has their records.
+        let state = if found.holes == unlocked.holes { State::Warning } else { State::Wrong };
         for (why, segments) in locked {
             let found = format!("{segments} of {count} segments of {name}: {why}");
-            self.findings.push(Finding::new("key", State::Wrong, found, ""));
+            self.findings.push(Finding::new("key", state, found, ""));
         }
-        for hole in inventory.coverage(tiered_end.max(*local_start)).holes {
+        for hole in &unlocked.holes {
             let found = format!(
                 "{name} has no readable segment with the offsets {} to {}",
                 hole.start,
@@ -201,11 +271,12 @@ impl Report {
             self.findings.push(if hole.start < *local_start {
                 let trim = format!("flowstone topics trim {topic} -p {} --before {}", id.index, hole.end.min(*local_start));
                 let advice = format!("Restore the objects. If they are lost, `{trim}` gives up all earlier records too.");
-                Finding::new(HOLE, State::Wrong, found, &advice)
+                Finding::new("hole", State::Wrong, found, &advice)
             } else {
-                Finding::new(HOLE, State::Warning, found, "The leader still has these records on its disk.")
+                Finding::new("hole", State::Warning, found, "The leader still has these records on its disk.")
             });
         }
+        self.findings.extend(foreign(topic, inventory, &unlocked));
         let [start, local_start] = [log.start, *local_start].map(|offset| json!(offset.0));
         self.partitions.push([
             json!(topic),
@@ -244,7 +315,7 @@ impl Report {
         let has = |state| self.findings.iter().any(|it| it.state == state);
         if has(State::Wrong) {
             bail!(Failure::Damaged(
-                "records in the store are missing, damaged or cannot be decrypted".to_owned()
+                "records in the store are missing, damaged, cannot be decrypted, or are not in the log".to_owned()
             ));
         }
         if has(State::Unknown) {
@@ -252,4 +323,46 @@ impl Report {
         }
         Ok(())
     }
+}
+
+/// The finding for the records that are not the log's. Those in a hole are the hole's.
+fn foreign(topic: &str, inventory: &Inventory, found: &Reconciliation) -> Option<Finding> {
+    let name = format!("{topic}-{}", inventory.id.index);
+    if !inventory.conflict.is_empty() {
+        return Some(Finding::new(
+            "conflict",
+            State::Wrong,
+            format!("{name} refuses records: {}", inventory.conflict),
+            "",
+        ));
+    }
+    let manifests = found.foreign.iter().filter_map(|id| inventory.manifest(*id));
+    let offsets =
+        manifests.map(|it| (it.metadata.segment, it.metadata.segment.start..it.metadata.end));
+    let is_in_hole = |offsets: &Range<Offset>| {
+        found
+            .hole_in(offsets)
+            .is_some_and(|hole| hole == *offsets && hole.end <= inventory.local_start)
+    };
+    let segments: Vec<_> = offsets.filter(|it| !is_in_hole(&it.1)).collect();
+    let ids: Vec<_> = segments.iter().map(|it| it.0).collect();
+    // A segment that the log needs up to an unclean election stays until it expires.
+    let first = *inventory.dispensable(&ids).first()?;
+    let end = segments.iter().map(|it| it.1.end).max()?;
+    let is_ahead = end > inventory.log.end || !found.is_agreed();
+    let text = format!(
+        "{} segments of {name} have records up to offset {} that are not in the log, from {} on",
+        segments.len(),
+        end.plus(-1),
+        inventory.name_of(first)
+    );
+    let advice = format!(
+        "`flowstone log dump -c FILE` reads them. They expire with the topic's retention, or by `flowstone tiered discard {topic}`."
+    );
+    Some(Finding::new(
+        "foreign segments",
+        if is_ahead { State::Wrong } else { State::Warning },
+        text,
+        &advice,
+    ))
 }

@@ -1,15 +1,18 @@
 """The data and the audit logs of released builds open whole. tools/cli/tests/released/README.md describes them."""
 
 import json
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from harness import transactions
 from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.places import REPO
 from harness.site import Site
+from harness.tiered import TIERED, encrypted
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the data is Flowstone's")
@@ -98,3 +101,33 @@ def test_the_journals_of_743f2ae5_are_replayed(run_folder: Path, name: str, requ
     read = Command(host.bootstrap, "--timeout", "120s").run("consume orders --from beginning --exit").stdout.splitlines()
     written = [f"{partition}/{number}".ljust(9000 * (number % 2), ".") for partition in range(4) for number in range(60)]
     assert sorted(read, key=lambda value: value[0]) == written
+
+
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_the_tiered_topics_of_0_2_0_open_whole(run_folder: Path, name: str, request: pytest.FixtureRequest, *, has_disk: bool) -> None:
+    site = Site(run_folder / name, None, ["broker,controller"])
+    request.addfinalizer(site.close)
+    (host,) = site.brokers
+    subprocess.run(["tar", "-xf", ARCHIVE.with_name("tiered.tar.xz"), "-C", site.folder], check=True)
+    store = TIERED | {"rsm.config.storage.root": str(site.folder / "store")} | encrypted(site.folder, "a")
+    host.configure("", store | {"controller.quorum.voters": f"1@{host.controller}"})
+    flowstone = Command(host.bootstrap, "--timeout", "120s")
+    if not has_disk:
+        shutil.rmtree(host.data)
+        host.format(cluster_id="dGllcmVkLW5ldy1jbHVzdA")
+    host.start()
+    if not has_disk:
+        flowstone(f"tiered restore -c {host.properties} --yes")
+    for topic in ("clear", "sealed"):
+        # The last record was only on the disk.
+        wanted = [f"{topic}/{number}" for number in range(2, 12 if has_disk else 11)]
+        assert transactions.read(host.bootstrap, topic) == [*wanted[:4], "committed", *wanted[4:]]
+    report = flowstone(f"tiered verify -c {host.properties}")
+    assert [it["check"] for it in report["findings"]] == ["owner"]
+    assert [it["key_pair"] for it in report["keys"] if it["segments"]] == [None, "a"]
+    # These segments have no checksum of their indexes, so only the batches show a changed producer id.
+    manifests = sorted(site.folder.glob("store/clear-*/0/*.rsm-manifest"))
+    (indexes,) = [it.with_suffix(".indexes") for it in manifests if json.loads(it.read_text())["segmentIndexes"]["transaction"]]
+    content = indexes.read_bytes()
+    indexes.write_bytes(content[:-25] + bytes([content[-25] ^ 1]) + content[-24:])
+    assert "batches do not show" in flowstone(f"tiered verify -c {host.properties}", status=5)["findings"][0]["found"]

@@ -1,37 +1,177 @@
-"""Which remote segments count as copies of local ones."""
+"""Which remote segments count as copies of local ones, and what happens if the store lacks one."""
 
 from contextlib import closing
 
 import pytest
+from harness import transactions
 from harness.broker import Kafka, chosen
 from harness.cluster import Cluster
 from harness.command import PATIENT, Command
-from harness.tiered import MIB, Bucket, Directory, History, encrypted, properties_of
-from harness.until import until
+from harness.remote_reads import CORRUPT_MESSAGE, RangeStore, Reader, bucket_at
+from harness.tiered import Bucket, Directory, History, encrypted, properties_of
+from harness.tiered_topic import Topic, local
+from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
 
 
-def test_a_local_segment_stays_while_its_copy_cannot_be_decrypted(new_broker, tmp_path):
-    store = Directory(tmp_path / "store")
+@pytest.fixture
+def store(tmp_path):
+    return Directory(tmp_path / "store")
+
+
+def uploaded(broker, store, count=4):
+    """A topic whose closed segments are in both tiers."""
+    topic = Topic(broker, store, local_bytes=-2)
+    topic.write(broker, count)
+    until(lambda: len(list(topic.folder.glob("*.rsm-manifest"))) == count - 1, what="the uploads")
+    return topic
+
+
+def flip(file, position):
+    content = bytearray(file.read_bytes())
+    content[position] ^= 1
+    file.write_bytes(content)
+
+
+def test_a_copy_that_cannot_be_decrypted_is_replaced(new_broker, store, tmp_path):
     broker = new_broker(settings=store.settings | encrypted(tmp_path, "a")).start()
-    history = History(broker.bootstrap, "t")
-    history.flowstone("configs set --topic t local.retention.bytes=-2")
-    history.write(3 * MIB)
-    until(lambda: list(store.root.rglob("*.rsm-manifest")), what="an upload")
+    topic = uploaded(broker, store)
     broker.stop()
     broker.settings |= encrypted(tmp_path, "b")
     broker.start()
-    history.flowstone(f"configs set --topic t local.retention.bytes={MIB}")
-    until(lambda: "add that pair" in broker.log_tail() or history.describe()[0]["local_start"], what="local retention")
-    assert history.describe()[0]["local_start"] == 0
-    until(lambda: history.flowstone.run("tiered status").returncode, what="the problem in the status", pause=0.3)
-    assert "add that pair" in history.flowstone("tiered status", status=1)["brokers"][0]["problem"]
+    topic.set("local.retention.bytes=1")
+    topic.until_offloaded(broker)
+    topic.check(0)
+    findings = topic.flowstone(f"tiered verify -c {properties_of(broker)}")["findings"]
+    assert [(it["check"], it["state"]) for it in findings] == [("key", "warning"), ("owner", "ok")]
+
+
+def test_a_damaged_copy_is_replaced_before_its_local_segment_goes(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic, verify = uploaded(broker, store, 5), f"tiered verify -c {properties_of(broker)}"
+    damaged = [sorted(topic.folder.glob(f"*{suffix}"))[at] for at, suffix in enumerate((".log", ".log", ".indexes"))]
     broker.stop()
-    broker.settings |= encrypted(tmp_path, "a", "b")
+    flip(damaged[0], -3)
     broker.start()
-    history.wait_until_tiered()
-    history.check()
+    topic.flowstone(verify, status=5)
+    topic.flowstone(f"{verify} --repair")
+    assert not damaged[0].exists()
+    for file in damaged[1:]:
+        flip(file, -3)
+    topic.set("local.retention.bytes=1")
+    topic.until_offloaded(broker)
+    broker.stop()
+    broker.start()
+    topic.check(0)
+    topic.flowstone(f"{verify} --repair")
+    assert [it["check"] for it in topic.flowstone(verify)["findings"]] == ["owner"]
+
+
+def test_a_flipped_bit_exposes_no_aborted_record(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    producer = transactions.begin(broker.bootstrap, "a")
+    transactions.write(producer, "t", "aborted")
+    producer.abort_transaction(HANG_SECONDS)
+    topic.set("local.retention.ms=1")
+    until(lambda: local(broker) == [2], what="local retention")
+    # The last byte of the producer id, in the last entry of the transaction index.
+    flip(max(topic.folder.glob("*.indexes")), -25)
+    with Reader(broker.port) as reader:
+        assert reader.fetch("t", 0, isolation=1) == (CORRUPT_MESSAGE, [], b"")
+    topic.flowstone(f"tiered verify -c {properties_of(broker)}", status=5)
+
+
+def test_a_missing_segment_stops_local_retention_but_no_search_for_newer_records(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 4)
+    topic.until_offloaded(broker)
+    broker.stop()
+    (broker.data / "t-0/flowstone-remote").unlink(missing_ok=True)
+    sorted(topic.folder.glob("*.rsm-manifest"))[1].write_text("{")
+    broker.start()
+    topic.until_problem("offset")
+    with Reader(broker.port) as reader:
+        assert reader.offset("t", topic.timestamp) == 3
+    topic.write(broker, 2)
+    until(lambda: 4 in topic.remote(), what="the uploads")
+    assert local(broker) == [3, 4, 5]
+    topic.flowstone("topics trim t --before 2 --yes")
+    topic.until_offloaded(broker)
+    until(lambda: topic.remote() == [2, 3, 4], what="the deletion of the unreadable segment")
+    topic.flowstone(f"tiered verify -c {properties_of(broker)}")
+    topic.until_no_problem()
+
+
+def test_an_emptied_bucket_is_noticed_and_can_be_adopted_again(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    broker = new_broker(settings=bucket_at(server.port)).start()
+    topic = Topic(broker)
+    topic.write(broker, 3)
+    topic.until_offloaded(broker)
+    server.objects.clear()
+    topic.until_problem("lacks the object")
+    topic.write(broker, 2)
+    topic.flowstone(f"tiered verify --adopt -c {properties_of(broker)}", status=5)
+    assert local(broker) == [2, 3, 4]
+    topic.flowstone("topics trim t --before 2 --yes")
+    topic.flowstone(f"tiered verify --adopt -c {properties_of(broker)}")
+    topic.until_offloaded(broker)
+    topic.check(2)
+
+
+def test_the_status_has_the_answer_to_the_first_write(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    server.refused_method = "PUT"
+    broker = new_broker(settings=bucket_at(server.port)).start()
+    topic = Topic(broker)
+    topic.until_problem("AccessDenied")
+    server.refused_method = ""
+    topic.until_no_problem()
+
+
+class Unlisted(dict):
+    """The objects of a store whose listings lack all segments."""
+
+    def copy(self):
+        return {key: content for key, content in super().copy().items() if key.startswith("flowstone-")}
+
+
+@pytest.mark.whole
+def test_uploads_that_are_never_listed_fail_the_status(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    server.objects = Unlisted()
+    broker = new_broker(settings=bucket_at(server.port)).start()
+    topic = Topic(broker)
+    topic.write(broker, 3)
+    topic.until_problem("lack the segments that were uploaded")
+    server.objects = dict(server.objects.items())
+    topic.until_offloaded(broker)
+    topic.until_no_problem()
+
+
+def test_a_long_name_neither_stops_a_sweep_nor_is_tiered_in_vain(new_broker, tmp_path):
+    store = Directory(tmp_path / "store")
+    broker = new_broker(settings=store.settings).start()
+    topic, long = Topic(broker, store), "x" * 232
+    assert "too long" in topic.flowstone.fails(f"topics create {long}x -c remote.storage.enable=true", 4)
+    topic.flowstone(f"topics create {long} -c remote.storage.enable=true -c local.retention.ms=1")
+    topic.flowstone.run(f"produce {long}", "a\n")
+    topic.write(broker, 2)
+    until(lambda: len(list(store.root.rglob("*.rsm-manifest"))) == 2, what="the uploads")
+    for name in (long, "t"):
+        topic.flowstone(f"topics delete {name}")
+    until(lambda: not list(store.root.glob("[tx]*")), what="the sweeps")
+
+
+def test_a_single_broker_with_a_store_keeps_the_reserve_that_local_retention_needs(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    until((broker.data / "flowstone-reserve").exists, what="the reserve")
 
 
 @pytest.mark.whole

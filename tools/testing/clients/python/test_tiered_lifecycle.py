@@ -11,11 +11,12 @@ import pytest
 from harness import s3, wire
 from harness.batch import batch
 from harness.broker import Kafka, chosen
-from harness.command import PATIENT, Command
+from harness.command import Command
 from harness.places import RELEASED
-from harness.requests import fetch, produce
+from harness.requests import fetch
 from harness.site import Site
 from harness.tiered import MIB, Bucket, Directory, History
+from harness.tiered_topic import Topic, local
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
@@ -27,58 +28,6 @@ OLD = RELEASED / "743f2ae5" / "flowstoned"
 @pytest.fixture
 def store(tmp_path):
     return Directory(tmp_path / "store")
-
-
-class Topic:
-    """One partition. Each record ends the segment before it, and only the active segment stays local."""
-
-    def __init__(self, broker, store, options="-p 1"):
-        self.flowstone, self.values = Command(broker.bootstrap, *PATIENT), []
-        self.timestamp = int(time.time() * 1000) - 600_000
-        configs = "-c remote.storage.enable=true -c segment.ms=1 -c local.retention.bytes=1"
-        self.folder = store.root / f"t-{self.flowstone(f'topics create t {options} {configs}')['id']}" / "0"
-
-    def set(self, configs):
-        self.flowstone(f"configs set --topic t {configs}")
-
-    def send(self, broker, records):
-        """The offset of the batch."""
-
-        def attempt():
-            with wire.Connection(broker.port) as connection:
-                error, offset = produce(connection, "t", records)
-            return not error and [offset]
-
-        return until(attempt, what="a produce")[0]
-
-    def write(self, broker, count, **fields):
-        """Returns the last batch."""
-        for _ in range(count):
-            self.timestamp += 10
-            records = batch([b"%d" % self.timestamp], timestamp=self.timestamp, **fields)
-            assert self.send(broker, records) == len(self.values)
-            self.values.append(str(self.timestamp))
-        return records
-
-    def move_to(self, broker):
-        self.flowstone(f"partitions move t --partition 0 --replicas {broker.number} --yes")
-        until(lambda: self.flowstone("topics describe t")[0]["partitions"][0]["leader"] == broker.number, what="the move", pause=0.2)
-
-    def remote(self):
-        return sorted({int(file.name[:20]) for file in self.folder.glob("0*")})
-
-    def markers(self):
-        return [int(file.name.split("-")[1]) for file in self.folder.glob("start-*")]
-
-    def until_offloaded(self, *brokers):
-        until(lambda: all(local(broker) == [len(self.values) - 1] for broker in brokers), what="local retention")
-
-    def check(self, start):
-        assert self.flowstone.run("consume t --from beginning --exit").stdout.split() == self.values[start:]
-
-
-def local(broker):
-    return sorted(int(file.stem) for file in (broker.data / "t-0").glob("*.log"))
 
 
 def test_deleted_records_leave_the_store_and_stay_deleted(new_broker, store):
@@ -336,7 +285,7 @@ def test_the_catalogue_counts_as_memory_until_its_replica_leaves(site, store):
 
 
 @pytest.mark.whole
-def test_an_unclean_leader_serves_and_uploads_its_own_history(site, store):
+def test_an_unclean_leader_without_the_store_serves_and_uploads_its_own_history(site, store):
     """KAFKA-15241. The former leader diverges below its local start, and must not lose the log start over that."""
     first, second, third = site.brokers
     topic = Topic(first, store, "--replica-assignment 2:3 -c min.insync.replicas=1")
@@ -346,10 +295,11 @@ def test_an_unclean_leader_serves_and_uploads_its_own_history(site, store):
     topic.write(second, 4)
     topic.until_offloaded(second)
     second.stop()
-    third.start()
-    until(lambda: topic.flowstone.run("partitions elect t --partition 0 --unclean --yes").returncode == 0, what="the election")
-    del topic.values[3:]
-    topic.write(third, 3)
+    with store.outage():
+        third.start()
+        until(lambda: topic.flowstone.run("partitions elect t --partition 0 --unclean --yes").returncode == 0, what="the election")
+        del topic.values[3:]
+        topic.write(third, 3)
     topic.until_offloaded(third)
     topic.check(0)
     second.start()

@@ -5,6 +5,7 @@
 mod cache;
 mod deletion;
 mod ranges;
+mod survey;
 
 use crate::segment::{History, RemoteSegment, Summary};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -13,11 +14,16 @@ use core::ops::Range;
 use flowstone_segments::{Object, Part, SegmentId, StartMarker};
 use flowstone_types::{Offset, Timestamp, Uuid};
 use ranges::ListedRanges;
+pub use survey::Verdict;
 
 /// An upload without a manifest counts as abandoned at this age.
 pub const ABANDONED_AFTER_MS: i64 = 86_400_000;
 /// An own upload that no listing shows after this time is repeated.
 const LISTED_WITHIN_MS: i64 = 60_000;
+/// An unusable segment gets another attempt after this time. The fault may have been on the way from the store.
+const UNUSABLE_FOR_MS: i64 = 600_000;
+/// So does one whose objects were written again so long ago. Some stores list each object with the current time.
+const REWRITTEN_AFTER_MS: i64 = 2_000;
 /// Manifests that are asked for at once.
 const MANIFESTS_AT_ONCE: usize = 16;
 /// The segments before an offset that [`Depth::Near`] looks at.
@@ -63,6 +69,9 @@ struct Entry {
     is_condemned: bool,
     /// Nobody will add its manifest.
     is_abandoned: bool,
+    verdict: Option<Verdict>,
+    /// An object was written after the verdict.
+    is_rewritten: bool,
 }
 
 impl Entry {
@@ -132,28 +141,37 @@ impl Catalogue {
         self.entries.len() * ENTRY_BYTES + self.epoch_bytes
     }
 
-    /// A segment with `offset` among those whose manifests are known.
+    /// A segment with `offset` among those whose manifests are known. A reader gets an unusable one only if there is no other:
+    /// the rest of a damaged segment can still be read.
     pub fn known_at(
         &self,
         offset: Offset,
         wanted: Wanted<'_>,
         history: History<'_>,
     ) -> Option<RemoteSegment> {
-        let mut near =
-            self.up_to(offset).take_while(|(id, _)| offset.0 - id.start.0 < self.span_max);
-        near.find_map(|(id, entry)| {
-            let summary =
-                entry.summary.as_ref().filter(|it| offset < it.end && !entry.is_condemned)?;
+        let near = self.up_to(offset).take_while(|(id, _)| offset.0 - id.start.0 < self.span_max);
+        let mut unusable = None;
+        for (id, entry) in near.filter(|(_, entry)| !entry.is_condemned) {
+            let Some(summary) = entry.summary.as_ref().filter(|it| offset < it.end) else {
+                continue;
+            };
             let end = match wanted {
                 Wanted::Records => history.agrees_until(summary),
                 Wanted::Copy | Wanted::SeenCopy => {
                     history.agrees_until(summary).filter(|end| *end == summary.end)
                 }
                 Wanted::AnyExcept(denied) => (!denied.contains(id)).then_some(summary.end),
-            }?;
+            };
             let exists = entry.is_complete() || (entry.is_new && wanted != Wanted::SeenCopy);
-            (exists && offset < end).then(|| summary.up_to(*id, end))
-        })
+            let Some(end) = end.filter(|end| exists && offset < *end) else { continue };
+            let segment = summary.up_to(*id, end);
+            match entry.verdict {
+                Some(Verdict::Fresh) | None => return Some(segment),
+                Some(Verdict::Unusable(_)) => unusable = unusable.or(Some(segment)),
+                Some(Verdict::Different) => {}
+            }
+        }
+        unusable.filter(|_| matches!(wanted, Wanted::Records | Wanted::AnyExcept(_)))
     }
 
     /// A segment with `offset`. `None` if the listings show none.
@@ -209,11 +227,18 @@ impl Catalogue {
         for (_, entry) in self.entries.range_mut(ids.clone()) {
             (entry.parts, entry.stored_bytes) = ([false; 3], 0);
         }
+        if bases.end == ranges::END {
+            self.markers.retain(|it| {
+                objects.iter().rev().any(|listed| listed.object == Object::Start(*it))
+            });
+        }
         for listed in objects {
             match listed.object {
                 Object::Start(marker) => self.marked(marker),
                 Object::Segment(id, part) if ids.contains(&id) => {
                     let entry = self.entries.entry(id).or_default();
+                    entry.is_rewritten |=
+                        entry.verdict.is_some() && listed.modified > entry.modified;
                     entry.modified = entry.modified.max(listed.modified);
                     if !core::mem::replace(&mut entry.parts[part as usize], true)
                         && part != Part::Manifest
@@ -229,6 +254,14 @@ impl Catalogue {
             let age = now.0.saturating_sub(entry.modified.0);
             (entry.listed_in, entry.is_unreadable) = (Some(self.round), false);
             entry.is_new &= !entry.is_complete() && age < LISTED_WITHIN_MS;
+            entry.verdict.take_if(|verdict| match verdict {
+                Verdict::Fresh => age > LISTED_WITHIN_MS,
+                Verdict::Unusable(at) => {
+                    now.0.saturating_sub(at.0) > UNUSABLE_FOR_MS
+                        || (entry.is_rewritten && age > REWRITTEN_AFTER_MS)
+                }
+                Verdict::Different => false,
+            });
             entry.is_abandoned |= age > ABANDONED_AFTER_MS;
             if entry.parts == [false; 3] && !entry.is_new && !entry.is_condemned {
                 gone.push(*id);

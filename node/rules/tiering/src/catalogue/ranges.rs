@@ -41,6 +41,11 @@ impl ListedRanges {
         self.ranges.first().filter(|it| it.start == Offset::ZERO).map_or(Offset::ZERO, |it| it.end)
     }
 
+    /// The first offset after `offset` that was not listed. `None` if `offset` was not listed.
+    pub fn end_from(&self, offset: Offset) -> Option<Offset> {
+        self.ranges.iter().find(|it| it.contains(&offset)).map(|it| it.end)
+    }
+
     /// The last offsets at or before `offset` that were not listed. `0..0` if there are none.
     pub fn gap_up_to(&self, offset: Offset) -> Range<Offset> {
         let (before, rest) =

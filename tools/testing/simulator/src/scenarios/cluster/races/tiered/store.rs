@@ -2,7 +2,8 @@
 //!
 //! - Only decided records are uploaded.
 //! - A record leaves a broker only if the store has all three objects of a segment with that offset and epoch.
-//! - A segment is deleted only below a start marker, with its topic, or after tiered storage was turned off.
+//! - A segment is deleted only below a start marker, with its topic, after tiered storage was turned off, or once it has
+//!   expired in a lost history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +12,12 @@ use std::time::Duration;
 
 use flowstone_broker::ReplicaState;
 use flowstone_bucket::{Bucket, Fault, Request};
-use flowstone_runtime::random_u64;
+use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_segments::{Manifest, Object, Part, SegmentId, SegmentMetadata, names};
 use flowstone_store::Log;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 
-use super::twin::Twins;
+use super::twin::{Retention, Twins};
 use crate::scenarios::cluster::races::{Cluster, one_of};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -123,8 +124,10 @@ impl Store {
                 matches!(names::parse_key(key), Some((_, of, Object::Start(marker))) if of == id && marker.offset >= it.end)
             });
             let is_deleted = self.cluster.partition(topic).is_none_or(|(current, _)| current != id);
+            let has_expired = matches!(twins.retention, Retention::Ms(most) if wall_clock().0 - it.max_timestamp.0 >= most)
+                && twins.of[&id].has_lost(it);
             assert!(
-                is_marked || is_deleted || twins.disabled.contains(topic),
+                is_marked || is_deleted || has_expired || twins.disabled.contains(topic),
                 "a segment is deleted without a record of that: {it:?}"
             );
             self.deleted.borrow_mut().insert(segment);

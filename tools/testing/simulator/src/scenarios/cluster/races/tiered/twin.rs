@@ -13,6 +13,7 @@ use bytes::Bytes;
 use flowstone_batch::{BatchHeader, ControlType, Limits, records};
 use flowstone_broker::ReplicaState;
 use flowstone_runtime::wall_clock;
+use flowstone_segments::SegmentMetadata;
 use flowstone_store::Log;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Timestamp};
 
@@ -41,6 +42,8 @@ pub struct Batch {
     /// The offset and the timestamp of each record.
     pub records: Vec<(Offset, Timestamp)>,
     pub is_abort: bool,
+    /// Whether all producers are forgotten here.
+    is_promotion: bool,
     /// The epoch of the batch before it, unless its leader had deleted that.
     previous: Option<LeaderEpoch>,
 }
@@ -55,10 +58,19 @@ impl Batch {
         let all: Vec<_> = records(&bytes, &Limits::default())
             .and_then(Iterator::collect)
             .expect("and its records");
-        let is_abort = header.attributes.is_control()
-            && ControlType::of(&all[0]) == Ok(Some(ControlType::Abort));
+        let is =
+            |kind| header.attributes.is_control() && ControlType::of(&all[0]) == Ok(Some(kind));
+        let (is_abort, is_promotion) = (is(ControlType::Abort), is(ControlType::Promotion));
         let records = all.iter().map(|it| (it.offset, it.timestamp)).collect();
-        Self { end: header.last_offset().plus(1), header, bytes, records, is_abort, previous }
+        Self {
+            end: header.last_offset().plus(1),
+            header,
+            bytes,
+            records,
+            is_abort,
+            is_promotion,
+            previous,
+        }
     }
 
     /// Whether it has records of a transaction.
@@ -157,6 +169,11 @@ impl Twins {
 impl Twin {
     /// Copies what a leader has just appended.
     fn follow(&mut self, led: LeaderEpoch, state: ReplicaState, log: &Log) {
+        // A leader that has continued behind the store's end has a longer history, and no earlier local record.
+        let own_end = self.logs.get(&led).map(|own| own.last().map_or(Offset::ZERO, |it| it.end));
+        if own_end.is_some_and(|end| end < state.local_start) {
+            self.logs.remove(&led);
+        }
         log.show_waiting(|base, epoch, bytes| {
             let own = self.logs.get_mut(&led);
             if epoch == led
@@ -178,6 +195,16 @@ impl Twin {
             self.logs[&led].last().is_none_or(|it| it.end >= state.end),
             "the twin has missed a batch: {state:?}"
         );
+    }
+
+    /// Whether the latest leader has none of a segment's records.
+    pub fn has_lost(&self, segment: &SegmentMetadata) -> bool {
+        let epoch_at = |offset| segment.epochs.iter().rfind(|it| it.1 <= offset).map(|it| it.0);
+        let Some((_, log)) = self.logs.last_key_value() else { return false };
+        let mut common = from(log, segment.segment.start.max(self.highest_start))
+            .iter()
+            .take_while(|it| it.end <= segment.end);
+        common.all(|it| epoch_at(it.end.plus(-1)) != Some(it.header.leader_epoch))
     }
 
     /// The batches that lead to the end of a replica.
@@ -212,13 +239,15 @@ fn epoch_before(log: &Log, offset: Offset) -> Option<LeaderEpoch> {
 
 fn check_new_leader(batches: &[Rc<Batch>], state: ReplicaState, log: &Log) {
     let (producers, mut seen) = (log.producers(), BTreeSet::new());
+    let mut is_forgotten = false;
     for batch in batches.iter().rev() {
         let header = &batch.header;
         assert!(
             epoch_before(log, batch.end) == Some(header.leader_epoch),
             "a replica has wrong leader epochs: {header:?}, {state:?}"
         );
-        if batch.is_in_transaction() && seen.insert(header.producer_id) {
+        is_forgotten |= batch.is_promotion;
+        if !is_forgotten && batch.is_in_transaction() && seen.insert(header.producer_id) {
             let known = producers
                 .iter()
                 .find(|it| it.id == header.producer_id)

@@ -1,0 +1,148 @@
+//! The broker's own reads of remote segments: to compare them with the local log, and to put them back on the disk.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use flowstone_log::TransactionIndex;
+use flowstone_log::windows::headers;
+use flowstone_segments::Part;
+use flowstone_store::{Download, ReadError};
+use flowstone_tiering::{RemoteSegment, Verdict, contradict};
+use flowstone_types::Offset;
+
+use super::source::{BLOCK_BYTES_MAX, Content, Item, Source};
+use super::{ConsumerId, ahead};
+use crate::log::Term;
+use crate::{RemoteError, RemoteLog};
+
+/// How many bytes of batches are handled together, and how many are read ahead of them.
+const STEP_BYTES: usize = BLOCK_BYTES_MAX as usize;
+const AHEAD_BYTES: u64 = 4 * BLOCK_BYTES_MAX;
+
+impl RemoteLog {
+    /// Reads the batches with these offsets from both tiers. A segment that fails gets its verdict.
+    pub(crate) async fn compare(
+        self: &Rc<Self>,
+        segment: RemoteSegment,
+        offsets: Range<Offset>,
+    ) -> Result<(), RemoteError> {
+        let (id, key) = (segment.segment_id(), self.key(&segment, Part::Log));
+        if self.catalogue.borrow().is_different(id) {
+            return Err(RemoteError::Different(key));
+        }
+        let source = Source::open(self, segment).await?;
+        let compare = async |parts: Vec<Bytes>| {
+            if !self.contradicts(&parts).await? {
+                return Ok(());
+            }
+            self.catalogue.borrow_mut().judge(id, Verdict::Different);
+            self.suspect();
+            Err(RemoteError::Different(key.clone()))
+        };
+        source.each_step(offsets, compare).await
+    }
+
+    /// The same with the indexes that readers and followers need. Nothing comes from a cache.
+    pub(crate) async fn compare_all(
+        self: &Rc<Self>,
+        segment: RemoteSegment,
+        offsets: Range<Offset>,
+    ) -> Result<(), RemoteError> {
+        self.tier.manifests.borrow_mut().remove((self.id, segment.segment_id()));
+        let manifest = self.manifest(&segment).await?;
+        if segment.end == manifest.metadata.end {
+            self.read_state(segment.base, &segment, &manifest).await?;
+        }
+        let source = Source::open(self, segment).await?;
+        self.tier.reads.cache.forget(source.key);
+        source.aborted_at(&offsets).await?;
+        self.compare(segment, offsets).await
+    }
+
+    /// Writes all records of a download to its temporary files.
+    pub(crate) async fn download_all(
+        self: &Rc<Self>,
+        term: Term,
+        download: &mut Download,
+    ) -> Result<(), RemoteError> {
+        let Range { start: mut from, end } = download.offsets;
+        while from < end {
+            let source = Source::open(self, Box::pin(self.segment_at(from)).await?).await?;
+            let offsets = from..source.segment.end.min(end);
+            let append = async |parts: Vec<Bytes>| {
+                Ok(download.append(&*self.log_in(term)?, from, parts).await?)
+            };
+            source.each_step(offsets.clone(), append).await?;
+            let aborted = source.aborted_at(&offsets).await?;
+            download.end_segment(&*self.log_in(term)?, aborted).await?;
+            from = offsets.end;
+        }
+        Ok(())
+    }
+
+    /// Whether the local log has other batches than these.
+    async fn contradicts(&self, parts: &[Bytes]) -> Result<bool, RemoteError> {
+        let log = self.log()?;
+        let remote: Vec<_> = headers(parts).map(|(_, header)| header).collect();
+        let (Some(first), Some(last)) = (remote.first(), remote.last()) else { return Ok(false) };
+        let mut wanted = first.base_offset.max(log.local_start())..last.last_offset().plus(1);
+        while wanted.start < wanted.end.min(log.log_end()) {
+            let local = match log.read(wanted.start, log.log_end(), STEP_BYTES, true).await {
+                Ok(local) if local.next > wanted.start => local,
+                // A damaged local batch says nothing against the copy.
+                Ok(_) | Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => break,
+                Err(error) => return Err(error.into()),
+            };
+            for (_, own) in headers(&local.parts) {
+                let at = remote.partition_point(|it| it.last_offset() < own.base_offset);
+                if remote.get(at).is_some_and(|it| contradict(it, &own)) {
+                    return Ok(true);
+                }
+            }
+            wanted.start = local.next;
+        }
+        Ok(false)
+    }
+}
+
+impl Source {
+    /// Gives `take` the checked batches with these offsets, step by step.
+    async fn each_step(
+        &self,
+        mut offsets: Range<Offset>,
+        mut take: impl AsyncFnMut(Vec<Bytes>) -> Result<(), RemoteError>,
+    ) -> Result<(), RemoteError> {
+        let reads = &self.log.tier.reads;
+        let (consumer, mut bookmark) = (reads.consumer(ConsumerId::Broker), None);
+        while !offsets.is_empty()
+            && let Some(batches) =
+                self.batches(offsets.clone(), STEP_BYTES, bookmark, &consumer.memory).await?
+        {
+            let (position, end) = (batches.position, batches.end);
+            if end.next < offsets.end {
+                ahead::begin(self, end.position..end.position + AHEAD_BYTES, 0, false);
+            }
+            take(batches.parts.clone()).await?;
+            for item in self.blocks(position..end.position - end.position % self.block_bytes) {
+                reads.cache.passed((self.key, item));
+            }
+            (offsets.start, bookmark) = (end.next, Some(end));
+        }
+        Ok(())
+    }
+
+    /// The aborted transactions whose markers have these offsets.
+    async fn aborted_at(&self, offsets: &Range<Offset>) -> Result<TransactionIndex, RemoteError> {
+        let consumer = self.log.tier.reads.consumer(ConsumerId::Broker);
+        let select = |content: &Content| {
+            let Content::Aborted(index) = content else { return None };
+            let mut selected = TransactionIndex::new();
+            for aborted in index.entries().iter().filter(|it| offsets.contains(&it.last)) {
+                selected.push(*aborted);
+            }
+            Some(selected)
+        };
+        self.with_index(Item::Aborted, &consumer.memory, select).await
+    }
+}

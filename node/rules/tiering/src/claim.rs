@@ -1,0 +1,171 @@
+//! Whether a broker may change the store. A copy of its disks has the same cluster id and node id, so only the store can tell
+//! the two apart.
+//!
+//! Each broker keeps an object in the store. Each write gives it a new random token, which goes to the broker's disk first. A
+//! token that the disk lacks was written by another copy of this broker.
+//!
+//! Invariant: a broker that starts changes nothing until a running copy has had the time to write the object again.
+
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+use flowstone_types::{Instant, Uuid};
+
+/// The content of a broker's object.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClaimObject {
+    /// New for each write.
+    pub token: Uuid,
+    /// The process that has written it.
+    pub incarnation: Uuid,
+    /// How often that process reads it.
+    pub poll_interval: Duration,
+    /// Whether that process may change the store.
+    pub is_held: bool,
+}
+
+impl ClaimObject {
+    /// One line.
+    pub fn encode(&self) -> String {
+        let stage = if self.is_held { "held" } else { "waiting" };
+        format!("{} {} {} {stage}\n", self.token, self.incarnation, self.poll_interval.as_millis())
+    }
+
+    /// `None` if it is damaged. Later releases may add words.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut words = str::from_utf8(bytes).ok()?.split_whitespace();
+        Some(Self {
+            token: words.next()?.parse().ok()?,
+            incarnation: words.next()?.parse().ok()?,
+            poll_interval: Duration::from_millis(words.next()?.parse::<u16>().ok()?.into()),
+            is_held: words.next()? == "held",
+        })
+    }
+
+    /// If the process still runs, it writes a changed object again within this time.
+    pub fn answer_time(&self) -> Duration {
+        self.poll_interval * 2 + Duration::from_millis(500)
+    }
+}
+
+/// Whose token the object has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Writer {
+    /// The object is missing.
+    Nobody,
+    /// The last write of this process.
+    This,
+    /// An earlier write from this disk.
+    Earlier,
+    /// Another copy of this broker.
+    Other,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Stage {
+    #[default]
+    New,
+    /// The object is being written. The wait begins once it is read back.
+    Writing,
+    Waiting(Instant),
+    Held,
+    /// Another copy has the store.
+    Lost,
+}
+
+/// The claim of one process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Claim {
+    stage: Stage,
+    has_held: bool,
+}
+
+impl Claim {
+    /// Whether the broker may upload and delete.
+    pub fn is_held(&self) -> bool {
+        self.stage == Stage::Held
+    }
+
+    /// Whether the broker has left the store to another copy.
+    pub fn is_lost(&self) -> bool {
+        self.stage == Stage::Lost
+    }
+
+    /// Whether another copy has written the object since this process first held it.
+    pub fn is_contested(&self) -> bool {
+        self.has_held && !self.is_held()
+    }
+
+    /// Takes what the store has now. `is_successor` tells that another writer can only be this broker's own past. Returns whether
+    /// to write the object.
+    pub fn observe(
+        &mut self,
+        writer: Writer,
+        is_successor: bool,
+        now: Instant,
+        wait: Duration,
+    ) -> bool {
+        let before = self.stage;
+        self.stage = match (before, writer) {
+            (Stage::New, Writer::Nobody)
+            | (Stage::Held, Writer::Nobody | Writer::This | Writer::Earlier) => Stage::Held,
+            (Stage::Waiting(until), Writer::This) if now >= until => Stage::Held,
+            (Stage::Waiting(_), Writer::This) => before,
+            (_, Writer::This) => Stage::Waiting(now.after(wait)),
+            (_, Writer::Other) if !self.has_held && !is_successor => Stage::Lost,
+            (_, Writer::Nobody | Writer::Earlier | Writer::Other) => Stage::Writing,
+        };
+        self.has_held |= self.is_held();
+        self.stage == Stage::Writing
+            || (self.is_held() && (before, writer) != (Stage::Held, Writer::This))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Writer::{Earlier, Nobody, Other, This};
+    use super::*;
+
+    /// One observation each second, and a wait of two. Each step gives `w` for a write, and `h` if the claim is then held.
+    fn steps(writers: &[Writer], is_successor: bool) -> String {
+        let (mut claim, second) = (Claim::default(), Duration::from_secs(1));
+        let step = |(writer, at): (&Writer, u32)| {
+            let writes =
+                claim.observe(*writer, is_successor, Instant(0).after(second * at), second * 2);
+            ["-", "w", "h", "wh"][usize::from(writes) + 2 * usize::from(claim.is_held())]
+        };
+        writers.iter().zip(0..).map(step).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_broker_that_starts_again_waits_for_a_running_copy() {
+        assert_eq!(steps(&[Nobody, This], false), "wh h");
+        assert_eq!(steps(&[Earlier, This, This, This, This], false), "w - - wh h");
+        assert_eq!(steps(&[Earlier, This, Other, Other, Other], false), "w - - - -");
+    }
+
+    #[test]
+    fn a_running_broker_takes_its_object_back() {
+        assert_eq!(steps(&[Nobody, Other, This, This, This], false), "wh w - - wh");
+        assert_eq!(steps(&[Nobody, Nobody, Earlier], false), "wh wh wh");
+    }
+
+    #[test]
+    fn an_outdated_copy_needs_the_operator_or_its_cluster() {
+        assert_eq!(steps(&[Other, Other, Nobody, This, This, This], false), "- - w - - wh");
+        assert_eq!(steps(&[Other, This, This, This], true), "w - - wh");
+    }
+
+    #[test]
+    fn the_object_goes_there_and_back() {
+        let poll_interval = Duration::from_secs(10);
+        let object = ClaimObject {
+            token: Uuid(u128::MAX),
+            incarnation: Uuid(7),
+            poll_interval,
+            is_held: true,
+        };
+        assert_eq!(ClaimObject::decode(object.encode().as_bytes()), Some(object));
+        assert_eq!(ClaimObject::decode(b"a b"), None);
+    }
+}

@@ -1,0 +1,88 @@
+"""A tiered partition whose every record is a segment."""
+
+import json
+import time
+
+from harness import wire
+from harness.batch import batch
+from harness.broker import Broker
+from harness.command import PATIENT, Command
+from harness.requests import produce
+from harness.site import Host
+from harness.tiered import Directory
+from harness.until import until
+
+
+class Topic:
+    """One partition. Each record ends the segment before it, and only the active segment stays local."""
+
+    def __init__(self, broker: Broker, store: Directory | None = None, options: str = "-p 1", local_bytes: int = 1) -> None:
+        self.flowstone = Command(broker.bootstrap, *PATIENT)
+        self.values: list[str] = []
+        self.timestamp = int(time.time() * 1000) - 600_000
+        configs = f"-c remote.storage.enable=true -c segment.ms=1 -c local.retention.bytes={local_bytes}"
+        self.id = self.flowstone(f"topics create t {options} {configs}")["id"]
+        self.folder = (store.root if store else broker.folder / "no-store") / f"t-{self.id}" / "0"
+
+    def set(self, configs: str) -> None:
+        """Sets configs of the topic."""
+        self.flowstone(f"configs set --topic t {configs}")
+
+    def send(self, broker: Broker, records: bytes) -> int:
+        """The offset of the batch."""
+
+        def attempt() -> list[int]:
+            with wire.Connection(broker.port) as connection:
+                error, offset = produce(connection, "t", records)
+            return [] if error else [offset]
+
+        offsets: list[int] = until(attempt, what="a produce")
+        return offsets[0]
+
+    def write(self, broker: Broker, count: int, **fields: int) -> bytes:
+        """Returns the last batch."""
+        for _ in range(count):
+            self.timestamp += 10
+            records: bytes = batch([b"%d" % self.timestamp], timestamp=self.timestamp, **fields)
+            assert self.send(broker, records) == len(self.values)
+            self.values.append(str(self.timestamp))
+        return records
+
+    def move_to(self, broker: Host) -> None:
+        """Makes this broker the only replica."""
+        self.flowstone(f"partitions move t --partition 0 --replicas {broker.number} --yes")
+        until(lambda: self.flowstone("topics describe t")[0]["partitions"][0]["leader"] == broker.number, what="the move", pause=0.2)
+
+    def remote(self) -> list[int]:
+        """The base offsets in the store."""
+        return sorted({int(file.name[:20]) for file in self.folder.glob("0*")})
+
+    def markers(self) -> list[int]:
+        """The offsets of the start markers."""
+        return [int(file.name.split("-")[1]) for file in self.folder.glob("start-*")]
+
+    def until_offloaded(self, *brokers: Broker) -> None:
+        """Until these brokers have only the last record."""
+        until(lambda: all(local(broker) == [len(self.values) - 1] for broker in brokers), what="local retention")
+
+    def problems(self) -> str:
+        """Those of all brokers, in one text."""
+        brokers = json.loads(self.flowstone.run("tiered status --json").stdout or '{"brokers": [{"problem": "no answer"}]}')["brokers"]
+        return "".join(it["problem"] or "" for it in brokers)
+
+    def until_problem(self, text: str) -> None:
+        """Until `tiered status` has a problem with this text."""
+        until(lambda: text in self.problems(), what=f"the problem {text}", pause=0.2)
+
+    def until_no_problem(self) -> None:
+        """Until `tiered status` has no problem."""
+        until(lambda: not self.problems(), what="the end of the problem", pause=0.2)
+
+    def check(self, start: int) -> None:
+        """A consumer must get the values from this offset on."""
+        assert self.flowstone.run("consume t --from beginning --exit").stdout.split() == self.values[start:]
+
+
+def local(broker: Broker) -> list[int]:
+    """The base offsets on a broker's disk."""
+    return sorted(int(file.stem) for file in (broker.data / "t-0").glob("*.log"))
