@@ -12,7 +12,7 @@ use crate::failure::Failure;
 pub struct Node {
     pub id: i32,
     pub is_broker: bool,
-    is_voter: bool,
+    pub is_voter: bool,
     /// A broker's advertised listener, or else the controller listener.
     pub address: String,
 }

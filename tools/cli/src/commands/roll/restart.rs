@@ -182,6 +182,30 @@ fn stays_open(mut stream: &TcpStream, time: Duration) -> bool {
 mod tests {
     use super::*;
 
+    /// The nodes tell no incarnation ids, as those of Apache Kafka.
+    #[test]
+    fn a_listener_that_closes_out_of_turn_ends_the_roll() {
+        let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let node = |(listener, id): (&std::net::TcpListener, i32)| {
+            let address = listener.local_addr().unwrap().to_string();
+            Node { id, is_broker: true, is_voter: false, address }
+        };
+        let all: Vec<Node> = listeners.iter().zip(1..).map(node).collect();
+        let facts = ClusterFacts::default();
+        let mut others = OtherRestarts::default();
+        others.expect(1, &all, &facts);
+        let [first, _second, third] = listeners;
+        drop(first);
+        others.check(None, &facts).unwrap();
+        drop(third);
+        let deadline = std::time::Instant::now() + Duration::from_mins(2);
+        while others.check(Some(1), &facts).is_ok() && std::time::Instant::now() < deadline {
+            thread::sleep(RETRY_AFTER);
+        }
+        let error = others.check(Some(1), &facts).unwrap_err().to_string();
+        assert!(error.starts_with("node 3 was stopped"), "{error}");
+    }
+
     #[test]
     fn a_network_fault_is_not_a_stop() {
         let kinds = [ErrorKind::TimedOut, ErrorKind::HostUnreachable, ErrorKind::ConnectionRefused];
