@@ -177,7 +177,7 @@ impl<'a> Requests<'a> {
         if self.shard.life.stage() >= last {
             return Err(End::Stopping);
         }
-        if client.is_sent_away.get() {
+        if client.is_sent_away.get() || self.handle.socket.is_expiring() {
             return Err(End::Closed);
         }
         Ok(client.preferred_shard(self.shard.index))
