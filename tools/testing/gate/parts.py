@@ -32,6 +32,7 @@ GATE_MARKS = "not (jvm or timing or whole)"
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
 # The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of failover, and of mirror in each mode.
+# They also play one seed each of recover and restore, and the histories in which swarm has found a fault.
 GATE_SEEDS = {
     "storage": 0,
     "follower": 0,
@@ -39,12 +40,12 @@ GATE_SEEDS = {
     "cluster": 0,
     "races": 3,
     "stalls": 4,
-    "swarm": 0,
+    "swarm": 1,
     "tiered": 1,
     "sessions": 0,
     "loss": 2,
-    "recover": 1,
-    "restore": 1,
+    "recover": 0,
+    "restore": 0,
     "repair-changes": 4,
     "transactions": 1,
     "share-group": 0,

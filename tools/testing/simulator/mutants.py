@@ -64,7 +64,7 @@ def find(scenario: str, seeds: int, number: int) -> str | None:
     elif scenario == CORE_SCENARIO:
         command = [str(TARGET / "mutants" / "core-sim"), "--seeds", str(seeds), "--brief"]
     else:
-        command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", scenario, "--seeds", str(seeds), "--trace", "0"]
+        command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", scenario, "--seeds", str(seeds), "--trace", "0", "--shrink", "0"]
         # A mutant ends at its first failure. Without one, all seeds are played, and CPU_SECONDS_MAX applies to each process.
         command += ["--one-process"] if number else []
     env = os.environ | {VARIABLE: str(number)}

@@ -1,11 +1,11 @@
-//! The ledger of `swarm` sees each kind of fault, and histories keep their meaning as text.
+//! The ledger of `swarm` sees each kind of fault, and the shortest histories of past faults pass.
 
 use std::time::Duration;
 
-use flowstone_simulator::scenarios::swarm::History;
 use flowstone_simulator::scenarios::swarm::ledger::{
     Acks, Excuse, Expected, Ledger, Receipt, Service, Verdict,
 };
+use flowstone_simulator::scenarios::swarm::{History, replay};
 use flowstone_types::Instant;
 
 fn second(number: u64) -> Instant {
@@ -114,4 +114,37 @@ fn the_history_of_each_seed_is_valid_and_can_be_read_back() {
     {
         assert!(wrong.parse::<History>().is_err(), "{wrong}");
     }
+}
+
+/// Each of these histories has once broken a rule.
+macro_rules! histories {
+    ($($name:ident: $text:literal,)+) => { $(
+        #[test]
+        fn $name() {
+            if let Err(failure) = replay(&$text.parse().unwrap(), 1, 0) {
+                panic!("{}{}", failure.trace, failure.message);
+            }
+        }
+    )+ };
+}
+
+histories! {
+    the_tiered_records_outlive_all_disks:
+        "one-node short-timeouts tiered acks-all; +2000 lose-all-disks leader tiered 1",
+    a_restored_copy_refuses_a_former_reader:
+        "one-node short-timeouts plain acks-all guests backup; +0 revoke leader plain 1; +0 restore-copy leader plain 1",
+    a_return_with_a_fork_keeps_the_local_group:
+        "one-node short-timeouts second-site plain acks-all groups; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1",
+    a_return_asks_before_it_revives_a_permission:
+        "one-node short-timeouts second-site plain acks-all guests; +0 lose-site leader plain 1; +0 revoke leader plain 1",
+    a_rebuilt_site_with_early_clients_keeps_old_records:
+        "one-node short-timeouts second-site old-records early-clients plain acks-all; +0 rebuild-site leader plain 1",
+    a_promotion_asks_before_it_revives_trimmed_records:
+        "one-node second-site plain acks-1; +5263 trim follower plain 1035; +244 fail-over voter plain 1281",
+    a_recovered_quorum_keeps_a_trim:
+        "one-controller short-timeouts plain acks-all quiet; +500 kill follower plain 12000; +4000 trim leader plain 1; +0 lose-quorum leader plain 1",
+    the_witness_keeps_a_room_with_replicas:
+        "two-rooms short-timeouts plain acks-1; +0 cut-rooms leader plain 15000; +5000 pause controller plain 2800",
+    a_hanging_disk_of_the_only_voter_is_reported:
+        "one-node short-timeouts plain acks-all monitoring; +0 stall-disk leader plain 14000",
 }

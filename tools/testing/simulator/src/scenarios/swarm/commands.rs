@@ -12,6 +12,7 @@ use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::{DeleteRecordsRequest, DeleteTopicsRequest, ElectLeadersRequest};
 use flowstone_wire::{ErrorCode, topic_name};
 
+use super::copies;
 use super::history::Step;
 use super::ledger::Excuse;
 use super::report::{Irreversible, reached};
@@ -117,6 +118,7 @@ async fn assign(run: &Run, topic: &str, replicas: Vec<i32>) {
 /// Deletes the older half of the records.
 pub async fn trim(run: &Run, step: Step) -> Option<()> {
     let topic = Some(step.topic).filter(|it| *it != "compacted")?;
+    copies::catch_up(run).await;
     let scope = run.insist("DeleteRecords", async |client| {
         let start = client.offsets(topic, &[0], -2).await?[&0];
         let offset = start.midpoint(client.offsets(topic, &[0], -1).await?[&0]);

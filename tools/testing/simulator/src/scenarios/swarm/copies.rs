@@ -7,6 +7,7 @@ use std::time::Duration;
 use flowstone_backup::{restore, run as backup};
 use flowstone_client::Error;
 use flowstone_mirror::{Flow, join_all};
+use flowstone_plan::{Difference, Effect, Subject};
 use flowstone_runtime::sim::{MachineId, World};
 use flowstone_runtime::{deadline, now, random_u64, sleep};
 use flowstone_types::Instant;
@@ -78,7 +79,9 @@ pub async fn fail_over(run: &Run, _: Step) -> Option<()> {
     run.clients.hold().await;
     run.until_calm().await;
     let flow = &both_flows(run)[run.active.get()];
-    let result = Box::pin(promote(&run.control, flow, Some(PROMOTION_WAIT))).await;
+    let result =
+        Box::pin(promote(&run.control, flow, Some(PROMOTION_WAIT), &|plan| consent(run, plan)))
+            .await;
     run.tell(format_args!("promote the other site: {result:?}"));
     if result.is_ok() {
         switch(run).await;
@@ -93,16 +96,19 @@ pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
     run.tell("lose the site, and promote the other one by force");
     halt(run).await;
     let flow = &both_flows(run)[run.active.get()];
-    repeat(run, "a forced promotion", async || promote(&run.control, flow, None).await).await;
+    repeat(run, "a forced promotion", async || promote(&run.control, flow, None, &|_| {}).await)
+        .await;
     switch(run).await;
     let name = "a forced promotion";
     for &topic in &run.topics {
         // The markers of aborted transactions and of the promotion have the last offsets.
         let last = records(run, topic).await.last().map_or(0, |it| it.0);
         run.excuse(Excuse { offsets: last + 1..i64::MAX, ..Excuse::of(topic, name) });
+        run.ledger.borrow_mut().excuse_revival(topic, name);
+        run.ledger.borrow_mut().excuse_reader(topic, guests::READER, name);
     }
     run.excuse(Excuse { group: Some(TRAVELLING_GROUP), ..Excuse::all(name) });
-    run.ledger.borrow_mut().excuse_revival(None, name);
+
     audit(run).await;
     Some(())
 }
@@ -128,6 +134,37 @@ pub async fn come_home(run: &Run) {
         let step = run.history.steps[0];
         let is_home = fail_over(run, step).await.is_some();
         assert!(is_home, "Live: the first site cannot take its topics back");
+    }
+}
+
+/// The operator agrees to each plan. That excuses only what the plan has asked about.
+fn consent(run: &Run, plan: &[Difference]) {
+    let name = "consent to a plan";
+    for row in plan.iter().filter(|row| row.needs_consent) {
+        run.tell(format_args!(
+            "  the plan {} the {} of {}",
+            row.effect.name(),
+            row.subject,
+            row.topic
+        ));
+        let Some(&topic) = run.topics.iter().find(|it| **it == row.topic) else { continue };
+        match &row.subject {
+            Subject::LogStart(_) if row.effect == Effect::Revives => {
+                run.ledger.borrow_mut().excuse_revival(topic, name);
+            }
+            Subject::Acl(rule) if rule.to_string().contains(guests::READER) => {
+                run.ledger.borrow_mut().excuse_reader(topic, guests::READER, name);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Lets the other site catch up, if there is one. A mirror stops at records that were deleted before it read them.
+pub async fn catch_up(run: &Run) {
+    if run.has("second-site") {
+        reunite(run).await;
+        until_copied(run).await;
     }
 }
 
@@ -163,7 +200,7 @@ async fn reunite(run: &Run) {
     }
     run.copies.start_mirror(run);
     let flow = &both_flows(run)[run.active.get()];
-    repeat(run, "a return", async || give_back(flow).await).await;
+    repeat(run, "a return", async || give_back(flow, &|plan| consent(run, plan)).await).await;
     reached(Irreversible::Return);
     run.copies.is_split.set(false);
     until_copied(run).await;

@@ -187,7 +187,7 @@ pub async fn lose_all_disks(run: &Run, _: Step) -> Option<()> {
     Some(())
 }
 
-/// Inspects all nodes, installs the plan on the voters, starts the cluster, and confirms the repair.
+/// Inspects all nodes, installs the plan, starts the cluster, and confirms the repair.
 async fn repair(run: &Run, backup: Option<&Backup>) {
     let (site, mut states) = (run.site(), Vec::new());
     for member in &site.members {
@@ -195,8 +195,10 @@ async fn repair(run: &Run, backup: Option<&Backup>) {
     }
     let plan = plan_with_answers(backup, &states, &[], &site.image());
     let plan = plan.unwrap_or_else(|error| panic!("Live: a repair has no plan: {error}"));
-    for voter in site.voters() {
-        install(&run.control, voter, &states, &plan).await;
+    for node in
+        site.members.iter().filter(|it| it.is_controller() || plan.nodes.contains(&NodeId(it.id)))
+    {
+        install(&run.control, node, &states, &plan).await;
     }
     reached(Irreversible::MetadataRepair);
     for change in &plan.partitions {

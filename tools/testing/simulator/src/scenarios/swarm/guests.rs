@@ -16,7 +16,7 @@ use crate::scenarios::cluster::Member;
 
 const PORT: u16 = 9094;
 /// May read each topic by its name, until that is revoked.
-const READER: &str = "alice";
+pub const READER: &str = "alice";
 /// May read all topics, but for the prefixes of the run's topics.
 const OUTSIDER: &str = "bob";
 const LITERAL: i8 = 3;

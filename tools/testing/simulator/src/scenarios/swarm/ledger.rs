@@ -199,13 +199,16 @@ impl Ledger {
         self.refused.insert((topic, user), Ban { why, excuse: None });
     }
 
-    /// What was removed or refused so far may come back: of one topic, or of all.
-    pub fn excuse_revival(&mut self, topic: Option<&str>, name: &'static str) {
-        let is_meant = |it: &str| topic.is_none_or(|topic| topic == it);
-        let records = self.records.iter_mut().filter(|it| is_meant(it.topic));
+    /// The records of a topic that were removed so far may come back.
+    pub fn excuse_revival(&mut self, topic: &str, name: &'static str) {
+        let records = self.records.iter_mut().filter(|it| it.topic == topic);
         let bans = records.filter_map(|it| it.ban.as_mut()).filter(|it| it.why != "abort");
-        let readers = self.refused.values_mut().filter(|_| topic.is_none());
-        bans.chain(readers).for_each(|ban| ban.excuse = Some(name));
+        bans.for_each(|ban| ban.excuse = Some(name));
+    }
+
+    /// A user whom a topic has refused so far may read it again.
+    pub fn excuse_reader(&mut self, topic: &'static str, user: &'static str, name: &'static str) {
+        self.refused.entry((topic, user)).and_modify(|ban| ban.excuse = Some(name));
     }
 
     /// Judges all committed records of a topic, as offsets and ids.

@@ -90,7 +90,7 @@ fn follow(run: &Run, (before, after): &Change) {
         if new.recovering {
             reached(Irreversible::UncleanElection);
             run.excuse(Excuse::of(topic, "unclean election"));
-            run.ledger.borrow_mut().excuse_revival(Some(topic), "unclean election");
+            run.ledger.borrow_mut().excuse_revival(topic, "unclean election");
         }
     }
 }

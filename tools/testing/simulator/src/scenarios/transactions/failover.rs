@@ -13,6 +13,7 @@ use bytes::Bytes;
 use flowstone_batch::{Codec, Record};
 use flowstone_client::{Acks, Acl, Committed, Configs, Error, NewTopic, Outgoing, Producer};
 use flowstone_mirror::{Config, Flow, FlowConfig, Promotion, Surveyed, fork_topic, join_all};
+use flowstone_plan::Difference;
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{deadline, now, sleep, wall_clock};
 use flowstone_types::Uuid;
@@ -113,7 +114,7 @@ fn play_with(world: &World, brokers: i32) -> Stats {
             old.work(today).await;
 
             let wait = if is_down { Duration::ZERO } else { 2 * STALE_FOR };
-            let planned = promote(&control, &commands[round % 2], Some(wait)).await;
+            let planned = promote(&control, &commands[round % 2], Some(wait), &|_| {}).await;
             control.note(format_args!("the planned promotion: {planned:?}"));
             if planned.is_ok() {
                 assert!(old.values(ORDERS).await.is_subset(&new.values(ORDERS).await), "the promotion has lost orders");
@@ -122,7 +123,7 @@ fn play_with(world: &World, brokers: i32) -> Stats {
                 assert!(old.send(ORDERS, None, true, today).await.is_err(), "both sites take producers");
             } else {
                 assert!(is_unclean || is_down || expires, "nothing prevents the promotion: {planned:?}");
-                interrupted(&control, async || promote(&control, &commands[round % 2], None).await).await;
+                interrupted(&control, async || promote(&control, &commands[round % 2], None, &|_| {}).await).await;
                 old.work(today).await;
             }
             if is_down {
@@ -137,7 +138,7 @@ fn play_with(world: &World, brokers: i32) -> Stats {
             let (before, table) = (old.values(ORDERS).await, new.table().await);
             let backwards = surely(async || returning(&commands[round % 2]).await).await;
             assert!(backwards.is_empty(), "the topics in use can return");
-            interrupted(&control, async || give_back(&commands[(round + 1) % 2]).await).await;
+            interrupted(&control, async || give_back(&commands[(round + 1) % 2], &|_| {}).await).await;
             old.until_copy_of(new).await;
             let (after, saved) = (old.values(ORDERS).await, old.take_fork(ORDERS).await);
             assert_eq!(saved, &before - &after, "the fork topic must have exactly the orders that were removed");
@@ -186,11 +187,12 @@ async fn interrupted(control: &Control, command: impl AsyncFn() -> Result<(), Er
     }
 }
 
-/// `flowstone mirror promote --all`. Without a time to wait, it is forced, and does not ask the source.
+/// `flowstone mirror promote --all --yes`. Without a time to wait, it is forced, and does not ask the source.
 pub(crate) async fn promote(
     control: &Control,
     flow: &Flow<Simulated>,
     wait: Option<Duration>,
+    show: &dyn Fn(&[Difference]),
 ) -> Result<(), Error> {
     let note = |line: String| control.note(line);
     let names = flow.mirror_topics(&mut flow.clients().1, |_| true, false).await?;
@@ -198,6 +200,7 @@ pub(crate) async fn promote(
     let promoted = Box::pin(async {
         if let Some(deadline) = wait.map(|wait| now().after(wait)) {
             promotion.catch_up(deadline).await?;
+            show(&promotion.plan(false).await?);
             promotion.fence(deadline).await?;
             promotion.hand_over().await?;
         }
@@ -219,11 +222,15 @@ async fn returning(flow: &Flow<Simulated>) -> Result<Vec<Surveyed>, Error> {
 }
 
 /// `flowstone mirror return --all --yes`.
-pub(crate) async fn give_back(flow: &Flow<Simulated>) -> Result<(), Error> {
+pub(crate) async fn give_back(
+    flow: &Flow<Simulated>,
+    show: &dyn Fn(&[Difference]),
+) -> Result<(), Error> {
     for topic in returning(flow).await? {
         let recreates = topic.is_half_returned() || {
             let plan = flow.plan_return(&topic).await?;
             assert!(plan.gaps.is_empty(), "no record has expired: {plan:?}");
+            show(&plan.differences);
             plan.recreates()
         };
         flow.give_back(&topic, recreates, &drop).await?;
