@@ -88,8 +88,9 @@ impl<N: Network + Clone> Flow<N> {
             |index: &i32| copy.get(index).is_some_and(|it| it.start < source[index].start);
         let longer: Vec<i32> = source.keys().copied().filter(is_longer).collect();
         let configs = &topic.source_configs.effective;
-        // Kafka Streams trims its repartition topics all the time.
+        // The end of tiering removes records as retention does. Kafka Streams trims its repartition topics all the time.
         let may_have_expired = limit(configs, "retention.bytes").is_some()
+            || configs.get("remote.log.delete.on.disable").is_some_and(|it| it == "true")
             || !topic.has_policy("delete")
             || topic.source.name.ends_with("-repartition");
         let mut young = BTreeMap::new();
