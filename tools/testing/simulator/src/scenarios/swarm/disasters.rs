@@ -7,12 +7,15 @@ use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_repair::{Backup, Outcome, REPAIR_PENDING_KEY};
 use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{fs, now, random_u64, sleep};
+use flowstone_segments::names;
 use flowstone_types::{Instant, NodeId};
-use flowstone_wire::messages::IncrementalAlterConfigsRequest;
+use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use flowstone_wire::string;
+use flowstone_wire::messages::{CreateTopicsRequest, IncrementalAlterConfigsRequest};
+use flowstone_wire::tiered::RestoreTopic;
+use flowstone_wire::{string, topic_name};
 
 use super::commands::local_start;
 use super::history::Step;
@@ -40,6 +43,11 @@ pub async fn halt(run: &Run) {
 
 /// Starts the nodes of the active site, in any order and not at once, and then its clients.
 async fn resume(run: &Run) {
+    start_nodes(run).await;
+    run.clients.release();
+}
+
+async fn start_nodes(run: &Run) {
     let site = run.site();
     let mut stopped: Vec<_> = site.members.iter().filter(|it| !site.runs(it.id)).collect();
     stopped.sort_by_cached_key(|it| (!it.is_controller(), random_u64()));
@@ -51,7 +59,6 @@ async fn resume(run: &Run) {
     run.disturbed_at.set(now());
     run.until_calm().await;
     run.kafka.take();
-    run.clients.release();
 }
 
 /// One broker gets an empty disk, while the others are in sync.
@@ -100,14 +107,38 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
     run.tell("restore all disks");
     halt(run).await;
     run.excuse(Excuse { times, ..Excuse::all("an older copy of the disks") });
+    let last_epoch = site.partition("tiered").map(|it| it.leader_epoch.0);
     for (member, copy) in site.members.iter().zip(&copies) {
         run.control.insert_disk(member.machine, copy);
         run.control.set_disk_faults(member.machine, DiskFaults::default());
         run.control.set_capacity(member.machine, None);
     }
     site.forget_metadata();
-    resume(run).await;
+    start_nodes(run).await;
+    if let Some(last_epoch) = last_epoch {
+        restore_tiered(run, last_epoch).await;
+    }
+    run.clients.release();
     Some(())
+}
+
+/// The steps of `flowstone tiered restore`. The store has no epoch above `last_epoch`.
+async fn restore_tiered(run: &Run, last_epoch: i32) {
+    let Some(topic_id) = run.site().image().topics.named("tiered").map(|it| it.id) else { return };
+    run.tell("let the topic continue behind its store");
+    let leader_epoch = last_epoch + 1;
+    let field = RestoreTopic { topic_id, partitions: 1, leader_epoch, ..RestoreTopic::default() };
+    let topic = CreatableTopic::default().with_name(topic_name("tiered"));
+    let topics = vec![field.add_to(topic.with_replication_factor(-1))];
+    let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(1000);
+    run.insist("the restore of a tiered topic", async |client| {
+        let code = client.call_any(|_| request.clone()).await?.topics[0].error_code;
+        flowstone_client::check(|| "tiered".to_owned(), code, None)
+    })
+    .await;
+    sleep(START).await;
+    run.bucket.objects.borrow_mut().retain(|key, _| !key.starts_with(names::BROKERS));
+    run.until_calm().await;
 }
 
 /// The voters lose the metadata, but for the active controller of combined nodes. `flowstone metadata recover` follows.
