@@ -5,6 +5,7 @@ mod compaction;
 mod consumer_groups;
 mod control_plane;
 mod data_path;
+mod health;
 mod membership;
 mod overload;
 mod pending_offsets;

@@ -1,0 +1,227 @@
+//! Nodes that answer and do not work, and voters that have lost their disks.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::cluster::{Cluster, PATIENCE};
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{now, sleep};
+use flowstone_simulator::client::{Client, one_record, produce_request};
+use flowstone_simulator::scenarios::cluster::Member;
+use flowstone_types::CLUSTER_METADATA;
+use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
+use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeQuorumRequest};
+use flowstone_wire::symptoms::Symptoms;
+use flowstone_wire::topic_name;
+
+/// Kafka's defaults.
+const TIMEOUTS: &str = "broker.heartbeat.interval.ms=2000\nbroker.session.timeout.ms=9000\nreplica.lag.time.max.ms=30000\n";
+/// A part of the `client.id` with which a node fetches the metadata log.
+const METADATA_FETCHES: &str = "raft-client-";
+
+impl Cluster {
+    fn node(&self, id: i32) -> &Member {
+        &self.members[id as usize - 1]
+    }
+
+    /// The active controller, as the last broker knows it.
+    async fn controller(&self) -> Option<i32> {
+        let topic = TopicData::default()
+            .with_topic_name(topic_name(CLUSTER_METADATA))
+            .with_partitions(vec![PartitionData::default()]);
+        let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
+        let mut client = Client::connect(self.addresses[5], PATIENCE).await.ok()?;
+        let response = client.ask(1, &request).await.ok()?;
+        let partition = response.topics.first()?.partitions.first()?;
+        (partition.error_code == 0).then_some(partition.leader_id.0)
+    }
+
+    async fn symptoms(&self, broker: i32) -> Symptoms {
+        let request = Symptoms::ask(DescribeLogDirsRequest::default());
+        let mut client = Client::connect(self.broker(broker).unwrap().1, PATIENCE).await.unwrap();
+        Symptoms::of(&client.ask(4, &request).await.unwrap()).unwrap()
+    }
+
+    async fn takes_record(&self, topic: &str) -> bool {
+        let Some((_, leader)) = self.broker(self.led_of(topic).await.0) else { return false };
+        let request = produce_request(topic, 0, one_record(b"value")).with_acks(-1);
+        let Ok(mut client) = Client::connect(leader, PATIENCE).await else { return false };
+        let response = client.ask(8, &request.with_timeout_ms(500)).await;
+        response.is_ok_and(|it| it.responses[0].partition_responses[0].error_code == 0)
+    }
+
+    fn freeze_disk(&self, id: i32) {
+        let stuck_for = Duration::from_hours(1);
+        let faults = DiskFaults { stuck: 1.0, stuck_for, ..DiskFaults::default() };
+        self.control.set_disk_faults(self.node(id).machine, faults);
+    }
+
+    fn set_links(&self, these: &[i32], those: &[i32], are_cut: bool) {
+        for (one, other) in these.iter().flat_map(|one| those.iter().map(move |it| (one, it))) {
+            let [one, other] = [one, other].map(|id| self.node(*id).machine);
+            for (from, to) in [(one, other), (other, one)] {
+                if are_cut { self.control.cut(from, to) } else { self.control.heal(from, to) }
+            }
+        }
+    }
+
+    /// Without the zeros after the last batch, which a node removes when it closes the log.
+    fn metadata_log(&self, id: i32) -> Vec<u8> {
+        let path = Path::new("/data/__cluster_metadata-0/00000000000000000000.log");
+        let mut bytes = self.control.files(self.node(id).machine).remove(path).unwrap();
+        bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1);
+        bytes
+    }
+}
+
+#[test]
+fn an_active_controller_whose_disk_hangs_resigns() {
+    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+        let first = cluster.controller().await.unwrap();
+        cluster.freeze_disk(first);
+        let is_replaced = async |it: &Cluster| it.controller().await.is_some_and(|id| id != first);
+        cluster.until("another controller is active", is_replaced).await;
+        assert_eq!(cluster.brokers().await.len(), 3);
+        assert!(cluster.create_named("u").await);
+    });
+}
+
+/// Nothing writes to the disk, so only the new logs show that it hangs.
+#[test]
+fn new_partitions_take_records_beside_a_disk_that_hangs() {
+    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+        sleep(Duration::from_secs(2)).await;
+        cluster.freeze_disk(4);
+        let (began, topics) = (now(), ["a", "b", "c", "d", "e", "f"]);
+        for topic in topics {
+            cluster.until("it is created", async |it| it.create_named(topic).await).await;
+        }
+        for topic in topics {
+            cluster.until(topic, async |it| it.takes_record(topic).await).await;
+        }
+        assert!(now().since(began) < Duration::from_secs(12), "{:?}", now().since(began));
+        assert!(cluster.create_named("later").await);
+        cluster.until("it is known", async |it| it.led_of("later").await.0 > 0).await;
+        assert!(!cluster.led_of("later").await.1.contains(&4));
+    });
+}
+
+#[test]
+fn a_broker_reports_the_replicas_of_an_idle_disk_that_hangs() {
+    let properties = [TIMEOUTS, "flowstone.silence.ms=0\n"].concat();
+    Cluster::with_properties(&properties, |cluster, _| async move {
+        let healthy = cluster.symptoms(4).await;
+        assert!(healthy.broken.is_empty() && healthy.metadata_problem.is_empty(), "{healthy:?}");
+        sleep(Duration::from_secs(2)).await;
+        cluster.freeze_disk(4);
+        let symptoms = cluster.symptoms(4).await;
+        let [replicas] = &symptoms.broken[..] else { panic!("{symptoms:?}") };
+        assert_eq!((&*replicas.topic, &replicas.partitions[..]), ("t", &[0][..]));
+        assert!(replicas.reason.contains("/data") && symptoms.metadata_problem.contains("/data"));
+    });
+}
+
+/// The broker's metadata stops as the leader is killed, so the controller may elect it.
+#[test]
+fn a_partition_does_not_wait_for_a_broker_without_metadata() {
+    Cluster::with_properties(
+        &[TIMEOUTS, "min.insync.replicas=1\n"].concat(),
+        |cluster, _| async move {
+            for replicas in [&[4][..], &[4, 5, 6]] {
+                cluster.until("it moves", async |it| it.assign(replicas).await).await;
+                cluster
+                    .until("it has moved", async |it| it.led().await.1.len() == replicas.len())
+                    .await;
+            }
+            let control = &cluster.control;
+            for controller in &cluster.members[..3] {
+                control.delay(cluster.node(5).machine, controller.machine, METADATA_FETCHES);
+            }
+            sleep(Duration::from_millis(600)).await;
+            control.crash(cluster.node(4).machine);
+            cluster.until("broker 5 is elected", async |it| it.led().await.0 == 5).await;
+            cluster.until("it takes records", async |it| it.takes_record("t").await).await;
+            assert_eq!(cluster.led().await, (6, vec![6]));
+            assert!(cluster.symptoms(5).await.metadata_problem.contains("no metadata"));
+        },
+    );
+}
+
+/// Voter 1 and the brokers 5 and 6 are in one room. Voter 2 and broker 4 are in the other.
+#[test]
+fn a_witness_does_not_resign_to_a_room_without_in_sync_replicas() {
+    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+        let control = &cluster.control;
+        control.terminate(cluster.node(3).machine);
+        control.ended(cluster.node(3).machine).await;
+        cluster.node(3).configured("flowstone.controller.witness=true\n").boot(control);
+        sleep(Duration::from_secs(3)).await;
+        cluster.set_links(&[2], &[1, 3, 4, 5, 6], true);
+        cluster.until("voter 1 is active", async |it| it.controller().await == Some(1)).await;
+        cluster.set_links(&[1, 5, 6], &[4], true);
+        cluster.set_links(&[2], &[3, 4], false);
+        cluster.until("its room goes on", async |it| it.led().await.1.len() == 2).await;
+        sleep(Duration::from_secs(35)).await;
+
+        control.pause(cluster.node(1).machine, Duration::from_secs(8));
+        cluster.until("the witness is active", async |it| it.controller().await == Some(3)).await;
+        cluster.until("voter 1 is back", async |it| it.controller().await == Some(1)).await;
+        sleep(Duration::from_secs(12)).await;
+        assert_eq!(cluster.controller().await, Some(1));
+        assert!(cluster.takes_record("t").await);
+    });
+}
+
+/// The voters 2 and 3 start on empty disks, and get beyond the epoch and the log of voter 1.
+async fn replace_two_voters(cluster: &Cluster) {
+    let control = &cluster.control;
+    for member in &cluster.members[1..] {
+        control.crash(member.machine);
+    }
+    let voters = [2, 3].map(|id| cluster.node(id).without_history());
+    for voter in &voters {
+        voter.replace_disk(control).await;
+        voter.boot(control);
+    }
+    sleep(Duration::from_secs(20)).await;
+    for voter in voters.iter().cycle().take(6) {
+        control.terminate(voter.machine);
+        control.ended(voter.machine).await;
+        voter.boot(control);
+        sleep(Duration::from_secs(4)).await;
+    }
+}
+
+async fn exits_with_its_log(cluster: &Cluster, before: &[u8]) {
+    let (control, machine) = (&cluster.control, cluster.node(1).machine);
+    cluster.until("the voter exits", async |_| !control.is_running(machine)).await;
+    assert!(control.trace().contains("`flowstone metadata recover`"));
+    let after = cluster.metadata_log(1);
+    assert!(after == before, "the log had {} bytes, and has {}", before.len(), after.len());
+}
+
+/// No checkpoint has its high watermark yet.
+#[test]
+fn a_killed_voter_keeps_its_metadata_from_two_empty_voters() {
+    Cluster::with(|cluster, _| async move {
+        cluster.control.crash(cluster.node(1).machine);
+        replace_two_voters(&cluster).await;
+        let before = cluster.metadata_log(1);
+        cluster.control.keep_trace(10_000);
+        cluster.node(1).boot(&cluster.control);
+        exits_with_its_log(&cluster, &before).await;
+    });
+}
+
+/// The new quorum's first epoch is longer than the voter's log, so Raft would append the new records to that log.
+#[test]
+fn a_running_voter_keeps_its_metadata_from_two_empty_voters() {
+    Cluster::with(|cluster, _| async move {
+        cluster.set_links(&[1], &[2, 3], true);
+        replace_two_voters(&cluster).await;
+        let before = cluster.metadata_log(1);
+        cluster.control.keep_trace(10_000);
+        cluster.set_links(&[1], &[2, 3], false);
+        exits_with_its_log(&cluster, &before).await;
+    });
+}
