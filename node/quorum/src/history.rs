@@ -2,15 +2,20 @@
 //!
 //! Raft compares epochs and offsets only. Controllers that were formatted again use the same numbers for other records, and a
 //! node would truncate its log or append those to its own. So the node fetches its last committed batch once more, and compares
-//! the checksums. It does so in each epoch, and after each failed fetch.
+//! the checksums. It does so in each epoch, and after each failed fetch. A leader's snapshot is compared by the ids in it.
 
+use crate::load::READ_BYTES;
 use crate::quorum::MetadataQuorum;
 use anyhow::ensure;
 use flowstone_batch::BatchHeader;
+use flowstone_controller::REPAIR_PENDING_KEY;
 use flowstone_links::{CallError, Link};
+use flowstone_metadata::log::{self as records, Entry};
+use flowstone_metadata::{ConfigResource, Image, MetadataRecord};
 use flowstone_raft::LOST_METADATA_REMEDY;
 use flowstone_raft::messages::{FetchRequest, FetchResponse, FetchedPartition};
-use flowstone_types::{LeaderEpoch, Offset};
+use flowstone_types::{LeaderEpoch, Offset, Uuid};
+use std::collections::BTreeSet;
 
 /// Finds out from the batches of a log how much of it is committed. The stored high watermark may be outdated after a crash.
 ///
@@ -71,7 +76,7 @@ impl MetadataQuorum {
 
     /// Fails if the leader has another batch than this node. The inner error means that the leader has not answered.
     ///
-    /// A batch that the leader has only in a snapshot cannot be compared. That is also so after a repair of the metadata.
+    /// If the leader has that batch only in a snapshot, [`Self::check_snapshot`] decides.
     pub(crate) async fn compare_history(
         &self,
         link: &Link,
@@ -94,6 +99,72 @@ impl MetadataQuorum {
             own.base_offset
         );
         Ok(Ok(()))
+    }
+
+    /// Fails if a snapshot of the leader, which would replace this node's log, is from another history: it has none of this
+    /// node's topics, and none of the processes that this node knows. A repair may replace any metadata.
+    pub(crate) async fn check_snapshot(&self, snapshot: &Image) -> anyhow::Result<()> {
+        if snapshot.config(&ConfigResource::all_brokers(), REPAIR_PENDING_KEY) == Some("true") {
+            return Ok(());
+        }
+        let (mut own, mut from) = {
+            let applied = self.0.applied.borrow();
+            (RandomIds::of(&applied.image), applied.end)
+        };
+        let end = self.0.files.log.log_end();
+        // After a start, the log is not applied yet. A log that cannot be read is better replaced.
+        while from < end
+            && let Ok(bytes) = self.0.files.read(from, end, READ_BYTES).await
+            && !bytes.is_empty()
+        {
+            for found in flowstone_batch::batches(&bytes) {
+                let (at, header, _) = found?;
+                let (_, entry) = records::read_batch(&bytes.slice(at..at + header.total_len()))?;
+                if let Entry::Records(all) = entry {
+                    for record in all {
+                        own.note(&record);
+                    }
+                }
+                from = header.last_offset().plus(1);
+            }
+        }
+        let theirs = RandomIds::of(snapshot);
+        ensure!(
+            own.topics.is_empty()
+                || !own.topics.is_disjoint(&theirs.topics)
+                || !own.incarnations.is_disjoint(&theirs.incarnations),
+            "the controllers lack the metadata that was committed: their snapshot has none of this node's topics and \
+             registrations, so they may have been formatted again. {LOST_METADATA_REMEDY}"
+        );
+        Ok(())
+    }
+}
+
+/// The ids in the metadata that no other history has.
+struct RandomIds {
+    topics: BTreeSet<Uuid>,
+    /// Of the processes of brokers and controllers.
+    incarnations: BTreeSet<Uuid>,
+}
+
+impl RandomIds {
+    fn of(image: &Image) -> Self {
+        let brokers = image.brokers.values().map(|it| it.incarnation_id);
+        let controllers = image.controllers.values().map(|it| it.incarnation_id);
+        let topics = image.topics.iter().map(|it| it.id).collect();
+        Self { topics, incarnations: brokers.chain(controllers).collect() }
+    }
+
+    fn note(&mut self, record: &MetadataRecord) {
+        match record {
+            MetadataRecord::TopicRecord(it) => self.topics.insert(it.topic_id),
+            MetadataRecord::RemoveTopicRecord(it) => self.topics.remove(&it.topic_id),
+            MetadataRecord::RegisterBrokerRecord(it) => self.incarnations.insert(it.incarnation_id),
+            MetadataRecord::RegisterControllerRecord(it) => {
+                self.incarnations.insert(it.incarnation_id)
+            }
+            _ => false,
+        };
     }
 }
 

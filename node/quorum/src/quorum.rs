@@ -543,6 +543,7 @@ impl MetadataQuorum {
             Effect::InstallSnapshot { id } => match files.check(id).await? {
                 Some(taken) => {
                     self.keeps_committed(id.end)?;
+                    self.check_snapshot(&taken.image).await?;
                     files.install(id).await?;
                     self.0.last_committed.set(None);
                     *self.0.installed.borrow_mut() = Some((taken.image, id.end));

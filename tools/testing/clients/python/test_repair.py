@@ -97,6 +97,15 @@ def recover_metadata(site: Site, *, new_disks: list[Host]) -> str:
     return operator.run(recover)
 
 
+def assert_exits_with_its_metadata(host: Host) -> None:
+    """Starts a node beside controllers that were formatted again."""
+    host.launch()
+    until(lambda: not host.alive(), what="the exit of the node")
+    assert "the controllers lack the metadata that was committed" in host.log_tail()
+    assert "flowstone metadata recover" in host.log_tail()
+    assert b"orders" in next((host.data / METADATA).glob("*.log")).read_bytes()
+
+
 def test_each_procedure_of_the_page_has_a_test() -> None:
     source = Path(__file__).read_text()
     assert [heading for heading in PAGE if f'PAGE["{heading}"]' not in source] == []
@@ -199,6 +208,31 @@ def test_the_metadata_is_recovered_after_newly_formatted_controllers_have_run(st
 
 
 @pytest.mark.whole
+def test_the_last_voter_keeps_the_metadata_from_two_empty_ones(start: Start) -> None:
+    cluster = start(["broker,controller"] * 3, static=True)
+    site, (intact, *empty) = cluster.site, cluster.site.controllers
+    epoch = cluster.flowstone("cluster quorum")["leader_epoch"]
+    site.close()
+    for host in empty:
+        host.lose_disk()
+        host.format()
+    site.start(empty)
+    while Command(empty[0].bootstrap, "--timeout", "60s")("cluster quorum")["leader_epoch"] <= epoch:
+        site.close()
+        site.start(empty)
+    assert_exits_with_its_metadata(intact)
+    site.close()
+    for host in empty:
+        shutil.move(host.data / METADATA, host.folder / "empty-cluster")
+    site.hosts[4] = intact  # `b4` on the page
+    operator, (inspect, recover) = Operator(site, each_node=site.brokers, each_new_disk=[]), PAGE["The quorum is lost"]
+    operator.run(inspect)
+    operator.copy_to_controllers()
+    operator.run(recover)
+    assert cluster.flowstone.run("consume orders --from beginning --exit").stdout.splitlines() == cluster.records["orders"]
+
+
+@pytest.mark.whole
 @pytest.mark.parametrize("replaced", [1, 3])
 def test_the_metadata_is_recovered_after_brokers_took_the_snapshot_of_newly_formatted_controllers(start: Start, replaced: int) -> None:
     cluster = start(THREE_AND_THREE)
@@ -222,6 +256,9 @@ def test_the_metadata_is_recovered_after_brokers_took_the_snapshot_of_newly_form
         return min(filter(None, snapshots), default=0) > old["high_watermark"]  # The snapshot of `format` always stays.
 
     until(is_shortened, 120, "a log that starts beyond the end of the brokers' logs")
+    for host in site.brokers[:replaced]:
+        assert_exits_with_its_metadata(host)
+        shutil.rmtree(host.data / METADATA)  # Against the advice of that message.
     site.start(site.brokers[:replaced])
     assert "orders" not in json.dumps(cluster.flowstone("topics list"))
     for host in (*site.brokers[:replaced], *site.controllers):
