@@ -54,6 +54,13 @@ pub struct Comparison {
 }
 
 impl MetadataQuorum {
+    /// Whether this node leads, has no metadata yet, or has found its metadata in the leader's log.
+    pub fn trusts_leader(&self) -> bool {
+        self.leading_epoch().is_some()
+            || self.0.last_committed.get().is_none()
+            || self.0.compared.get().is_some()
+    }
+
     /// The comparison that must pass before the response to `fetch` counts, if one is due.
     pub(crate) fn comparison(
         &self,
@@ -111,9 +118,11 @@ impl MetadataQuorum {
             let applied = self.0.applied.borrow();
             (RandomIds::of(&applied.image), applied.end)
         };
+        let theirs = RandomIds::of(snapshot);
         let end = self.0.files.log.log_end();
         // After a start, the log is not applied yet. A log that cannot be read is better replaced.
         while from < end
+            && !own.shares_any(&theirs)
             && let Ok(bytes) = self.0.files.read(from, end, READ_BYTES).await
             && !bytes.is_empty()
         {
@@ -128,11 +137,8 @@ impl MetadataQuorum {
                 from = header.last_offset().plus(1);
             }
         }
-        let theirs = RandomIds::of(snapshot);
         ensure!(
-            own.topics.is_empty()
-                || !own.topics.is_disjoint(&theirs.topics)
-                || !own.incarnations.is_disjoint(&theirs.incarnations),
+            own.topics.is_empty() || own.shares_any(&theirs),
             "the controllers lack the metadata that was committed: their snapshot has none of this node's topics and \
              registrations, so they may have been formatted again. {LOST_METADATA_REMEDY}"
         );
@@ -153,6 +159,11 @@ impl RandomIds {
         let controllers = image.controllers.values().map(|it| it.incarnation_id);
         let topics = image.topics.iter().map(|it| it.id).collect();
         Self { topics, incarnations: brokers.chain(controllers).collect() }
+    }
+
+    fn shares_any(&self, other: &Self) -> bool {
+        !self.topics.is_disjoint(&other.topics)
+            || !self.incarnations.is_disjoint(&other.incarnations)
     }
 
     fn note(&mut self, record: &MetadataRecord) {

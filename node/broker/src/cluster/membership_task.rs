@@ -56,6 +56,8 @@ const REDIRECTS_FOR: Duration = Duration::from_millis(300);
 const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
 /// A heartbeat without an answer for this time counts as a lost connection. It is well within the controller's grace.
 const ANSWER_LATE: Duration = Duration::from_millis(100);
+/// How long a broker that starts waits for the comparison of its metadata log with the leader's.
+const COMPARISON_MAX: Duration = Duration::from_secs(1);
 /// How often the state of the metadata log is looked at.
 const LOOK_AT_DISK: Duration = Duration::from_secs(1);
 
@@ -90,6 +92,11 @@ pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Resul
         return join_alone(broker, quorum).await;
     }
     flushed_run::read(broker).await;
+    // Controllers that were formatted again must not get a registration. Without a leader, `register` says why it waits.
+    let until = now().after(COMPARISON_MAX);
+    while !quorum.trusts_leader() && now() < until {
+        sleep(FIRST_WAIT).await;
+    }
     register(broker).await?;
     if !node.config.roles.controller && quorum.shares_id_with_voter() {
         bail!(
