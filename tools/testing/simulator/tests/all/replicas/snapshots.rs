@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use flowstone_runtime::sim::DiskOperation;
-use flowstone_runtime::sleep;
+use flowstone_runtime::{now, sleep};
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
 use flowstone_wire::ErrorCode;
 
@@ -47,11 +47,19 @@ async fn reconnect_until_opened(cluster: &Cluster, times: usize) {
     let (usual, _) = control.open_handles(machine);
     reconnect(cluster);
     let is_part = |path: &PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
-    let is_open =
-        || control.open_handles(machine).0 > usual && control.files(machine).keys().any(is_part);
-    for awaited in [false, true].repeat(times) {
-        while is_open() != awaited {
-            sleep(Duration::from_micros(20)).await;
+    let handles = || control.open_handles(machine).0;
+    let until = now().after(Duration::from_secs(5));
+    while handles() <= usual || !control.files(machine).keys().any(is_part) {
+        assert!(now() < until, "the snapshot has not arrived");
+        sleep(Duration::from_micros(20)).await;
+    }
+    // The next open may follow a close within microseconds.
+    let with_snapshot = handles();
+    let until = now().after(Duration::from_millis(50));
+    for is_open in [false, true].repeat(times - 1) {
+        while (handles() >= with_snapshot) != is_open {
+            assert!(now() < until, "{} files are open, and {usual} were before", handles());
+            sleep(Duration::from_nanos(500)).await;
         }
     }
 }
