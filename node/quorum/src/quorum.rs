@@ -566,7 +566,9 @@ impl MetadataQuorum {
             Effect::Committed(offset) => {
                 files.log.set_high_watermark(offset);
                 self.0.committed.set(offset);
-                self.0.behind_since.set(self.0.behind_since.get().or(Some(now())));
+                if self.0.behind_since.get().is_none() && offset > self.0.followed.get() {
+                    self.0.behind_since.set(Some(now()));
+                }
                 self.0.committed_changed.notify_all();
                 self.decisions_committed(offset);
             }
