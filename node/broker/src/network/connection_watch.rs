@@ -50,9 +50,12 @@ pub async fn watch(broker: Rc<Broker>) {
             } else if idle_since.is_ok_and(|since| connection.is_idle(since)) {
                 debug!(%peer, "closed an idle connection");
                 connection.close();
-            } else if connection.may_hang.get()
-                && !connection.working.get()
-                && broker.lost_coordinators.is_hanging(connection.last_used.get(), now)
+            } else if !connection.working.get()
+                && broker.lost_coordinators.is_hanging(
+                    connection.may_hang.get(),
+                    connection.last_used.get(),
+                    now,
+                )
             {
                 close(connection, "librdkafka seems to wait for a lost group coordinator, and will look for the new one when it connects again");
             } else if connection.is_abandoned(now) {

@@ -3,6 +3,7 @@
 
 use super::client_memory::ClientMemory;
 use super::connection_counts::ConnectionCounts;
+use super::lost_coordinators::MayHang;
 use super::partial_frames::Arrival;
 use super::replies::Replies;
 use flowstone_base::node::Node;
@@ -38,7 +39,7 @@ pub struct Handle {
     /// Whether the request waits for records, or for other members of the group.
     pub awaits_others: Cell<bool>,
     /// Whether the client may wait for a lost group coordinator after its last request.
-    pub may_hang: Cell<bool>,
+    pub may_hang: Cell<MayHang>,
     /// The request that is arriving in pieces.
     pub arrival: Rc<Arrival>,
     /// What its request waits for.
@@ -58,7 +59,7 @@ impl Handle {
             last_used: Cell::new(now()),
             working: Cell::new(false),
             awaits_others: Cell::new(false),
-            may_hang: Cell::new(false),
+            may_hang: Cell::default(),
             arrival: Rc::default(),
             waiting: Rc::default(),
             replies: Replies::new(&memory.unanswered),

@@ -8,7 +8,6 @@
 use super::client::{Client, ConnectionState};
 use super::end::End;
 use super::frames::{Frame, Frames, Next};
-use super::lost_coordinators::may_hang_after;
 use super::open_connections::Handle;
 use super::replies::Pending;
 use super::shares::{Peer, Share, api_of, is_for_admin_clients, share_of};
@@ -77,6 +76,8 @@ impl<'a> Requests<'a> {
                 .services()
                 .log_in(&self.handle.socket, self.frames, self.state, None)
                 .await?;
+            // The login has answered this request.
+            self.handle.may_hang.update(|it| it.after(Api::ApiVersions, &self.state.client));
         }
         loop {
             let admitted = self.admit().await?;
@@ -155,7 +156,8 @@ impl<'a> Requests<'a> {
         if !client.limits.are_of(shard.quotas.state()) {
             Box::pin(enforce::look_up(shard, client)).await;
         }
-        let row = request.header.api.row();
+        let api = request.header.api;
+        let row = api.row();
         let unanswered = if row.overlaps { client.limits.request_bytes } else { 0 };
         let has_quota = client.limits.pace(Kind::Request).is_some();
         let is_pipelined =
@@ -163,11 +165,13 @@ impl<'a> Requests<'a> {
         handle.awaits_others.set(row.wait != Wait::Short);
         let answer = dispatch::answer(shard, self.state, &handle.waiting, request);
         let answer = enforce::measured(shard, has_quota, answer);
-        match row.wait {
+        let queued = match row.wait {
             _ if is_pipelined => Box::pin(pipelined_fetch(handle, self.frames, answer)).await,
             Wait::Short | Wait::ForRecords => queue_reply(handle, answer.await, unanswered),
             Wait::ForMembers => Box::pin(unless_closed(handle, answer)).await,
-        }
+        };
+        handle.may_hang.update(|it| it.after(api, &self.state.client));
+        queued
     }
 
     /// Decides whether the connection ends after a request, which it does from the stage `last` on. Returns the shard that it
@@ -242,7 +246,6 @@ impl<'a> Requests<'a> {
         let client = &mut self.state.client;
         client.limits.request_bytes = bytes;
         client.asks(&request.header);
-        self.handle.may_hang.set(may_hang_after(request.header.api, client));
         if matches!(&request.body, RequestBody::Fetch(it) if fetch::follower(it).is_some()) {
             client.follows(self.shard.owners.generation());
         } else if self.handle.socket.is_secured() {

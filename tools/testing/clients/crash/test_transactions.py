@@ -1,12 +1,14 @@
 """Transactions on three brokers, whose coordinators and leaders are killed, and of which one may be Apache Kafka."""
 
+import threading
 from multiprocessing.pool import ThreadPool
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from harness.broker import Kafka, chosen, java
 from harness.cluster import Cluster
+from harness.command import PATIENT, Command
 from harness.transactions import begin, read, write
 from harness.until import HANG_SECONDS, until
 
@@ -92,6 +94,49 @@ def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(c
     assert lost.number not in admin.list_topics(timeout=HANG_SECONDS).brokers
     assert lost.number not in admin.list_topics("orders", HANG_SECONDS).brokers
     assert admin.list_consumer_groups().result().errors == []
+
+
+@pytest.mark.whole
+@pytest.mark.skipif(chosen() is Kafka, reason="librdkafka hangs on Kafka")
+def test_busy_librdkafka_producers_survive_the_kill_of_both_their_coordinators(run_folder):
+    settings = SETTINGS | {"transaction.state.log.num.partitions": "1", "offsets.topic.num.partitions": "1"}
+    cluster = Cluster(run_folder / "both-coordinators", settings=settings)
+    stops = threading.Event()
+    try:
+        cluster.start()
+        cluster.create_topic("orders", PARTITIONS)
+        group = Consumer(cluster.client | {"group.id": "a"})
+        metadata, producers = group.consumer_group_metadata(), [begin(cluster.bootstrap, f"id-{number}") for number in range(24)]
+        group.close()
+        commits = [0] * len(producers)
+
+        def work(number, producer):
+            while not stops.is_set():
+                try:
+                    producer.produce("orders", "value")
+                    producer.send_offsets_to_transaction([TopicPartition("orders", 0, 1)], metadata)
+                    producer.commit_transaction()
+                    commits[number] += 1
+                except KafkaException:
+                    producer.abort_transaction()
+                producer.begin_transaction()
+
+        def until_all_commit():
+            before = list(commits)
+            until(lambda: all(now > then + 1 for now, then in zip(commits, before, strict=True)), HANG_SECONDS, "transactions of all producers")
+
+        for number, producer in enumerate(producers):
+            threading.Thread(target=work, args=(number, producer), daemon=True).start()
+        until_all_commit()
+        flowstone, internal = Command(cluster.bootstrap, *PATIENT), "__consumer_offsets __transaction_state"
+        flowstone(f"partitions move {internal} --replicas 4,5,6 --wait")
+        flowstone(f"partitions elect {internal}")
+        until_all_commit()
+        cluster.nodes[4].kill()
+        until_all_commit()
+    finally:
+        stops.set()
+        cluster.close()
 
 
 @pytest.mark.whole
