@@ -17,6 +17,7 @@ use crate::Decision;
 use crate::health::Health;
 use crate::heartbeats::Heartbeat;
 use crate::memberships::Memberships;
+use crate::moves::{Moves, Reason};
 use crate::mutations::{Allowance, Enforcement, MutationQuotas};
 use crate::partitions::Placer;
 use crate::sessions::{ConnectedBroker, ConnectionId, Sessions, Silence};
@@ -142,6 +143,7 @@ pub struct Active {
     pub(crate) sessions: Sessions,
     pub(crate) health: Health,
     pub(crate) slow_disks: SlowDisks,
+    pub(crate) moves: Moves,
     mutations: MutationQuotas,
     replay: Replay,
 }
@@ -201,6 +203,9 @@ impl Active {
                 Some(broker) if broker.fenced => self.sessions.fenced(*id),
                 Some(_) => {}
             }
+            if !image.is_active(*id) {
+                self.moves.stopped(*id);
+            }
         }
         self.image = image;
     }
@@ -224,7 +229,8 @@ impl<A> Controller<A> {
             let begin = BeginTransactionRecord::default().into();
             replay.apply(begin).expect("no transaction is open yet");
         }
-        let active = Active {
+        let mut active = Active {
+            moves: Moves::new(),
             members: Memberships::of(&image),
             sessions: Sessions::new(&image, end, now),
             health: Health::default(),
@@ -237,7 +243,10 @@ impl<A> Controller<A> {
             mutations: MutationQuotas::default(),
             replay,
         };
-        // The last controller may have resigned in the middle of a drain.
+        // The last controller may have resigned in the middle of a reassignment or a drain.
+        for id in active.members.reassigning.iter().collect::<Vec<_>>() {
+            active.plan_move(id, Reason::Reassignment);
+        }
         let next_drain = active.drained_leaders().next().map_or(Instant::NEVER, |_| now);
         Self {
             active,
@@ -287,6 +296,7 @@ impl<A> Controller<A> {
         self.at(now, next_offset);
         let Decision { records, atomic, response } = decide(&mut self.active);
         self.append(records, atomic, Some(response), effects);
+        self.advance_moves(effects);
     }
 
     /// Notes a heartbeat without a decision: see [`Active::heard`]. One of an earlier registration is ignored.
@@ -367,7 +377,8 @@ impl<A> Controller<A> {
         let fence = self.active.next_to_fence().map_or(Instant::NEVER, |(when, ..)| when);
         let idle = self.active.settings.idle_interval;
         let idle = idle.map_or(Instant::NEVER, |longest| self.appended.after(longest));
-        fence.min(idle).min(self.next_balance).min(self.next_unclean).min(self.next_drain)
+        let moves = self.next_balance.min(self.next_drain).min(self.active.moves.next_check);
+        fence.min(idle).min(self.next_unclean).min(moves)
     }
 
     /// Does everything that is due: fences brokers, moves leaders off drained brokers and back to the preferred replicas, holds unclean
@@ -395,19 +406,17 @@ impl<A> Controller<A> {
             self.append(records, false, None, effects);
         }
         if self.next_drain <= now {
-            // The records of a round ask for the next one.
             self.next_drain = Instant::NEVER;
-            self.append(self.active.drain(), false, None, effects);
+            self.active.drain();
         }
         if self.next_balance <= now {
-            let (records, more) = self.active.balance();
-            self.append(records, false, None, effects);
+            self.active.balance();
             let every = self.active.settings.balance_interval;
-            let pause = if more { Some(Duration::ZERO) } else { every };
             let released = self.active.slow_disks.next_release(now);
             self.next_balance =
-                pause.map_or(Instant::NEVER, |pause| now.after(pause).min(released));
+                every.map_or(Instant::NEVER, |pause| now.after(pause).min(released));
         }
+        self.advance_moves(effects);
         if self.next_unclean <= now {
             let (records, more) = self.active.elect_uncleanly();
             self.append(records, false, None, effects);
@@ -419,6 +428,13 @@ impl<A> Controller<A> {
             self.append(vec![NoOpRecord::default().into()], true, None, effects);
         }
         fenced
+    }
+
+    fn advance_moves(&mut self, effects: &mut Vec<Effect<A>>) {
+        if self.active.moves.next_check <= self.active.now {
+            let records = self.active.advance_moves();
+            self.append(records, false, None, effects);
+        }
     }
 
     fn at(&mut self, now: Instant, next_offset: Offset) {
@@ -450,6 +466,7 @@ impl<A> Controller<A> {
         self.appended = self.active.now;
         let (base, version) = (self.active.end, self.active.image.metadata_version());
         self.active.apply(&records);
+        self.active.complete_reassignments(&records);
         if self.active.invite_drain(&records) {
             self.next_drain = self.active.now;
         }

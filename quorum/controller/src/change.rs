@@ -12,13 +12,14 @@
 //!   empty. If the feature is then disabled, the partition keeps its eligible leader replicas until one leads.
 //! - A drained broker wins a clean election only if no other broker can. A drain never takes a partition offline.
 //! - The same holds for a replica that is not healthy (`health.rs`), unless it leads already.
+//! - A reassignment removes a working leader that can hand over only by a [planned move](crate::moves).
 //! - Every record with a leader starts a new leader epoch. A shrinking ISR alone does not (KAFKA-15021).
 
 use crate::active::Active;
 use crate::partitions::default_directory;
 use alloc::vec;
 use alloc::vec::Vec;
-use flowstone_metadata::features::ELR_VERSION;
+use flowstone_metadata::features::{self, ELR_VERSION};
 use flowstone_metadata::records::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use flowstone_metadata::{ConfigResource, Image, MetadataVersion, Partition, raw};
 use flowstone_types::{NodeId, PartitionId, Uuid};
@@ -80,6 +81,8 @@ pub(crate) struct Change<'a> {
     pub recovering: bool,
     /// The new directory of a replica, if the broker has reported one.
     pub directory: Option<(NodeId, Uuid)>,
+    /// In a planned move: the only replicas that may lead afterwards.
+    pub candidates: Option<Vec<NodeId>>,
 }
 
 /// From this version on, brokers accept a smaller ISR within a leader epoch.
@@ -105,6 +108,7 @@ impl<'a> Change<'a> {
             adding: before.adding.to_vec(),
             recovering: before.recovering,
             directory: None,
+            candidates: None,
             active,
             image: &active.image,
             before,
@@ -195,6 +199,12 @@ impl<'a> Change<'a> {
         if isr.is_empty() || !in_sync(must_be_in_sync) {
             return;
         }
+        let leader = self.before.leader;
+        let could_stay = self.isr.contains(&leader) && self.may_lead(leader);
+        let awaits_hand_over = self.candidates.is_none() && hands_over(self.image, leader);
+        if !stays(&leader) && could_stay && awaits_hand_over {
+            return;
+        }
         self.isr = isr;
         self.replicas = replicas;
         self.removing.clear();
@@ -227,7 +237,9 @@ impl<'a> Change<'a> {
         let preferred = self.replicas.first().copied();
         let stays = Some(before).filter(clean);
         let healthy = |node: &NodeId| {
-            clean(node) && (*node == before || self.active.is_healthy_replica(*node, self.before))
+            // A planned move has chosen its candidates, and waits for those that are not healthy.
+            let is_exempt = *node == before || self.candidates.is_some();
+            clean(node) && (is_exempt || self.active.is_healthy_replica(*node, self.before))
         };
         let undrained = |node: &NodeId| healthy(node) && !self.image.is_drained(*node);
         let mut replicas = self.replicas.iter().copied();
@@ -267,7 +279,8 @@ impl<'a> Change<'a> {
                 self.image.is_active(node)
             }
         };
-        active && self.directory_is_online(node)
+        let is_candidate = self.candidates.as_ref().is_none_or(|all| all.contains(&node));
+        active && is_candidate && self.directory_is_online(node)
     }
 
     /// Whether the replica's directory is online, as far as is known (KIP-858).
@@ -310,6 +323,11 @@ impl<'a> Change<'a> {
         };
         self.replicas.iter().map(of).collect()
     }
+}
+
+/// Whether this broker hands over its partitions when it is asked.
+pub(crate) fn hands_over(image: &Image, broker: NodeId) -> bool {
+    image.brokers.get(&broker).is_some_and(|it| features::hands_over(&it.features))
 }
 
 /// Kafka's `DirectoryId.LOST`: the directory of a replica whose broker cannot use its log.

@@ -1,6 +1,6 @@
 //! Elections that do not follow from a broker's heartbeats: by an operator, for balance, for a drain, and unclean ones.
 //!
-//! [`crate::change`] holds a single election. This file decides when to hold one.
+//! [`crate::change`] holds a single election, and [`crate::moves`] replaces a leader that works. This file decides when.
 //!
 //! Invariant: an unclean election is held only if an operator asks for it (KIP-460) or the topic allows it, and
 //! only for a partition without a leader.
@@ -9,14 +9,15 @@ use crate::Decision;
 use crate::active::Active;
 use crate::change::{Change, Election, Mover};
 use crate::error::{ApiError, ErrorKind};
+use crate::moves::Reason;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use flowstone_metadata::{Image, MetadataRecord};
+use flowstone_metadata::{Image, MetadataRecord, Partition};
 use flowstone_types::{NodeId, PartitionId};
 
 /// Maximum number of elections in one round, as in Kafka. The next round follows at once.
-const ELECTIONS_MAX: usize = 1_000;
+pub(crate) const ELECTIONS_MAX: usize = 1_000;
 
 /// The type of election in an ElectLeaders request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,17 +32,19 @@ pub enum ElectionType {
 pub type Elected = Vec<(String, Vec<(i32, Result<(), ApiError>)>)>;
 
 impl Active {
-    /// Holds the elections that an operator asks for. `partitions` is `None` for all partitions. In that case,
+    /// Begins the elections that an operator asks for. `partitions` is `None` for all partitions. In that case,
     /// partitions that need no election are left out of the answer.
+    ///
+    /// Leaders that work move later. Wait for [`Active::is_moving_any`], and then call [`Active::check_preferred`].
     pub fn elect_leaders(
-        &self,
+        &mut self,
         election: ElectionType,
         partitions: Option<&[(String, Vec<i32>)]>,
     ) -> Decision<Elected> {
-        let mut records = Vec::new();
+        let (mut records, image) = (Vec::new(), self.image.clone());
         let mut elect = |topic: &str, index: i32| {
             let record = self.elect_leader(topic, index, election);
-            (index, record.map(|record| records.push(record)))
+            (index, record.map(|record| records.extend(record)))
         };
         let answers = if let Some(told) = partitions {
             let of_topic = |(topic, indexes): &(String, Vec<i32>)| {
@@ -51,7 +54,7 @@ impl Active {
             told.iter().map(of_topic).collect()
         } else {
             let mut answers = Vec::new();
-            for topic in self.image.topics.iter() {
+            for topic in image.topics.iter() {
                 let all =
                     (0..topic.partition_count() as i32).map(|index| elect(&topic.name, index));
                 let needless = |error: &ApiError| error.kind == ErrorKind::ElectionNotNeeded;
@@ -63,36 +66,59 @@ impl Active {
         Decision::each(records, answers)
     }
 
+    /// Corrects the results of a preferred election for the leaders that have not moved.
+    pub fn check_preferred(&self, mut elected: Elected) -> Elected {
+        for (name, results) in &mut elected {
+            let topic = self.image.topics.named(name);
+            for (index, result) in results.iter_mut().filter(|(_, result)| result.is_ok()) {
+                let partition = topic.and_then(|topic| topic.partition(*index));
+                if !partition.is_some_and(|it| self.has_preferred_leader(it)) {
+                    *result = Err(ErrorKind::PreferredLeaderNotAvailable.into());
+                }
+            }
+        }
+        elected
+    }
+
+    /// There is no record if a move is planned.
     fn elect_leader(
-        &self,
+        &mut self,
         topic: &str,
         index: i32,
         election: ElectionType,
-    ) -> Result<MetadataRecord, ApiError> {
+    ) -> Result<Option<MetadataRecord>, ApiError> {
         let unknown = |what: String| ApiError::new(ErrorKind::UnknownTopicOrPartition, what);
         let topic = self.image.topics.named(topic);
         let topic = topic.ok_or_else(|| unknown("There is no such topic.".to_string()))?;
         let partition = topic.partition(index);
         let partition = partition
             .ok_or_else(|| unknown(format!("There is no partition {}-{index}.", topic.name)))?;
-        let (needless, election, unavailable) = match election {
+        let id = PartitionId { topic: topic.id, index };
+        let elected = match election {
+            ElectionType::Preferred if self.has_preferred_leader(partition) => {
+                Err(ErrorKind::ElectionNotNeeded)
+            }
             ElectionType::Preferred => {
-                let led = partition.replicas.first().is_some_and(|first| {
-                    *first == partition.leader
-                        || partition.leader != NodeId::NONE && self.image.is_drained(*first)
-                });
-                (led, Election::Preferred, ErrorKind::PreferredLeaderNotAvailable)
+                let is_planned = self.plan_move(id, Reason::Election);
+                is_planned.then_some(None).ok_or(ErrorKind::PreferredLeaderNotAvailable)
+            }
+            ElectionType::Unclean if partition.leader != NodeId::NONE => {
+                Err(ErrorKind::ElectionNotNeeded)
             }
             ElectionType::Unclean => {
-                let led = partition.leader != NodeId::NONE;
-                (led, Election::Unclean, ErrorKind::EligibleLeadersNotAvailable)
+                let record = self.election(id, Election::Unclean);
+                record.map(Some).ok_or(ErrorKind::EligibleLeadersNotAvailable)
             }
         };
-        if needless {
-            return Err(ErrorKind::ElectionNotNeeded.into());
-        }
-        let record = self.election(PartitionId { topic: topic.id, index }, election);
-        record.ok_or_else(|| unavailable.into())
+        Ok(elected?)
+    }
+
+    /// Any leader counts if the preferred replica is drained.
+    fn has_preferred_leader(&self, partition: &Partition) -> bool {
+        partition.replicas.first().is_some_and(|first| {
+            *first == partition.leader
+                || partition.leader != NodeId::NONE && self.image.is_drained(*first)
+        })
     }
 
     fn election(&self, id: PartitionId, election: Election) -> Option<MetadataRecord> {
@@ -103,15 +129,11 @@ impl Active {
         change.build().map(MetadataRecord::from)
     }
 
-    /// Moves leaders back to the preferred replicas, for as many partitions as one round allows. Also returns
-    /// whether there may be more.
-    pub(crate) fn balance(&self) -> (Vec<MetadataRecord>, bool) {
-        let elect = |id| self.election(id, Election::Preferred);
-        let is_due = |id: &PartitionId| {
-            let preferred = self.image.topics.partition(*id).and_then(|it| it.directories.first());
-            preferred.is_none_or(|directory| !self.slow_disks.holds_back(*directory, self.now))
-        };
-        one_round(self.members.imbalanced.iter().filter(is_due).filter_map(elect))
+    /// Plans the moves of leaders back to the preferred replicas.
+    pub(crate) fn balance(&mut self) {
+        for id in self.members.imbalanced.iter().collect::<Vec<_>>() {
+            self.plan_move(id, Reason::Balance);
+        }
     }
 
     /// The drained brokers that lead a partition.
@@ -123,13 +145,12 @@ impl Active {
             .filter(|id| self.members.leads(*id) && self.image.is_drained(*id))
     }
 
-    /// Moves leaders off the drained brokers, for as many partitions as one round allows.
-    pub(crate) fn drain(&self) -> Vec<MetadataRecord> {
+    /// Plans the moves of leaders off the drained brokers.
+    pub(crate) fn drain(&mut self) {
         let led = self.drained_leaders().flat_map(|broker| self.members.led(broker));
-        let has_followers =
-            |id: &PartitionId| self.image.topics.partition(*id).is_some_and(|it| it.isr.len() > 1);
-        one_round(led.filter(has_followers).filter_map(|id| self.election(id, Election::Preferred)))
-            .0
+        for id in led.collect::<Vec<_>>() {
+            self.plan_move(id, Reason::Drain);
+        }
     }
 
     /// Whether these records, which are applied, may let a drained broker hand over a partition.

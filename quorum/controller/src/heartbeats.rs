@@ -7,6 +7,7 @@
 //!
 //! - A broker is fenced, unfenced or in controlled shutdown. Heartbeats move it from one state to another.
 //! - A broker is unfenced only after it has read its own registration.
+//! - A broker that wants to shut down stays unfenced while it [hands over](crate::moves) its partitions.
 //! - A broker may shut down once it leads no partition, and every active broker has read that in the log.
 
 use crate::Decision;
@@ -208,7 +209,12 @@ impl Active {
     ) -> Result<Decision<HeartbeatAnswer>, ApiError> {
         let (id, epoch) = (heartbeat.id, heartbeat.epoch);
         check_epoch(&self.image, id, epoch)?;
-        let (before, after) = self.next_state(heartbeat);
+        let (before, after) = match self.next_state(heartbeat) {
+            (State::Unfenced, State::ControlledShutdown) if self.hands_over_first(id) => {
+                (State::Unfenced, State::Unfenced)
+            }
+            states => states,
+        };
         let mut records = Vec::new();
         if before != after {
             match after {
@@ -282,7 +288,7 @@ impl Active {
         }
         let after = match (heartbeat.want_fence, heartbeat.want_shut_down) {
             (true, false) => State::Fenced,
-            (false, true) if leads() => State::ControlledShutdown,
+            (false, true) if leads() || self.moves.is_stopping(id) => State::ControlledShutdown,
             (true | false, true) => State::ShutdownNow,
             (false, false) => State::Unfenced,
         };

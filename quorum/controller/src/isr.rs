@@ -11,6 +11,8 @@ use crate::active::Active;
 use crate::change::{Change, Mover};
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
+use crate::moves::HandOver;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use flowstone_metadata::Partition;
 use flowstone_metadata::records::PartitionChangeRecord;
@@ -29,6 +31,8 @@ pub struct IsrAlteration {
     pub isr: Vec<(NodeId, Option<i64>)>,
     /// Whether the leader still has to recover from an unclean election.
     pub recovering: bool,
+    /// Set if the leader answers the request to hand over. The ISR then stays as it is.
+    pub hand_over: Option<HandOver>,
 }
 
 /// The state of the partition after the change.
@@ -50,10 +54,10 @@ impl Active {
     /// Changes ISRs for the leader `broker`. Returns an answer for each partition, in the order of the request.
     /// An error applies to the whole request: the broker is not registered, or has another epoch.
     ///
-    /// [`ErrorKind::NewLeaderElected`] means that the change was made, and completed a reassignment that gave
-    /// the partition another leader.
+    /// [`ErrorKind::NewLeaderElected`] means that the change was made, and has given the partition another leader: it was a
+    /// hand-over, or has completed a reassignment.
     pub fn alter_partitions(
-        &self,
+        &mut self,
         broker: NodeId,
         broker_epoch: i64,
         alterations: &[IsrAlteration],
@@ -70,18 +74,24 @@ impl Active {
     }
 
     fn alter_partition(
-        &self,
+        &mut self,
         broker: NodeId,
         alteration: &IsrAlteration,
     ) -> Result<(Option<PartitionChangeRecord>, Result<AlteredIsr, ApiError>), ErrorKind> {
         let id = alteration.id;
         let topic = self.image.topics.with_id(id.topic).ok_or(ErrorKind::UnknownTopicId)?;
         let before = topic.partition(id.index).ok_or(ErrorKind::UnknownTopicOrPartition)?;
+        let before = &Arc::clone(before);
         self.check(broker, before, alteration)?;
-        let mut change = Change::new(self, id, before, self.rules(id.topic), Mover::Nobody);
-        change.isr = alteration.isr.iter().map(|(id, _)| *id).collect();
-        change.recovering = alteration.recovering;
-        let record = change.build();
+        let record = if let Some(answer) = &alteration.hand_over {
+            Some(self.leader_answered(id, answer))
+        } else {
+            let rules = self.rules(id.topic);
+            let mut change = Change::new(self, id, before, rules, Mover::Nobody);
+            change.isr = alteration.isr.iter().map(|(id, _)| *id).collect();
+            change.recovering = alteration.recovering;
+            change.build()
+        };
         let after = match &record {
             Some(record) => {
                 before.changed(record.clone()).expect("a change follows from its partition")

@@ -9,20 +9,21 @@
 //! - Without the added replicas, it is the list from before the reassignment, even if the target has changed
 //!   meanwhile. Cancelling restores that list.
 //! - The reassignment is complete once all added replicas are in sync. It does not wait for replicas that it does
-//!   not move, unless fewer are added than removed.
+//!   not move, unless fewer are added than removed. A leader that it removes [hands over](crate::moves) first.
 
 use crate::Decision;
 use crate::active::Active;
 use crate::batch::{check_batch, check_fits};
 use crate::change::{Change, Mover};
 use crate::error::{ApiError, ErrorKind};
+use crate::moves::Reason;
 use crate::partitions::check_replicas;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use flowstone_metadata::Partition;
 use flowstone_metadata::features::ELR_VERSION;
 use flowstone_metadata::records::PartitionChangeRecord;
+use flowstone_metadata::{MetadataRecord, Partition};
 use flowstone_types::{NodeId, PartitionId};
 
 /// The new replicas of a partition. `None` cancels a reassignment.
@@ -64,6 +65,34 @@ impl Active {
         }
         check_batch(&self.image, &records)?;
         Ok(Decision::atomic(records, answers))
+    }
+
+    /// Plans the moves of the leaders that a cancellation for these partitions would remove, and returns their partitions. Wait for
+    /// [`Active::is_moving_any`] before the cancellation.
+    pub fn prepare_cancellations(
+        &mut self,
+        mut partitions: Vec<(String, Vec<i32>)>,
+    ) -> Vec<(String, Vec<i32>)> {
+        for (name, indexes) in &mut partitions {
+            let Some(topic) = self.image.topics.named(name).map(|it| it.id) else { continue };
+            indexes.retain(|index| {
+                self.plan_move(PartitionId { topic, index: *index }, Reason::Cancellation)
+            });
+        }
+        partitions
+    }
+
+    /// Plans the moves for which reassignments wait since these records, which are applied.
+    pub(crate) fn complete_reassignments(&mut self, records: &[MetadataRecord]) {
+        if self.members.reassigning.is_empty() {
+            return;
+        }
+        for record in records {
+            if let MetadataRecord::PartitionChangeRecord(change) = record {
+                let id = PartitionId { topic: change.topic_id, index: change.partition_id };
+                self.plan_move(id, Reason::Reassignment);
+            }
+        }
     }
 
     fn reassign(

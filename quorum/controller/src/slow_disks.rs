@@ -114,7 +114,9 @@ impl Active {
                     },
                 )
             };
-            results.push(leaves || !before.isr.contains(&broker));
+            // The leader acknowledges records that its own disk lacks, so it must not be elected with that log.
+            let has_left = !before.isr.contains(&broker) && !before.eligible.contains(&broker);
+            results.push(leaves || has_left);
             records.extend(record.map(Into::into));
         }
         Ok(Decision::each(records, results))

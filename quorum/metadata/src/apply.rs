@@ -102,6 +102,7 @@ impl Image {
             }
             R::NoOpRecord(record) => {
                 self.kept.end(&record);
+                delta.hand_overs.extend(crate::hand_over::asked(&record));
                 Ok(())
             }
             R::ZkMigrationStateRecord(_)

@@ -5,7 +5,7 @@ use crate::records::AccessControlEntryRecord;
 use crate::topics::Topic;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
-use flowstone_types::{NodeId, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
@@ -40,6 +40,8 @@ pub struct Delta {
     pub delegation_tokens: bool,
     /// Whether producer ids were allocated.
     pub producer_ids: bool,
+    /// The partitions whose leaders are asked to [hand over](crate::hand_over), with their leader epochs. Only records tell this.
+    pub hand_overs: BTreeMap<PartitionId, LeaderEpoch>,
 }
 
 impl Delta {

@@ -248,6 +248,9 @@ pub const TRANSACTIONS: &str = "flowstone.transactions";
 /// Flowstone's brokers list this if they coordinate groups of the consumer protocol.
 pub const CONSUMER_GROUPS: &str = "flowstone.consumer.groups";
 
+/// Flowstone's brokers list this if they [hand over](crate::hand_over) a partition before its leader moves.
+pub const HAND_OVER: &str = "flowstone.hand.over";
+
 /// Flowstone's brokers list this if they have mirror topics. Brokers of Apache Kafka have none.
 pub const MIRROR: &str = "flowstone.mirror";
 
@@ -272,6 +275,7 @@ const OWN_FEATURES: &[(&str, i16)] = &[
     (COMPACTION, 1),
     (CONSUMER_GROUPS, 1),
     (DEAD_LETTERS, 1),
+    (HAND_OVER, 1),
     (MIRROR, 1),
     (SHARE_GROUPS, 1),
     (STREAMS_GROUPS, 1),
@@ -330,6 +334,11 @@ pub fn serves(registered: &[BrokerFeature], name: &str) -> bool {
     let level =
         |name| registered.iter().find(|it| it.name == name).map(|it| it.max_supported_version);
     !is_flowstone(registered) || level(name).is_some_and(|level| level > 0)
+}
+
+/// Whether a broker that is registered with these features takes part in a hand-over. A broker of Apache Kafka does not.
+pub fn hands_over(registered: &[BrokerFeature]) -> bool {
+    registered.iter().any(|it| it.name == HAND_OVER && it.max_supported_version > 0)
 }
 
 /// Whether a broker that is registered with these features compacts logs.

@@ -16,6 +16,7 @@ mod delta;
 pub mod features;
 pub mod floor;
 pub mod format;
+pub mod hand_over;
 mod image;
 mod initial_controllers;
 pub mod kept;

@@ -41,6 +41,7 @@ GATE_SEEDS = {
     "races": 3,
     "stalls": 4,
     "swarm": 1,
+    "moves": 0,
     "tiered": 1,
     "sessions": 0,
     "loss": 2,

@@ -1,10 +1,11 @@
 //! AlterPartitionReassignments (key 45): moves partitions to other brokers (KIP-455).
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::cluster::controller_calls::decide_as;
+use crate::broker::Broker;
+use crate::cluster::controller_calls::{MOVES_MAX, await_moves, decide_as};
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
-use flowstone_controller::{Active, ApiError, Decision, Target};
+use flowstone_controller::{Active, ApiError, Decision, Reassigned, Target};
 use flowstone_security::audit::changes::{change, listed};
 use flowstone_types::NodeId;
 use flowstone_wire::messages::alter_partition_reassignments_request::ReassignablePartition;
@@ -16,6 +17,11 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{string, topic_name};
 use std::iter::once;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// In Kafka, a reassignment that copies nothing is complete with its response. So the response waits so long for a hand-over.
+const COMPLETION_MAX: Duration = Duration::from_secs(1);
 
 impl Respond for AlterPartitionReassignmentsRequest {
     /// Begins, changes or cancels reassignments. They go on after the answer.
@@ -32,13 +38,7 @@ impl Respond for AlterPartitionReassignmentsRequest {
                 (topic.name.to_string(), topic.partitions.into_iter().map(target).collect())
             })
             .collect();
-        let alter = move |active: &mut Active| {
-            Decision::of(active.alter_reassignments(&topics, may_change_factor))
-        };
-        let altered = match decide_as(broker, alter).await {
-            Ok(altered) => altered.map_err(Refusal::from),
-            Err(refusal) => Err(refusal),
-        };
+        let altered = alter(broker, topics, may_change_factor).await;
         let response = AlterPartitionReassignmentsResponse::default()
             .with_allow_replication_factor_change(may_change_factor)
             .with_error_message(None);
@@ -70,6 +70,35 @@ impl Handler for AlterPartitionReassignmentsRequest {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         once(response.error_code).chain(partitions.map(|partition| partition.error_code))
     }
+}
+
+async fn alter(
+    broker: &Rc<Broker>,
+    topics: Vec<(String, Vec<(i32, Target)>)>,
+    may_change_factor: bool,
+) -> Result<Reassigned, Refusal> {
+    let select = |is_cancelled: bool| -> Vec<(String, Vec<i32>)> {
+        let selected = topics.iter().map(|(name, partitions)| {
+            let selected = partitions.iter().filter(|(_, it)| it.is_none() == is_cancelled);
+            (name.clone(), selected.map(|(index, _)| *index).collect::<Vec<_>>())
+        });
+        selected.filter(|(_, indexes)| !indexes.is_empty()).collect()
+    };
+    let cancelled = select(true);
+    let assigned = select(false);
+    if !cancelled.is_empty() {
+        let prepare =
+            move |active: &mut Active| Decision::read(active.prepare_cancellations(cancelled));
+        let moving = decide_as(broker, prepare).await?;
+        await_moves(broker, moving, MOVES_MAX).await?;
+    }
+    let alter = move |active: &mut Active| {
+        Decision::of(active.alter_reassignments(&topics, may_change_factor))
+    };
+    let altered = decide_as(broker, alter).await??;
+    // The reassignments have begun, whatever happens to this controller now.
+    let _ = await_moves(broker, assigned, COMPLETION_MAX).await;
+    Ok(altered)
 }
 
 fn target(partition: ReassignablePartition) -> (i32, Target) {

@@ -1,15 +1,17 @@
 //! ElectLeaders (key 43): elections that an operator asks for.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::cluster::controller_calls::decide_as;
+use crate::broker::Broker;
+use crate::cluster::controller_calls::{MOVES_MAX, await_moves, decide_as};
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
-use flowstone_controller::{ApiError, ElectionType};
+use flowstone_controller::{Active, ApiError, Decision, Elected, ElectionType};
 use flowstone_security::audit::changes::change;
 use flowstone_wire::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use flowstone_wire::messages::{ElectLeadersRequest, ElectLeadersResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::iter::once;
+use std::rc::Rc;
 
 /// From this version on, the response has an error of its own.
 const ERROR_SINCE: i16 = 1;
@@ -31,10 +33,7 @@ impl Respond for ElectLeadersRequest {
                     .map(|topic| (topic.topic.to_string(), topic.partitions.clone()))
                     .collect()
             });
-        let elect = move |active: &mut flowstone_controller::Active| {
-            active.elect_leaders(election, partitions.as_deref())
-        };
-        let elected = match decide_as(broker, elect).await {
+        let elected = match elect(broker, election, partitions).await {
             Ok(elected) => elected,
             Err(refusal) => return refused(&request, version, &refusal),
         };
@@ -59,6 +58,25 @@ impl Handler for ElectLeadersRequest {
             response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
         once(response.error_code).chain(partitions.map(|partition| partition.error_code))
     }
+}
+
+/// Returns once the leaders have handed over.
+async fn elect(
+    broker: &Rc<Broker>,
+    election: ElectionType,
+    partitions: Option<Vec<(String, Vec<i32>)>>,
+) -> Result<Elected, Refusal> {
+    let begin = move |active: &mut Active| active.elect_leaders(election, partitions.as_deref());
+    let elected = decide_as(broker, begin).await?;
+    if election == ElectionType::Unclean {
+        return Ok(elected);
+    }
+    let planned = elected.iter().map(|(topic, results)| {
+        let planned = results.iter().filter(|(_, result)| result.is_ok());
+        (topic.clone(), planned.map(|(index, _)| *index).collect())
+    });
+    await_moves(broker, planned.collect(), MOVES_MAX).await?;
+    decide_as(broker, move |active| Decision::read(active.check_preferred(elected))).await
 }
 
 /// The response if the whole request is refused. Like Kafka's, it has the error for each partition, too.

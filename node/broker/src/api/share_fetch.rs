@@ -48,8 +48,9 @@ impl Serve for ShareFetchRequest {
         let bytes = || records.iter().flatten().map(Bytes::len).sum();
         response.throttle_time_ms =
             enforce::charge(broker, client, &[Kind::Request, Kind::Fetch], bytes);
-        let reply =
-            response_to::<Self>(response).encode_fetch(broker, reply_to, false, records, began);
+        let response = response_to::<Self>(response);
+        client.last_refusal.note(&response);
+        let reply = response.encode_fetch(broker, reply_to, false, records, began);
         Box::pin(ready(match (reply, memory) {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
             (reply, _) => reply,

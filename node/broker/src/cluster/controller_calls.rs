@@ -10,10 +10,19 @@ use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::AllocateProducerIdsRequest;
 use flowstone_controller::{Active, Decision};
 use flowstone_metadata::Image;
-use flowstone_runtime::spawn;
+use flowstone_runtime::{now, sleep, spawn};
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request waits for the moves of leaders. The controller ends them sooner, unless they have other reasons too. A broker
+/// that has forwarded the request waits for 30 s.
+pub const MOVES_MAX: Duration = Duration::from_secs(25);
+/// The first pause between two checks of the moves. It doubles up to [`MOVES_POLL_MAX`].
+const MOVES_POLL_MIN: Duration = Duration::from_millis(2);
+const MOVES_POLL_MAX: Duration = Duration::from_millis(100);
 
 /// Lets the controller of this node decide. Any shard may call this. Fails if another node is the active controller.
 pub async fn decide<T, D>(broker: &Rc<Broker>, decide: D) -> Result<T, Refusal>
@@ -40,6 +49,27 @@ where
         }
     };
     broker.call(CONTROLLER_SHARD, ask).await
+}
+
+/// Waits until the planned moves of the leaders of these partitions have ended, or for `time`.
+pub async fn await_moves(
+    broker: &Rc<Broker>,
+    partitions: Vec<(String, Vec<i32>)>,
+    time: Duration,
+) -> Result<(), Refusal> {
+    let until = now().after(time);
+    let partitions = Arc::new(partitions);
+    let mut pause = MOVES_POLL_MIN;
+    loop {
+        let partitions = Arc::clone(&partitions);
+        let is_moving =
+            move |active: &mut Active| Decision::read(active.is_moving_any(&partitions));
+        if !decide_as(broker, is_moving).await? || now() >= until {
+            return Ok(());
+        }
+        sleep(pause).await;
+        pause = MOVES_POLL_MAX.min(2 * pause);
+    }
 }
 
 /// Returns a producer id that was never handed out before. Any shard may call this.

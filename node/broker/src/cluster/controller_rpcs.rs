@@ -13,7 +13,7 @@ use flowstone_controller::messages::{
     IsrPartition, RegisteredFeature, RegisteredListener,
 };
 use flowstone_controller::{
-    Active, ApiError, BrokerRegistration, ControllerRegistration, Decision, Heartbeat,
+    Active, ApiError, BrokerRegistration, ControllerRegistration, Decision, HandOver, Heartbeat,
     IsrAlteration, LastRun, allocate_producer_ids, end_kept, register_controller,
 };
 use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
@@ -221,6 +221,10 @@ impl ToController for AlterPartitionRequest {
                 partition_epoch: asked.partition_epoch,
                 isr: known.chain(unknown).collect(),
                 recovering: asked.leader_recovery_state != 0,
+                hand_over: asked.successors.as_ref().map(|successors| HandOver {
+                    successors: successors.iter().copied().map(NodeId).collect(),
+                    has_waiting: asked.has_waiting,
+                }),
             }
         };
         let asked = self.topics.iter();

@@ -189,6 +189,12 @@ fn follow(broker: &Rc<Broker>, before: &Image, image: &Arc<Image>, delta: &Delta
             partition.brokers_changed(image);
         }
     }
+    for (id, epoch) in &delta.hand_overs {
+        // The controller asks again if the replica is not open, or is on its way to another shard.
+        if let Some(partition) = replicas.find(*id) {
+            partition.hand_over_leadership(*epoch);
+        }
+    }
     broker.coordinators().follow(&broker.replicas);
     to_open
 }

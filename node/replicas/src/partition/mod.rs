@@ -195,6 +195,10 @@ impl Partition {
         origin: Origin,
         acks: Option<Acks>,
     ) -> Result<Appended, NotAppended> {
+        // A coordinator's records do no harm if they are stored twice, and it would not try again.
+        if origin == Origin::Client && acks.is_some() {
+            self.replica().check_not_handing_over().map_err(NotAppended::Refused)?;
+        }
         let traffic = &self.traffic;
         let (bytes, count) = (batch.bytes.len() as u64, batch.header.count);
         add(&traffic.produce_requests, 1);

@@ -1,4 +1,4 @@
-//! What a leader does about silent followers, its slow disk, and a lost controller.
+//! What a leader does about silent followers, its slow disk, a lost controller, and the request to hand over.
 
 use super::Partition;
 use super::shell::{Core, EpochsOf};
@@ -36,23 +36,32 @@ impl Partition {
         })
     }
 
-    /// Prepares the end of the leadership in `epoch`. Returns whether the ISR has got all acknowledged records by `until`, so that
-    /// the controller may be asked for a successor.
+    /// The controller asks the leader of `epoch` to hand over.
+    pub fn hand_over_leadership(&self, epoch: LeaderEpoch) {
+        self.shell.tell(move |replica, effects| replica.hand_over(epoch, now(), effects));
+        self.shell.set_alarm();
+    }
+
+    /// Returns once this replica no longer refuses producers for a hand-over: another one leads, or this one stays.
+    pub async fn hand_over_ended(&self, until: Instant) {
+        let has_ended = |replica: &Core| Ok((!replica.is_handing_over()).then_some(()));
+        let _ = self.wait_for(On::Confirmation, until, has_ended).await; // The caller goes on in any case.
+    }
+
+    /// Prepares the end of the leadership in `epoch`. Returns whether the ISR has got all records by `until`, so that the controller
+    /// may be asked for a successor.
     pub async fn prepare_to_step_down(&self, epoch: LeaderEpoch, until: Instant) -> bool {
-        let prepare = || self.shell.waits(|replica| replica.prepare_to_step_down(epoch));
-        if prepare() {
-            return true;
+        let prepare = || self.shell.waits(|replica| replica.prepare_to_step_down(epoch, now()));
+        let mut is_prepared = prepare();
+        if !is_prepared {
+            let is_replicated = |replica: &Core| Ok((!replica.awaits_successors()).then_some(()));
+            let _ = self.wait_for(On::Confirmation, until, is_replicated).await; // The replica decides in any case.
+            is_prepared = prepare();
         }
-        let durable = self.replica().log().durable;
-        let is_committed = |replica: &Core| {
-            replica.check_readable(Some(epoch), true)?;
-            Ok((replica.high_watermark() >= durable).then_some(()))
-        };
-        let _ = self.wait_for(On::HighWatermark, until, is_committed).await; // The replica decides in any case.
-        let is_prepared = prepare();
         if !is_prepared {
             self.shell.tell(Core::cancel_step_down);
         }
+        self.shell.set_alarm();
         is_prepared
     }
 

@@ -7,6 +7,7 @@ use flowstone_controller::messages::{
     AlterPartitionRequest, AlterPartitionResponse, AlteredPartition, IsrBroker, IsrPartition,
     IsrTopic,
 };
+use flowstone_metadata::raw;
 use flowstone_partition::{AlterPartition, AlterPartitionError, Altered, IsrMember};
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
@@ -54,6 +55,8 @@ fn request(broker: NodeId, broker_epoch: i64, changes: &Changes) -> AlterPartiti
             new_isr: change.isr.iter().map(|member| member.node.0).collect(),
             new_isr_with_epochs: change.isr.iter().map(member).collect(),
             partition_epoch: change.partition_epoch,
+            successors: change.hand_over.as_ref().map(|it| raw(&it.successors)),
+            has_waiting: change.hand_over.as_ref().is_some_and(|it| it.has_waiting),
             ..IsrPartition::default()
         };
         match topics.last_mut() {
@@ -125,7 +128,9 @@ fn answered(context: &Context, changes: Changes, answers: &mut BTreeMap<Partitio
     for (id, change) in changes {
         let answer = answers.remove(&id).unwrap_or(Err(AlterPartitionError::Retriable));
         let Some(partition) = context.replicas.find(id) else { continue };
-        if let Err(why) = &answer {
+        if let Err(why) = &answer
+            && change.hand_over.is_none()
+        {
             debug!(partition = ?id, ?why, "the ISR was not changed");
             add(&counts.refused, 1);
         }

@@ -12,6 +12,7 @@ impl<A, W> Replica<A, W> {
                 leader.isr.is_settled()
                     && leader.unheard().next().is_none()
                     && leader.cut_off.is_none()
+                    && leader.step_down.is_none()
             }
             Role::Follower(follower) => {
                 !matches!(follower.fetching, Fetching::AskingRange | Fetching::Truncating)

@@ -28,6 +28,17 @@ pub struct AlterPartition {
     pub partition_epoch: i32,
     /// The proposed ISR.
     pub isr: Vec<IsrMember>,
+    /// Set if the leader hands over. The proposed ISR is the committed one then.
+    pub hand_over: Option<HandOver>,
+}
+
+/// A leader's answer to the controller's request that it hand over.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HandOver {
+    /// The in-sync followers that have all its records.
+    pub successors: Vec<NodeId>,
+    /// Whether producers still wait for acknowledgements.
+    pub has_waiting: bool,
 }
 
 /// A member of a proposed ISR.
@@ -61,8 +72,8 @@ pub enum AlterPartitionError {
     InvalidRequest,
     /// UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID: the topic was deleted.
     UnknownTopic,
-    /// NEW_LEADER_ELECTED: the change was applied. It completed a reassignment that has given the partition
-    /// another leader.
+    /// NEW_LEADER_ELECTED: the change was applied. It was a hand-over, or completed a reassignment, and has given the
+    /// partition another leader.
     NewLeaderElected,
     /// INELIGIBLE_REPLICA: not applied. A proposed member is fenced, shutting down or restarted.
     IneligibleReplica,
@@ -153,6 +164,15 @@ impl Isr {
         let mut wished = request.isr.iter().map(|member| member.node);
         let adds = wished.find(|node| !self.committed.contains(node));
         self.change = Change::UnderWay { request, adds, again: None };
+    }
+
+    /// If the request in progress is a hand-over, its repetitions name no successor.
+    pub(crate) fn withdraw_successors(&mut self) {
+        if let Change::UnderWay { request, .. } = &mut self.change
+            && let Some(hand_over) = &mut request.hand_over
+        {
+            hand_over.successors.clear();
+        }
     }
 
     /// The request to send again, if it is due.

@@ -11,11 +11,14 @@
 //!   (KIP-841).
 
 use crate::effect::{Effect, Refused};
-use crate::isr::{AlterPartition, AlterPartitionError, Altered, ChangeId, Isr, IsrMember};
+use crate::isr::{
+    AlterPartition, AlterPartitionError, Altered, ChangeId, HandOver, Isr, IsrMember,
+};
 use crate::metadata::{Broker, Brokers, EpochCache, EpochEnd, LogEnds, Metadata, Rules};
 use crate::progress::{LastFetch, Progress};
 use crate::replica::{Replica, Role};
 use crate::stalls::CutOff;
+use crate::step_down::StepDown;
 use crate::waits::On;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -50,8 +53,8 @@ pub struct Leader {
     began: Instant,
     /// Set while this leader sends its clients away.
     pub(crate) cut_off: Option<CutOff>,
-    /// Set while the controller may elect a successor at this leader's request: the durable end when that began.
-    pub(crate) steps_down_after: Option<Offset>,
+    /// Set while it tries to give up the partition.
+    pub(crate) step_down: Option<StepDown>,
     /// Whether it has taken a record with `acks=0` since this broker became the leader.
     pub(crate) has_acks_0: bool,
 }
@@ -123,7 +126,7 @@ impl Leader {
             round: 0,
             began: now,
             cut_off: None,
-            steps_down_after: None,
+            step_down: None,
             has_acks_0: false,
         };
         leader.assign(told, me, brokers, rules, now);
@@ -245,8 +248,7 @@ impl Leader {
         now: Instant,
     ) -> bool {
         self.isr.is_maximal_member(follower.node)
-            || (follower.is_caught_up(log.end, now, rules.lag_time_max)
-                && self.admits(follower, rules, now))
+            || (follower.is_caught_up(log.end, now, rules.lag_time_max) && follower.may_join())
     }
 
     /// The followers in the committed ISR.
@@ -419,12 +421,15 @@ impl<A, W> Replica<A, W> {
     }
 
     /// A replica joins the ISR once its log reaches the high watermark and the start of this epoch, because
-    /// records between the two may already be committed. The controller must also accept it.
+    /// records between the two may already be committed. The controller must also accept it. While this leader steps
+    /// down, a new member could become its successor, and needs the same records as the others.
     fn expand_isr(&mut self, node: NodeId, effects: &mut Vec<Effect<A, W>>) {
         let (me, high_watermark) = (self.me, self.high_watermark);
+        let at_successors = self.end_at_successors();
         let Role::Leader(leader) = &mut self.role else { return };
         let may_join = leader.follower(node).is_some_and(|follower| {
-            leader.admits(follower, &self.rules, self.now)
+            follower.may_join()
+                && follower.end() >= at_successors
                 && follower.end().is_some_and(|end| end >= high_watermark.max(leader.epoch_start))
         });
         if may_join && leader.isr.is_settled() && !leader.isr.committed().contains(&node) {
@@ -460,11 +465,21 @@ impl<A, W> Replica<A, W> {
     }
 
     pub(crate) fn propose(&mut self, isr: Vec<IsrMember>, effects: &mut Vec<Effect<A, W>>) {
+        self.send_alter_partition(isr, None, effects);
+    }
+
+    pub(crate) fn send_alter_partition(
+        &mut self,
+        isr: Vec<IsrMember>,
+        hand_over: Option<HandOver>,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
         let request = AlterPartition {
             id: ChangeId(self.next_change),
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
             isr,
+            hand_over,
         };
         self.next_change += 1;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -582,6 +597,7 @@ impl<A, W> Replica<A, W> {
             // A follower that was about to join may have held back the high watermark for too long.
             self.raise_high_watermark(effects);
         }
+        self.advance_step_down(effects);
     }
 
     /// Deletes the records below `before`, or all committed records if it is `None`. Returns the new log start

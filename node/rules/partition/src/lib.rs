@@ -18,6 +18,7 @@
 //! | `isr.rs` | the ISR, and the AlterPartition in progress |
 //! | `progress.rs` | what the leader knows about one follower |
 //! | `stalls/` | what happens before Kafka's timeouts: silent followers, slow disks, a leader that is cut off |
+//! | `step_down.rs` | how a leader gives up its partition without losing or doubling a record |
 //! | `racks.rs` | what a leader does for replicas in other racks |
 //! | `follower.rs` | fetching, truncation, the follower's high watermark |
 //! | `tombstones.rs` | whether a follower may continue its compacted log |
@@ -43,6 +44,7 @@ mod reads;
 mod replica;
 mod rest;
 pub mod stalls;
+mod step_down;
 mod throttle;
 mod tombstones;
 mod waits;
@@ -52,7 +54,9 @@ pub use effect::{Effect, NotCommitted, Refused, WhyCopyAgain};
 pub use follower::{
     FetchError, FetchPosition, Fetched, FetchedBatches, Fetching, Follower, LeaderRange,
 };
-pub use isr::{AlterPartition, AlterPartitionError, Altered, Change, ChangeId, Isr, IsrMember};
+pub use isr::{
+    AlterPartition, AlterPartitionError, Altered, Change, ChangeId, HandOver, Isr, IsrMember,
+};
 pub use leader::{Acks, FollowerAnswer, FollowerFetch, Leader, NextData};
 pub use metadata::{
     Broker, Brokers, CurrentLeader, EpochCache, EpochEnd, LogEnds, Metadata, Rack, Rules,

@@ -30,8 +30,6 @@ pub struct Progress {
     advanced: Option<Instant>,
     /// Its broker was found silent, and it has not fetched since.
     pub(crate) is_silent: bool,
-    /// It stays out of the ISR until then, unless the ISR needs it.
-    pub(crate) kept_out_until: Instant,
 }
 
 /// A fetch of a follower, as it was received.
@@ -63,7 +61,6 @@ impl Progress {
             rounds: Rounds::default(),
             advanced: None,
             is_silent: false,
-            kept_out_until: Instant::default(),
         }
     }
 
@@ -132,6 +129,11 @@ impl Progress {
                 && !broker.shutting_down
                 && (last.broker_epoch == -1 || last.broker_epoch == broker.epoch)
         })
+    }
+
+    /// Whether it joins the ISR as soon as it has caught up.
+    pub(crate) fn may_join(&self) -> bool {
+        self.is_eligible() && !self.is_silent
     }
 
     /// Whether its broker is alive. The low watermark covers only live replicas.

@@ -163,6 +163,7 @@ impl<A, W> Replica<A, W> {
             return;
         }
         let is_new_epoch = told.leader_epoch > self.leader_epoch;
+        self.acknowledge_handed_over(told, effects);
         self.leader = told.leader;
         self.leader_epoch = told.leader_epoch;
         let leads = told.leader == Some(self.me);
@@ -213,20 +214,20 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// Raises the high watermark to what is committed.
+    /// Raises the high watermark to what is committed. Every change that a leader who steps down may wait for comes this way.
     pub(crate) fn raise_high_watermark(&mut self, effects: &mut Vec<Effect<A, W>>) {
         let Role::Leader(leader) = &self.role else { return };
-        let Some(committed) = leader.committed_end(&self.log, &self.rules, self.now) else {
-            return;
-        };
-        if committed <= self.high_watermark {
-            return;
+        let steps_down = leader.step_down.is_some();
+        let committed = leader.committed_end(&self.log, &self.rules, self.now);
+        if let Some(committed) = committed.filter(|end| *end > self.high_watermark) {
+            self.high_watermark = committed;
+            effects.push(Effect::HighWatermark(committed));
+            self.waits.committed.release(committed, effects);
+            self.waits.ring(On::HighWatermark, effects);
         }
-        self.high_watermark = committed;
-        effects.push(Effect::HighWatermark(committed));
-        self.waits.committed.release(committed, effects);
-        self.acknowledge_durable(effects);
-        self.waits.ring(On::HighWatermark, effects);
+        if steps_down {
+            self.advance_step_down(effects);
+        }
     }
 
     /// Makes `ack` wait until the records up to `end` are as safe as the producer requires, or until
@@ -287,7 +288,9 @@ impl<A, W> Replica<A, W> {
                 Instant::NEVER
             }
             Role::Leader(leader) => {
-                leader.isr.retry_at().unwrap_or(Instant::NEVER).min(leader.next_shrink_check)
+                let steps_down = leader.step_down.map_or(Instant::NEVER, |it| it.until);
+                let retry = leader.isr.retry_at().unwrap_or(Instant::NEVER);
+                retry.min(leader.next_shrink_check).min(steps_down)
             }
             Role::Follower(follower) => match follower.fetching {
                 Fetching::BackingOff { until } => until,

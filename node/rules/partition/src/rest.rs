@@ -39,6 +39,7 @@ impl Leader {
     pub(crate) fn is_at_rest(&self, end: Offset) -> bool {
         self.isr.is_settled()
             && !self.must_report_recovery
+            && self.step_down.is_none()
             && self.in_sync().all(|follower| self.is_done(follower, end))
     }
 }

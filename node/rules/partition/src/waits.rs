@@ -22,7 +22,7 @@ pub enum On {
     LogEnd,
     /// A change of a replica's log start offset. DeleteRecords waits for it.
     LowWatermark,
-    /// A follower confirms the leadership, or the ISR changes. Reads that must not be outdated wait for it.
+    /// A follower confirms the leadership, the ISR changes, or a hand-over takes a step. Reads that must not be outdated wait for it.
     Confirmation,
 }
 
@@ -98,6 +98,12 @@ impl<A, W> Waits<A, W> {
         for bell in &mut self.bells {
             bell.expire(now, effects);
         }
+    }
+
+    /// Whether a request waits for the acknowledgement of records below `end`.
+    pub fn has_acks_up_to(&self, end: Offset) -> bool {
+        let first = [&self.committed, &self.durable].map(|queue| queue.waiting.front());
+        first.into_iter().flatten().any(|(wanted, ..)| *wanted <= end)
     }
 
     /// No deadline is earlier than this.

@@ -107,12 +107,18 @@ impl Response {
     /// Whether the response says that this node is not the active controller. The APIs of the quorum have another error for
     /// that, as in Kafka's `RequestChannel.Request.shouldReturnNotController`.
     pub fn is_of_no_controller(&self) -> bool {
-        let has = |code: ErrorCode| self.errors.contains(&(code as i16));
         let is_of_quorum = matches!(
             self.body.api(),
             Api::DescribeQuorum | Api::AddRaftVoter | Api::RemoveRaftVoter
         );
-        has(ErrorCode::NotController) || is_of_quorum && has(ErrorCode::NotLeaderOrFollower)
+        self.has_error(ErrorCode::NotController)
+            || is_of_quorum && self.has_error(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// Whether any part of the response has this error.
+    #[inline]
+    pub fn has_error(&self, code: ErrorCode) -> bool {
+        self.errors.contains(&(code as i16))
     }
 }
 

@@ -9,4 +9,5 @@ pub mod produce;
 mod produce_checks;
 pub mod produce_errors;
 mod produce_mirror;
+mod produce_moved;
 mod produce_room;

@@ -8,8 +8,7 @@
 use super::call::{Answering, Call};
 use super::produce_checks::{TimeSlice, check, check_with_codec};
 use super::produce_errors::counted;
-use super::{produce_mirror, produce_room};
-use crate::leader_hints::LeaderHints;
+use super::{produce_mirror, produce_moved, produce_room};
 use crate::network::client::Client;
 use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
@@ -29,10 +28,9 @@ use flowstone_transactions::{Producer, Version};
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
 use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::messages::produce_response::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
-    TopicProduceResponse,
+    BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
 };
-use flowstone_wire::messages::{BrokerId, ProduceRequest, ProduceResponse};
+use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -118,6 +116,8 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     // As in Kafka, a client that gets no response is not held to its time.
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
     let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
+    client.produced_at.set(Some(began));
+    let last_refusal = client.last_refusal.clone();
     let shard = Rc::clone(shard);
     Box::pin(async move {
         begun.answer(&shard).await;
@@ -127,7 +127,9 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
             counted(response).count(&shard, reply_to, began);
             return failed.map_or(Reply::Nothing, Reply::HangUp);
         }
-        counted(response).encode(&shard, reply_to, began)
+        let response = counted(response);
+        last_refusal.note(&response);
+        response.encode(&shard, reply_to, began)
     })
 }
 
@@ -348,7 +350,7 @@ impl Begun {
     }
 
     /// Waits until all appended batches are committed, or the request's time is over.
-    async fn answer(&mut self, shard: &Shard) {
+    async fn answer(&mut self, shard: &Rc<Shard>) {
         for (position, appended, waits) in std::mem::take(&mut self.local) {
             let outcome = commit(appended, waits, self.until).await;
             self.fill(position, &outcome);
@@ -358,8 +360,11 @@ impl Begun {
                 self.fill(position, &outcome);
             }
         }
-        if let Some(listener) = self.hints {
-            tell_leaders(shard, listener, &mut self.response);
+        if produce_moved::has_moved(&self.response) {
+            Box::pin(produce_moved::await_hand_overs(shard, &self.response, self.until)).await;
+            if let Some(listener) = self.hints {
+                produce_moved::tell_leaders(shard, listener, &mut self.response);
+            }
         }
     }
 
@@ -374,36 +379,6 @@ fn sort_by_owner(shard: &Shard, entries: &mut [Entry]) {
         entry.owner = shard.owners.of(entry.id);
     }
     entries.sort_by_key(|entry| entry.owner);
-}
-
-/// Names the leaders of partitions that this broker does not lead.
-fn tell_leaders(shard: &Shard, listener: &'static str, response: &mut ProduceResponse) {
-    let needs_hint = |answer: &PartitionProduceResponse| {
-        answer.error_code == ErrorCode::NotLeaderOrFollower as i16
-    };
-    let topics = &mut response.responses;
-    if !topics.iter().flat_map(|topic| &topic.partition_responses).any(needs_hint) {
-        return;
-    }
-    let mut hints = LeaderHints::new(&shard.node, shard.view.image(), listener);
-    for topic in topics {
-        let topic_id = topic.topic_id;
-        for answer in topic.partition_responses.iter_mut().filter(|answer| needs_hint(answer)) {
-            let Ok(id) = shard.view.resolve(&topic.name, topic_id, answer.index) else { continue };
-            let (leader, epoch) = hints.leader_of(id);
-            answer.current_leader = LeaderIdAndEpoch::default()
-                .with_leader_id(BrokerId(leader.0))
-                .with_leader_epoch(epoch.0);
-        }
-    }
-    let endpoints = hints.leaders.into_values().map(|broker| {
-        NodeEndpoint::default()
-            .with_node_id(BrokerId(broker.id.0))
-            .with_host(string(broker.endpoint.host))
-            .with_port(i32::from(broker.endpoint.port))
-            .with_rack(broker.rack.map(string))
-    });
-    response.node_endpoints = endpoints.collect();
 }
 
 /// The error of a request that asked for no response. Closing the connection is the only way to tell the

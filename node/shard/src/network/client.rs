@@ -1,5 +1,6 @@
 //! The client of a connection, and the shard whose partitions it uses most.
 
+use super::last_refusal::LastRefusal;
 use crate::quotas::limits::Limits;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::session_room::SessionRoom;
@@ -9,7 +10,7 @@ use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
 use flowstone_tls::printable;
-use flowstone_types::{Timestamp, Uuid};
+use flowstone_types::{Instant, Timestamp, Uuid};
 use flowstone_wire::usage::User;
 use flowstone_wire::{Api, RequestHeader, string};
 use std::cell::{Cell, OnceCell};
@@ -38,8 +39,10 @@ pub struct Client {
     pub met_no_controller: Cell<bool>,
     /// Whether the connection has sent a JoinGroup.
     pub has_joined_group: Cell<bool>,
-    /// Whether the connection has sent a Produce, a Fetch or a ShareFetch.
-    pub uses_leaders: bool,
+    /// When the connection last got NOT_LEADER_OR_FOLLOWER.
+    pub last_refusal: LastRefusal,
+    /// When it last sent a Produce.
+    pub produced_at: Cell<Option<Instant>>,
     /// The connection is closed after this response, so that the client asks another broker for metadata.
     pub is_sent_away: Cell<bool>,
     /// Its quotas.
@@ -118,7 +121,8 @@ impl Client {
             identity: Identity::new(address, listener, on_controller_listener),
             met_no_controller: Cell::new(false),
             has_joined_group: Cell::new(false),
-            uses_leaders: false,
+            last_refusal: LastRefusal::default(),
+            produced_at: Cell::new(None),
             is_sent_away: Cell::new(false),
             limits: Limits::default(),
             previous_key: -1,
@@ -138,7 +142,6 @@ impl Client {
             self.uses = Uses::default();
         }
         self.version = header.version;
-        self.uses_leaders |= matches!(header.api, Api::Produce | Api::Fetch | Api::ShareFetch);
         self.previous_key = self.asked.replace((header.api as i16, header.correlation_id)).0;
     }
 

@@ -6,6 +6,7 @@ pub mod connection;
 pub mod connection_counts;
 pub mod end;
 pub mod frames;
+pub mod last_refusal;
 pub mod lost_coordinators;
 pub mod open_connections;
 pub mod partial_frames;

@@ -37,6 +37,10 @@ schema! {
         leader_recovery_state: i8,
         /// The partition epoch that the change is based on.
         partition_epoch: i32,
+        /// In a hand-over: the followers that have all records. Apache Kafka skips this field and the next one.
+        successors: Option<Vec<i32>> [tag(10_000)],
+        /// In a hand-over: whether producers still wait for acknowledgements.
+        has_waiting: bool [tag(10_001)],
     }
 
     /// A member of a new ISR.

@@ -7,7 +7,7 @@ use flowstone_controller::{
     Random, Settings, TopicDefaults, create_topics_within,
 };
 use flowstone_metadata::records::{ConfigRecord, FeatureLevelRecord, RegisterBrokerRecord};
-use flowstone_metadata::{Delta, Image, MetadataRecord, Partition, features};
+use flowstone_metadata::{Delta, Image, MetadataRecord, Partition, features, hand_over};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
 use std::time::Duration;
 
@@ -30,12 +30,15 @@ pub fn after<R>(image: &Image, decision: &Decision<R>) -> Image {
     image
 }
 
+/// It takes no part in a hand-over, so its leaders move at once.
 pub fn broker(id: i32, fenced: bool) -> MetadataRecord {
+    let mut features = features::supported_by_broker();
+    features.retain(|feature| feature.name != features::HAND_OVER);
     RegisterBrokerRecord {
         broker_id: id,
         broker_epoch: 10 + i64::from(id),
         fenced,
-        features: features::supported_by_broker(),
+        features,
         log_dirs: vec![Uuid(1000 + id as u128)],
         ..Default::default()
     }
@@ -90,6 +93,8 @@ pub struct Cluster {
     pub now: Instant,
     /// The records of the last decision.
     pub last: Vec<MetadataRecord>,
+    /// The requests to hand over that no test has taken.
+    pub hand_overs: usize,
     /// Brokers that send heartbeats while time passes.
     alive: Vec<NodeId>,
     end: Offset,
@@ -110,7 +115,7 @@ impl Cluster {
         let (now, end) = (Instant(0), Offset(100));
         let settings = Settings { idle_interval: None, ..Settings::new(NodeId(3000)) };
         let controller = Controller::new(now, image, false, end, settings);
-        Self { controller, now, last: vec![], alive, end, drawn: 0 }
+        Self { controller, now, last: vec![], hand_overs: 0, alive, end, drawn: 0 }
     }
 
     pub fn decide<R>(&mut self, decide: impl FnOnce(&mut Active) -> Decision<R>) -> R {
@@ -143,6 +148,11 @@ impl Cluster {
             if let Effect::Append(append) = effect {
                 assert_eq!(append.base, self.end);
                 self.end = self.end.plus(append.records.len() as i64);
+                for record in &append.records {
+                    if let MetadataRecord::NoOpRecord(record) = record {
+                        self.hand_overs += hand_over::asked(record).count();
+                    }
+                }
                 self.last.extend(append.records);
             }
         }
@@ -329,6 +339,7 @@ impl Cluster {
             partition_epoch: partition.partition_epoch,
             isr: isr.iter().map(|id| (NodeId(*id), Some(self.epoch(*id)))).collect(),
             recovering: false,
+            hand_over: None,
         }
     }
 

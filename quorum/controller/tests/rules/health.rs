@@ -83,8 +83,12 @@ fn a_preferred_replica_with_stuck_metadata_is_not_available() {
     let stuck = stop_metadata(&mut cluster, 1);
     repeat(&mut cluster, &stuck, 2);
     let elected = cluster.decide(|it| it.elect_leaders(ElectionType::Preferred, None));
-    assert_eq!(elected[0].1[0].1, Err(ErrorKind::PreferredLeaderNotAvailable.into()));
     repeat(&mut cluster, &stuck, 20);
+    let elected = cluster.decide(|it| {
+        assert!(!it.is_moving_any(&[("t".to_owned(), vec![0])]));
+        Decision::read(it.check_preferred(elected))
+    });
+    assert_eq!(elected[0].1[0].1, Err(ErrorKind::PreferredLeaderNotAvailable.into()));
     assert_eq!(cluster.led(t, 0), (2, vec![1, 2, 3], vec![]));
 }
 

@@ -12,6 +12,7 @@ mod features;
 mod health;
 mod kafka_4_4;
 mod lifecycle;
+mod moves;
 mod mutations;
 mod node;
 mod reassignments;

@@ -104,10 +104,6 @@ class TestOneBroker:
     def test_default_producers_go_on(self, scene, title):
         fault, limits, finding = FAULTS[title]
         limits = {scene.topics[name]: seconds for name, seconds in limits.items()}
-        # Turning the key off ends the back-offs of the last fault.
-        for words in () if IS_KAFKA else ("set flowstone.silence.ms=0", "delete flowstone.silence.ms"):
-            scene.hosts.flowstone.run(f"configs {words} --brokers").check_returncode()
-            scene.clients.wait_until_steady()
         scene.hosts.restore()
         gaps = scene.clients.gaps(fault(scene), list(limits))
         scene.clients.wait_until_steady()

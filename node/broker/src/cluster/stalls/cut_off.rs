@@ -5,7 +5,6 @@ use flowstone_runtime::now;
 use flowstone_security::software::Software;
 use flowstone_shard::network::client::Client;
 use flowstone_shard::shard::Shard;
-use flowstone_store::LogDir;
 use flowstone_types::{Instant, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::BrokerId;
@@ -17,6 +16,8 @@ use std::time::Duration;
 
 /// The least time between two checks of all partitions.
 const CHECKS_APART: Duration = Duration::from_millis(400);
+/// A connection counts as a producer's for so long after a Produce.
+const PRODUCES_FOR: Duration = Duration::from_secs(5);
 
 /// Tells the leaders on all shards whether the controller is lost.
 #[derive(Default)]
@@ -63,13 +64,14 @@ impl Leaders {
 ///
 /// Clients ask a broker to which they have a connection, and Java's client connects to its leader before it asks. So a client that
 /// only uses this broker would never hear of the successor. It is told of no leader, and its connection is closed. A new
-/// connection gets the usual response, because no other broker may be left.
+/// connection gets the usual response, because no other broker may be left. So does a connection that was not refused: a leader
+/// that is cut off may still take its records.
 pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [MetadataResponseTopic]) {
-    let is_cut_off = shard.replicas.work.stalls.cut_off.get().is_some();
-    if !client.uses_leaders || !(is_cut_off || shard.node.dirs.iter().any(LogDir::is_slow)) {
+    if !client.last_refusal.is_recent() {
         return;
     }
-    let (mut ids, mut led) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut led = Vec::new();
     for topic in topics {
         for partition in topic.partitions.iter_mut().filter(|it| it.leader_id.0 == shard.node.id.0)
         {
@@ -95,9 +97,12 @@ pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [Metadata
 
 /// A client has asked for a leader or a coordinator twice in a row. In a room that is cut off, the brokers would send it to each other
 /// for ever, so its connection is closed after the response. The `flowstone` command stays: it must be able to examine this room.
+/// So does a producer whose records are taken.
 pub fn asks_again(shard: &Shard, client: &Client) {
     if shard.replicas.work.stalls.cut_off.get().is_some() && shard.view.config().settings.two_racks
     {
-        client.is_sent_away.set(!client.runs(Software::is_flowstone_command));
+        let produces = client.produced_at.get().is_some_and(|at| now().since(at) < PRODUCES_FOR);
+        let is_served = produces && !client.last_refusal.is_recent();
+        client.is_sent_away.set(!is_served && !client.runs(Software::is_flowstone_command));
     }
 }

@@ -75,7 +75,7 @@ fn check_peers(shard: &Shard, peers: &mut Peers, check: Check) -> bool {
             peer.probe.send(shard, *id, 2 * check.patience);
         }
     }
-    peers.values().any(|peer| matches!(peer.silence.hearing(), Hearing::Silent { .. }))
+    peers.values().any(|peer| peer.silence.hearing() == Hearing::Silent)
 }
 
 fn remove_silent(shard: &Shard, peers: &Peers, partitions: &[Rc<Partition>], check: Check) {
@@ -101,9 +101,6 @@ fn remove_silent(shard: &Shard, peers: &Peers, partitions: &[Rc<Partition>], che
             format!("broker {id}"),
             text,
         );
-        if let Hearing::Silent { kept_out_until } = hearing(id) {
-            let backoff_ms = kept_out_until.since(check.now).as_millis();
-            info!(broker = id.0, partitions, backoff_ms, "removing a silent follower from the ISR");
-        }
+        info!(broker = id.0, partitions, "removing a silent follower from the ISR");
     }
 }

@@ -5,18 +5,16 @@
 //!
 //! | file | what it decides |
 //! |---|---|
-//! | `timing.rs` | the times that follow from `flowstone.silence.ms`, and the back-off |
+//! | `timing.rs` | the times that follow from `flowstone.silence.ms` |
 //! | `silence.rs` | whether another broker is silent |
-//! | `silent_followers.rs` | which silent followers leave the ISR, and when they may return |
+//! | `silent_followers.rs` | which silent followers leave the ISR |
 //! | `disk.rs` | whether a disk is slow |
-//! | `step_down.rs` | how a leader on a slow disk gives up its partition without losing a record |
 //! | `cut_off.rs` | when a leader sends its clients away |
 
 mod cut_off;
 mod disk;
 mod silence;
 mod silent_followers;
-mod step_down;
 mod timing;
 
 pub(crate) use cut_off::CutOff;

@@ -2,7 +2,7 @@
 //!
 //! A busy broker may be late with its fetches, but it still answers.
 
-use super::timing::{Check, Repeats};
+use super::timing::Check;
 use flowstone_types::Instant;
 
 /// What a leader has heard of another broker.
@@ -13,7 +13,6 @@ pub struct Silence {
     heard: Instant,
     /// The first check since then at which something has waited for it.
     awaited_since: Option<Instant>,
-    repeats: Repeats,
 }
 
 /// The result of a check.
@@ -25,10 +24,7 @@ pub enum Hearing {
     /// It is overdue. Send it a request.
     Overdue,
     /// It is silent. Keep sending it requests.
-    Silent {
-        /// Its replicas that leave an ISR now stay out until then.
-        kept_out_until: Instant,
-    },
+    Silent,
 }
 
 impl Silence {
@@ -46,13 +42,11 @@ impl Silence {
 
     /// Makes a check. A silent broker stays so until it is heard, so that the next partition need not wait for it again.
     pub fn check(&mut self, check: Check, is_awaited: bool) -> Hearing {
-        let Check { timing, now, is_late, patience } = check;
+        let Check { now, is_late, patience, .. } = check;
         self.hearing = match (self.hearing, self.awaited_since) {
-            (silent @ Hearing::Silent { .. }, _) => silent,
+            (Hearing::Silent, _) => Hearing::Silent,
             (_, Some(since)) if is_awaited && !is_late && now.since(since) >= patience => {
-                self.repeats.note(check);
-                let backoff = self.repeats.count.checked_sub(1).map(|count| timing.backoff(count));
-                Hearing::Silent { kept_out_until: now.after(backoff.unwrap_or_default()) }
+                Hearing::Silent
             }
             (_, Some(_)) if is_awaited && !is_late => Hearing::Overdue,
             _ => {

@@ -1,28 +1,14 @@
-//! A silent follower leaves the ISR as soon as a record or a confirmation waits for it, if the floor is kept.
+//! A silent follower leaves the ISR as soon as a record or a confirmation waits for it, if the floor is kept. It joins again as
+//! soon as it has caught up.
 
 use super::silence::Hearing;
 use super::timing::Check;
 use crate::effect::Effect;
 use crate::leader::Leader;
-use crate::metadata::Rules;
 use crate::progress::Progress;
 use crate::replica::{Replica, Role};
 use alloc::vec::Vec;
 use flowstone_types::{Instant, NodeId};
-
-impl Leader {
-    /// Whether a follower may join the ISR once it has caught up. Its back-off ends early if the ISR needs it, or with
-    /// `flowstone.silence.ms=0`.
-    pub(crate) fn admits(&self, follower: &Progress, rules: &Rules, now: Instant) -> bool {
-        let is_needed = || {
-            let healthy = self.in_sync().filter(|other| !other.is_silent);
-            !self.keeps_floor(self.in_sync().chain([follower]), healthy, rules)
-        };
-        follower.is_eligible()
-            && !follower.is_silent
-            && (now >= follower.kept_out_until || rules.silence.is_none() || is_needed())
-    }
-}
 
 impl<A, W> Replica<A, W> {
     /// The followers of a leader. Other roles have none.
@@ -62,11 +48,7 @@ impl<A, W> Replica<A, W> {
         self.now = self.now.max(now);
         let Role::Leader(leader) = &mut self.role else { return Vec::new() };
         for follower in &mut leader.followers {
-            if let Hearing::Silent { kept_out_until } = hearing(follower.node) {
-                (follower.is_silent, follower.kept_out_until) = (true, kept_out_until);
-            } else {
-                follower.is_silent = false;
-            }
+            follower.is_silent = hearing(follower.node) == Hearing::Silent;
         }
         self.raise_high_watermark(effects); // One of them may have been about to join.
         let Role::Leader(leader) = &self.role else { return Vec::new() };

@@ -60,25 +60,4 @@ impl Timing {
     pub fn slow_write(self) -> Duration {
         self.limit / 10
     }
-
-    /// 10 s, doubled so many times, and at most a minute.
-    pub(super) fn backoff(self, doublings: u32) -> Duration {
-        self.limit * (10_u32 << doublings.min(3)).min(60)
-    }
-}
-
-/// Counts the stalls of one broker or disk that are less than ten minutes apart.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Repeats {
-    last: Option<Instant>,
-    /// How many came before the last one.
-    pub count: u32,
-}
-
-impl Repeats {
-    pub fn note(&mut self, Check { timing, now, .. }: Check) {
-        let is_repeat =
-            self.last.replace(now).is_some_and(|last| now.since(last) < 600 * timing.limit);
-        self.count = if is_repeat { self.count.saturating_add(1) } else { 0 };
-    }
 }

@@ -63,7 +63,7 @@ fn a_broker_is_silent_after_a_second_of_waiting_and_until_it_is_heard() {
     assert_eq!(checks.broker(100, false), Hearing::Fine);
     assert_eq!(checks.broker(5, true), Hearing::Overdue);
     let silent = checks.broker(1, true);
-    assert_eq!(silent, Hearing::Silent { kept_out_until: checks.now });
+    assert_eq!(silent, Hearing::Silent);
     assert_eq!(checks.broker(100, false), silent);
     checks.silence.heard(checks.now);
     assert_eq!(checks.broker(1, true), Hearing::Fine);
@@ -90,20 +90,6 @@ fn a_broker_that_was_paused_itself_counts_again() {
     let late = checks.after(3000);
     checks.disk.check(late, HANGS);
     assert_eq!(checks.disk(4, HANGS), Doubtful);
-}
-
-#[test]
-fn repeated_silence_doubles_the_backoff_until_ten_minutes_pass() {
-    let mut checks = Checks::default();
-    let seconds = [0, 5, 5, 5, 5, 5, 600].map(|pause| {
-        checks.now = checks.now.after(ms(pause * 1000));
-        checks.silence.heard(checks.now);
-        let Hearing::Silent { kept_out_until } = checks.broker(6, true) else {
-            panic!("not silent")
-        };
-        kept_out_until.since(checks.now).as_secs()
-    });
-    assert_eq!(seconds, [0, 10, 20, 40, 60, 60, 0]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a leader does about silent followers, other racks, its slow disk, and a lost controller.
+//! What a leader does about silent followers, other racks, and a lost controller.
 
 use crate::support::*;
 use flowstone_partition::stalls::{Hearing, Lateness, Timing};
@@ -26,12 +26,12 @@ fn leading(racks: &str, min_insync_replicas: usize) -> Sut {
     sut
 }
 
-/// A second later, these brokers are silent, and are kept out for ten seconds.
+/// A second later, these brokers are silent.
 fn fall_silent(sut: &mut Sut, silent: &[i32]) -> Effects {
     sut.now = sut.now.after(SECOND);
-    let (kept_out_until, mut effects) = (sut.now.after(10 * SECOND), Vec::new());
+    let mut effects = Vec::new();
     let hearing = |id: NodeId| {
-        if silent.contains(&id.0) { Hearing::Silent { kept_out_until } } else { Hearing::Fine }
+        if silent.contains(&id.0) { Hearing::Silent } else { Hearing::Fine }
     };
     sut.replica.remove_silent(
         hearing,
@@ -92,23 +92,18 @@ fn a_confirmation_does_not_wait_for_a_silent_follower() {
 }
 
 #[test]
-fn a_follower_stays_out_until_its_backoff_ends_or_the_isr_needs_it() {
-    for is_needed in [false, true] {
-        let mut sut = leading("---", 2);
-        sut.fetch(2, 11);
+fn a_follower_that_has_caught_up_joins_at_once_however_often_it_was_silent() {
+    let mut sut = leading("---", 2);
+    for end in 11..15 {
+        sut.fetch(2, end);
         let request = wished(&fall_silent(&mut sut, &[3]));
-        assert_eq!(sut.high_watermark(), 10, "only the controller changes the ISR");
+        assert_eq!(sut.high_watermark(), end - 1, "only the controller changes the ISR");
         sut.applied(&request);
-        assert!(proposed(&sut.fetch(3, 11)).is_empty());
-        sut.append(12);
-        sut.fetch(2, 12);
-        assert_eq!(sut.high_watermark(), 12, "it holds nothing back meanwhile");
-        if is_needed {
-            fall_silent(&mut sut, &[2]);
-        } else {
-            sut.tick(10 * SECOND);
-        }
-        assert_eq!(proposed(&sut.fetch(3, 12)), [1, 2, 3]);
+        assert_eq!(sut.high_watermark(), end);
+        let request = wished(&sut.fetch(3, end));
+        assert_eq!(isr_of(&request), [1, 2, 3]);
+        sut.applied(&request);
+        sut.append(end + 1);
     }
 }
 
@@ -116,17 +111,6 @@ fn a_follower_stays_out_until_its_backoff_ends_or_the_isr_needs_it() {
 fn the_silence_is_off_or_at_least_100_ms() {
     let limits = [0, 1, 101].map(|ms| Timing::of(ms).map(|it| it.limit.as_millis()));
     assert_eq!(limits, [None, Some(100), Some(101)]);
-}
-
-#[test]
-fn a_silence_of_0_ends_a_running_backoff() {
-    let mut sut = leading("---", 2);
-    sut.fetch(2, 11);
-    let request = wished(&fall_silent(&mut sut, &[3]));
-    sut.applied(&request);
-    assert!(proposed(&sut.fetch(3, 11)).is_empty());
-    sut.replica.reconfigure(Rules { silence: None, ..*sut.replica.rules() }, &mut Vec::new());
-    assert_eq!(proposed(&sut.fetch(3, 11)), [1, 2, 3]);
 }
 
 #[test]
@@ -203,58 +187,4 @@ fn a_leader_that_is_cut_off_sends_its_clients_away() {
     assert_eq!(reads(&sut), [true, true], "a consumer that finds no other leader sees the end");
     sut.replica.controller_is_back();
     assert_eq!(sut.replica.may_append(Some(Acks::All)), Ok(EPOCH));
-}
-
-#[test]
-fn a_leader_steps_down_only_when_the_isr_has_all_acknowledged_records() {
-    let mut sut = leading("---", 2);
-    let cancel = |sut: &mut Sut| {
-        let mut effects = Vec::new();
-        sut.replica.cancel_step_down(&mut effects);
-        acks(&effects)
-    };
-    assert!(!sut.replica.prepare_to_step_down(EPOCH));
-    assert_eq!(sut.wait(Acks::Leader, 11, 7), None);
-    assert_eq!(cancel(&mut sut), [(7, Ok(()))]);
-
-    sut.fetch(2, 11);
-    sut.fetch(3, 11);
-    assert!(sut.replica.prepare_to_step_down(EPOCH));
-    sut.append(13);
-    sut.wait(Acks::Leader, 12, 8);
-    sut.wait(Acks::Leader, 13, 9);
-    assert!(cancel(&mut sut).is_empty(), "its request may still arrive");
-    sut.fetch(2, 12);
-    assert_eq!(acks(&sut.fetch(3, 12)), [(8, Ok(()))]);
-    assert_eq!(acks(&sut.apply(&told(1, 6, 21, &[1, 2, 3], &[1, 2, 3]))), [(9, Ok(()))]);
-    assert!(!sut.replica.prepare_to_step_down(EPOCH), "that epoch is over");
-}
-
-#[test]
-fn a_leader_that_has_taken_acks_0_stays_until_another_has_led() {
-    let (mut sut, mut effects) = (leading("---", 2), Vec::new());
-    assert!(!sut.replica.prepare_to_step_down(EPOCH));
-    sut.wait(Acks::Leader, 11, 7);
-    sut.replica.took_acks_0(&mut effects);
-    assert_eq!(acks(&effects), [(7, Ok(()))]);
-    sut.fetch(2, 11);
-    sut.fetch(3, 11);
-    assert!(!sut.replica.prepare_to_step_down(EPOCH), "its next records are on their way");
-    let steps_down = [(1, 6), (2, 7), (1, 8)].map(|(leader, epoch)| {
-        sut.apply(&told(leader, epoch, 20 + epoch, &[1, 2, 3], &[1, 2, 3]));
-        sut.replica.prepare_to_step_down(LeaderEpoch(epoch))
-    });
-    assert_eq!(steps_down, [false, false, true]);
-}
-
-#[test]
-fn a_leader_that_has_stepped_down_ignores_older_metadata() {
-    let (mut sut, mut effects) = (leading("---", 2), Vec::new());
-    sut.wait(Acks::All, 11, 7);
-    sut.replica.stepped_down(EPOCH, &Cache(&sut.epochs, Offset(11)), &mut effects);
-    assert_eq!(acks(&effects), [(7, Err(NotCommitted::NotLeader))]);
-    sut.apply(&told(1, 5, 21, &[1, 2, 3], &[1, 2, 3]));
-    assert!(sut.replica.may_append(None).is_err());
-    sut.apply(&told(2, 6, 22, &[1, 2, 3], &[2, 3]));
-    assert_eq!(sut.position().leader, NodeId(2));
 }

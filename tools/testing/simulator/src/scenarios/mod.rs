@@ -14,7 +14,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 19] = [
+pub const SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -40,6 +40,11 @@ pub const SCENARIOS: [Scenario; 19] = [
         name: swarm::NAME,
         about: "the seed chooses the cluster, the work, the faults and the commands: all is kept, gone, live and honest",
         play: swarm::play,
+    },
+    Scenario {
+        name: "moves",
+        about: "a hundred planned moves of a leader: no record is lost or doubled, with acks=1 or without idempotence",
+        play: cluster::stalls::moves::play,
     },
     Scenario {
         name: "tiered",

@@ -1,7 +1,7 @@
 //! A few seeds of the cluster scenario: several daemons under faults, in `cargo test`.
 
 use flowstone_runtime::sim::World;
-use flowstone_simulator::scenarios::cluster::{play, races, repair, repair_changes};
+use flowstone_simulator::scenarios::cluster::{play, races, repair, repair_changes, stalls};
 use flowstone_simulator::scenarios::{groups, loss, share_group, transactions};
 use std::time::Duration;
 
@@ -73,6 +73,11 @@ fn a_killed_broker_is_replaced_at_once_and_a_living_one_is_not() {
 #[test]
 fn a_controller_that_restarts_fences_nobody() {
     (0..10).for_each(|seed| loss::restart_controller(&World::new(seed)));
+}
+
+#[test]
+fn a_leader_that_is_cut_off_sends_away_only_the_producers_that_it_refuses() {
+    stalls::redirects::play(&World::new(1));
 }
 
 /// One of the three is the active controller.

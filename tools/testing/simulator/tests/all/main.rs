@@ -10,6 +10,7 @@ mod follower;
 mod judge;
 mod log_dirs;
 mod mirror;
+mod moves;
 mod replicas;
 mod seeds;
 mod space;

@@ -155,7 +155,8 @@ pub async fn configure_broker(cluster: &Cluster, node: NodeId, key: &str, value:
     ask_broker(cluster, node, 0, &request).await;
 }
 
-fn alteration(
+/// The request that sets a config, or deletes it.
+pub fn alteration(
     (kind, name): (ResourceKind, &str),
     key: &str,
     value: Option<&str>,

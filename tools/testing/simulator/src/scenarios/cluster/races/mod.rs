@@ -28,6 +28,8 @@ use crate::seeds::Stats;
 use crate::workload::{Plan, TOPIC, Workload};
 use faults::Faults;
 
+pub(super) use admin::alteration;
+
 /// How many stories a run has.
 const ROUNDS: u32 = 8;
 /// The topic that must not lose committed records.

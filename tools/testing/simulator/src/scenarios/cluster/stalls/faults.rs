@@ -15,7 +15,7 @@ const LONG: Duration = Duration::from_secs(16);
 /// What it adds if the active controller is lost too: `controller.quorum.fetch.timeout.ms`, and an election that may be repeated.
 const ELECTION: Duration = Duration::from_millis(3_500);
 /// A part of the `client.id` of followers.
-const FETCHERS: &str = "-fetcher-";
+pub const FETCHERS: &str = "-fetcher-";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {

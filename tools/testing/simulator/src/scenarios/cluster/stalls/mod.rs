@@ -5,15 +5,20 @@
 //! - A producer with `acks=all` waits no longer than the fault allows.
 //! - Until a broker is fenced, the ISR keeps its floor.
 //! - Unless the leader is fenced, no acknowledged record is lost, and none with `acks=0`.
+//! - The move of a leader off its slow disk stores no record twice.
 //! - Afterwards, all replicas are in sync again.
 
 mod faults;
+pub mod moves;
+pub mod redirects;
 mod without_acks;
 mod writer;
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_metadata::Partition;
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{now, sleep};
@@ -69,6 +74,31 @@ impl Cluster {
         self.members.iter().all(|it| !it.is_broker() || image.is_active(NodeId(it.id)))
     }
 
+    /// Formats and starts all nodes. Returns the addresses of the brokers once they are active.
+    async fn start(&self, operator: &Operator) -> Vec<SocketAddr> {
+        for member in self.members.iter() {
+            member.format(&self.control).await;
+        }
+        self.members.iter().for_each(|member| operator.boot(member));
+        operator.start_spare(Member::is_broker);
+        while !self.are_brokers_active() {
+            sleep(LOOK).await;
+        }
+        let brokers = self.members.iter().filter(|it| it.is_broker());
+        brokers.map(|it| it.address(&self.control)).collect()
+    }
+
+    /// The batches of the partition, once all its replicas are equal.
+    async fn settled_log(&self, operator: &Operator) -> Vec<Bytes> {
+        settle::settles(&self.control, operator, self.witness(), &table::Table::new()).await;
+        let (id, told) = self.partition().expect("it was created");
+        let (image, _) = self.witness().image();
+        let end = self.witness().committed(id);
+        settle::read(&self.control, self.member(told.leader), &image, id, Offset::ZERO, end)
+            .await
+            .expect("the cluster has settled")
+    }
+
     /// Lets time pass during a fault.
     async fn keeps_floor_for(&self, length: Duration, fault: Fault) {
         let until = now().after(length);
@@ -105,18 +135,9 @@ pub fn play(world: &World) -> Stats {
     let operator = Operator::new(world.control(), Rc::clone(&members), false);
     let (cluster, desk) = (Cluster { control, members }, world.machine("clients"));
     world.run(async move {
-        let (control, members) = (&cluster.control, &cluster.members);
+        let control = &cluster.control;
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
-        for member in members.iter() {
-            member.format(control).await;
-        }
-        members.iter().for_each(|member| operator.boot(member));
-        operator.start_spare(Member::is_broker);
-        while !cluster.are_brokers_active() {
-            sleep(LOOK).await;
-        }
-        let brokers: Vec<_> =
-            members.iter().filter(|it| it.is_broker()).map(|it| it.address(control)).collect();
+        let brokers = cluster.start(&operator).await;
         let writers = [-1, 1].map(|acks| Rc::new(Writer::new(acks, brokers.clone())));
         for writer in &writers {
             control.spawn_on(desk, Rc::clone(writer).run());
@@ -144,18 +165,14 @@ pub fn play(world: &World) -> Stats {
         for writer in &writers {
             writer.stop().await;
         }
-        settle::settles(control, &operator, cluster.witness(), &table::Table::new()).await;
-
-        let ((id, told), (image, _)) =
-            (cluster.partition().expect("it was created"), cluster.witness().image());
-        let (leader, end) = (cluster.member(told.leader), cluster.witness().committed(id));
-        let log = settle::read(control, leader, &image, id, Offset::ZERO, end)
-            .await
-            .expect("the cluster has settled");
+        let log = cluster.settled_log(&operator).await;
         without_acks.check(&log);
         let mut stats = Stats::default();
         for writer in &writers[..if fault.fences() { 1 } else { 2 }] {
             stats += writer.check(&log);
+            if fault == Fault::LeaderDisk {
+                writer.check_no_duplicates(&log);
+            }
         }
         stats
     })

@@ -28,9 +28,12 @@ const BACKOFF: Duration = Duration::from_millis(50);
 pub struct Writer {
     acks: i16,
     brokers: Vec<SocketAddr>,
+    pause: Duration,
     sent: Cell<u64>,
     /// The offset of each acknowledged batch, which has one record.
     acknowledged: RefCell<Vec<(i64, Bytes)>>,
+    /// The batches that got an error or no response. A producer would send them again.
+    failed: RefCell<Vec<Bytes>>,
     last_at: Cell<Option<Instant>>,
     gap: Cell<Duration>,
     stops: Cell<bool>,
@@ -38,7 +41,12 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(acks: i16, brokers: Vec<SocketAddr>) -> Self {
-        Self { acks, brokers, ..Self::default() }
+        Self { acks, brokers, pause: PAUSE, ..Self::default() }
+    }
+
+    /// The same with another pause between two records.
+    pub fn with_pause(self, pause: Duration) -> Self {
+        Self { pause, ..self }
     }
 
     /// Writes until it is stopped. Its first request for metadata creates the topic.
@@ -81,11 +89,23 @@ impl Writer {
         Stats { sent: self.sent.get(), acknowledged: acknowledged.len() as u64, ..Stats::default() }
     }
 
+    /// Checks that the log has no batch that a producer without idempotence would have sent again.
+    pub fn check_no_duplicates(&self, log: &[Bytes]) {
+        for batch in self.failed.borrow().iter() {
+            let offset = log.iter().position(|it| it[HEADER_LEN..] == batch[HEADER_LEN..]);
+            assert!(
+                offset.is_none(),
+                "a retry would store a record twice: offset {offset:?} with acks={}",
+                self.acks
+            );
+        }
+    }
+
     /// Writes until the broker refuses. Returns the leader that the broker names then.
     async fn write_to(&self, broker: SocketAddr) -> Option<SocketAddr> {
         let mut client = Client::connect(broker, TIMEOUT).await.ok()?;
         while !self.stops.get() && self.produce(&mut client).await? {
-            sleep(PAUSE).await;
+            sleep(self.pause).await;
         }
         let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
         let response =
@@ -100,10 +120,12 @@ impl Writer {
         let batch = one_record(&random_u64().to_be_bytes());
         let request = produce_request(TOPIC, 0, batch.clone()).with_acks(self.acks);
         self.sent.update(|count| count + 1);
+        self.failed.borrow_mut().push(batch.clone());
         let response =
             client.ask(9, &request.with_timeout_ms(TIMEOUT.as_millis() as i32)).await.ok()?;
         let answer = &response.responses[0].partition_responses[0];
         if answer.error_code == 0 {
+            self.failed.borrow_mut().pop();
             self.acknowledged.borrow_mut().push((answer.base_offset, batch));
             let last = self.last_at.replace(Some(now())).unwrap_or_else(now);
             self.gap.update(|gap| gap.max(now().since(last)));

@@ -1,0 +1,294 @@
+//! A leader gives up its partition without losing or doubling a record: when the controller asks it, or when its disk is slow.
+//!
+//! It stops taking the records of producers, waits until its followers have them, and only then asks the controller for a
+//! successor. A refused batch was not appended, so its producer can send it to the successor. Each wait has a limit.
+//!
+//! Invariant: while a request for a successor may still take effect, each possible successor has every acknowledged record, whatever
+//! its `acks`. So if the leader takes records again without an answer, `acks=1` waits for the followers too.
+//!
+//! A producer with `acks=0` learns of a new leader only by losing records, and sends none again. So its records are taken until the
+//! end. And a leader that has such a producer stays on a slow disk, as in Kafka.
+
+use crate::effect::{Effect, NotCommitted, Refused};
+use crate::isr::HandOver;
+use crate::leader::Leader;
+use crate::metadata::{EpochCache, Metadata};
+use crate::progress::Progress;
+use crate::replica::{Replica, Role};
+use crate::waits::On;
+use alloc::vec::Vec;
+use core::time::Duration;
+use flowstone_types::{Instant, LeaderEpoch, Offset};
+
+/// How long a leader waits for its followers before it stops. A follower that gets no record in this time is not waited for.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+/// How long it then waits for them while it refuses producers.
+const STOP_MAX: Duration = Duration::from_secs(4);
+/// How long it refuses producers while the controller does not answer. Another controller is active in less time.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// A leader's attempt to give up its partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepDown {
+    stage: Stage,
+    /// The successor must have the records below this offset.
+    end: Offset,
+    /// When the stage ends at the latest.
+    pub until: Instant,
+    /// The broker asks the controller, in one request for the whole disk. Only the end of the leader epoch withdraws that request.
+    is_for_slow_disk: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Stage {
+    /// It still takes records, so that producers do not wait for a follower that lags.
+    CatchingUp,
+    /// It refuses producers, and waits for its followers.
+    Stopped,
+    /// It refuses producers, and waits for the controller.
+    Asked,
+    /// The controller has not answered in time. It takes records again.
+    Resumed,
+}
+
+impl StepDown {
+    fn enter(&mut self, stage: Stage, now: Instant) {
+        self.stage = stage;
+        self.until = match stage {
+            Stage::CatchingUp => now.after(CATCH_UP_MAX),
+            Stage::Stopped => now.after(STOP_MAX),
+            Stage::Asked => now.after(ANSWER_MAX),
+            Stage::Resumed => Instant::NEVER,
+        };
+    }
+}
+
+impl Leader {
+    /// The end of the records that all followers in the maximal ISR have.
+    fn replicated_end(&self, high_watermark: Offset) -> Offset {
+        let members = self.followers.iter().filter(|it| self.isr.is_maximal_member(it.node));
+        members.map(|it| end_of(it, high_watermark)).min().unwrap_or(Offset(i64::MAX))
+    }
+}
+
+/// The end of the records that a follower in the maximal ISR has. It need not have fetched in this epoch.
+fn end_of(follower: &Progress, high_watermark: Offset) -> Offset {
+    follower.end().map_or(high_watermark, |end| end.max(high_watermark))
+}
+
+impl<A, W> Replica<A, W> {
+    /// The controller asks the leader of `epoch` to hand over. The answer is an [`Effect::AlterPartition`].
+    pub fn hand_over(&mut self, epoch: LeaderEpoch, now: Instant, effects: &mut Vec<Effect<A, W>>) {
+        self.now = self.now.max(now);
+        let Role::Leader(leader) = &mut self.role else { return };
+        if epoch == self.leader_epoch && leader.step_down.is_none() {
+            leader.step_down = Some(StepDown {
+                stage: Stage::CatchingUp,
+                end: self.log.end,
+                until: self.now.after(CATCH_UP_MAX),
+                is_for_slow_disk: false,
+            });
+            self.advance_step_down(effects);
+        }
+    }
+
+    /// Whether this leader refuses producers that wait for an acknowledgement. [`On::Confirmation`] tells when that ends.
+    #[inline]
+    pub fn is_handing_over(&self) -> bool {
+        self.step_down().is_some_and(|it| matches!(it.stage, Stage::Stopped | Stage::Asked))
+    }
+
+    /// Refuses the batch of such a producer meanwhile.
+    #[inline]
+    pub fn check_not_handing_over(&self) -> Result<(), Refused> {
+        if self.is_handing_over() { Err(self.not_leader()) } else { Ok(()) }
+    }
+
+    /// Whether this leader has stopped, and a follower still lacks records.
+    pub fn awaits_successors(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let replicated = leader.replicated_end(self.high_watermark);
+        leader.step_down.is_some_and(|it| it.stage == Stage::Stopped && replicated < it.end)
+    }
+
+    /// The last append was for a producer with `acks=0`.
+    pub fn took_acks_0(&mut self, effects: &mut Vec<Effect<A, W>>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if !core::mem::replace(&mut leader.has_acks_0, true) {
+            self.cancel_step_down(effects);
+        }
+    }
+
+    /// Whether this replica leads, and another leader would cost a producer with `acks=0` records.
+    pub const fn must_keep_leading(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.has_acks_0)
+    }
+
+    /// Begins to step down from a slow disk, if this replica leads in `epoch`. Returns whether the controller may be asked now, and
+    /// then it must be. If not, call this again when [`On::Confirmation`] ends [`Self::awaits_successors`], or cancel.
+    pub fn prepare_to_step_down(&mut self, epoch: LeaderEpoch, now: Instant) -> bool {
+        self.now = self.now.max(now);
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let mut step_down = match leader.step_down {
+            _ if epoch != self.leader_epoch => return false,
+            // A request that may have been sent cannot be withdrawn.
+            Some(it) if it.stage >= Stage::Asked => return it.is_for_slow_disk,
+            Some(it) if it.is_for_slow_disk => it,
+            _ if leader.has_acks_0 => return false,
+            _ => StepDown {
+                stage: Stage::Stopped,
+                end: self.log.end,
+                until: self.now.after(STOP_MAX),
+                is_for_slow_disk: true,
+            },
+        };
+        let is_prepared = leader.replicated_end(self.high_watermark) >= step_down.end;
+        if is_prepared {
+            step_down.enter(Stage::Asked, self.now);
+        }
+        leader.step_down = Some(step_down);
+        is_prepared
+    }
+
+    /// Gives up stepping down from a slow disk, unless the controller may have been asked.
+    pub fn cancel_step_down(&mut self, effects: &mut Vec<Effect<A, W>>) {
+        if self.step_down().is_some_and(|it| it.is_for_slow_disk && it.stage < Stage::Asked) {
+            self.set_step_down(None, effects);
+        }
+    }
+
+    /// The controller has answered that the leader of `epoch` has left the ISR. The metadata may come much later, because its log
+    /// may be on the same disk.
+    pub fn stepped_down(
+        &mut self,
+        epoch: LeaderEpoch,
+        epochs: &impl EpochCache,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        let Role::Leader(leader) = &self.role else { return };
+        if epoch != self.leader_epoch {
+            return;
+        }
+        // The new ISR has only these followers. What they all have is committed, whatever the own disk has.
+        if leader.in_sync().count() >= leader.effective_min_isr(&self.rules).max(1) {
+            let end = leader.replicated_end(self.high_watermark);
+            self.waits.committed.release(end, effects);
+            self.waits.durable.release(end, effects);
+        }
+        self.stepped_down_in = Some(epoch);
+        self.leader = None;
+        self.waits.dismiss(NotCommitted::NotLeader, effects);
+        self.begin_to_follow(None, epochs, effects);
+    }
+
+    /// Acknowledges the records that the successor in `told` keeps. Their producers would otherwise send them again.
+    pub(crate) fn acknowledge_handed_over(
+        &mut self,
+        told: &Metadata<'_>,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        let Role::Leader(leader) = &self.role else { return };
+        // After another leader in between, or an unclean election, the followers may have truncated their logs.
+        let is_next = told.leader_epoch.0 == self.leader_epoch.0 + 1 && !told.recovering;
+        let successor = told.leader.and_then(|node| leader.follower(node));
+        let (Some(successor), Some(_), true) = (successor, leader.step_down, is_next) else {
+            return;
+        };
+        let end = |node| {
+            if node == self.me { Some(self.log.durable) } else { leader.follower(node)?.end() }
+        };
+        if told.isr.len() >= leader.effective_min_isr(&self.rules)
+            && let Some(Some(committed)) = told.isr.iter().copied().map(end).min()
+        {
+            self.waits.committed.release(committed, effects);
+        }
+        if let Some(end) = successor.end() {
+            self.waits.durable.release(end, effects);
+        }
+    }
+
+    /// Takes the next steps that the followers, the controller or the time allow.
+    pub(crate) fn advance_step_down(&mut self, effects: &mut Vec<Effect<A, W>>) {
+        let (Role::Leader(leader), Some(mut it)) = (&self.role, self.step_down()) else { return };
+        let is_over = self.now >= it.until;
+        let is_settled = leader.isr.is_settled();
+        match it.stage {
+            Stage::CatchingUp if is_over || self.is_drained(leader, it.end) => {
+                it.end = self.log.end;
+                it.enter(Stage::Stopped, self.now);
+                self.set_step_down(Some(it), effects);
+                self.advance_step_down(effects);
+            }
+            Stage::Stopped if is_over && (it.is_for_slow_disk || !is_settled) => {
+                self.set_step_down(None, effects);
+            }
+            Stage::Stopped if it.is_for_slow_disk => self.waits.ring(On::Confirmation, effects),
+            Stage::Stopped if is_settled && (is_over || self.is_drained(leader, it.end)) => {
+                let has_all = |node: &&Progress| end_of(node, self.high_watermark) >= it.end;
+                let successors: Vec<_> =
+                    leader.in_sync().filter(has_all).map(|it| it.node).collect();
+                let members = leader.members(self.me, leader.isr.committed().iter().copied());
+                it.enter(Stage::Asked, self.now);
+                self.set_step_down(Some(it).filter(|_| !successors.is_empty()), effects);
+                let has_waiting = self.waits.has_acks_up_to(it.end);
+                self.send_alter_partition(
+                    members,
+                    Some(HandOver { successors, has_waiting }),
+                    effects,
+                );
+            }
+            // The partition epoch of the request is over, or the controller has refused the request.
+            Stage::Asked | Stage::Resumed if is_settled && !it.is_for_slow_disk => {
+                self.set_step_down(None, effects);
+            }
+            Stage::Asked if is_over => {
+                it.enter(Stage::Resumed, self.now);
+                self.set_step_down(Some(it), effects);
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.isr.withdraw_successors();
+                }
+            }
+            Stage::Resumed => self.acknowledge_durable(effects),
+            Stage::CatchingUp | Stage::Stopped | Stage::Asked => {}
+        }
+    }
+
+    /// Whether the records below `end` are acknowledged, and at each follower that works.
+    fn is_drained(&self, leader: &Leader, end: Offset) -> bool {
+        let is_awaited = |it: &Progress| {
+            end_of(it, self.high_watermark) < end && it.makes_progress(self.now, CATCH_UP_MAX)
+        };
+        !self.waits.has_acks_up_to(end) && !leader.in_sync().any(is_awaited)
+    }
+
+    const fn step_down(&self) -> Option<StepDown> {
+        match &self.role {
+            Role::Leader(leader) => leader.step_down,
+            Role::Follower(_) | Role::Offline(_) => None,
+        }
+    }
+
+    fn set_step_down(&mut self, step_down: Option<StepDown>, effects: &mut Vec<Effect<A, W>>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.step_down = step_down;
+        self.acknowledge_durable(effects);
+        self.waits.ring(On::Confirmation, effects);
+    }
+
+    /// While a request for a successor may take effect: the end of the records that each possible successor has.
+    pub(crate) fn end_at_successors(&self) -> Option<Offset> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let asked = leader.step_down.filter(|it| it.stage >= Stage::Asked)?;
+        Some(asked.end.max(leader.replicated_end(self.high_watermark).min(self.log.end)))
+    }
+
+    /// Records below this offset are acknowledged to producers with `acks=1`.
+    pub(crate) fn end_for_acks_1(&self) -> Offset {
+        self.end_at_successors().map_or(self.log.durable, |end| end.min(self.log.durable))
+    }
+
+    pub(crate) fn acknowledge_durable(&mut self, effects: &mut Vec<Effect<A, W>>) {
+        let end = self.end_for_acks_1();
+        self.waits.durable.release(end, effects);
+    }
+}

@@ -1,0 +1,279 @@
+//! Planned moves of leaders: for balance, a drain, an election, a reassignment or a controlled shutdown.
+//!
+//! The leader still works, so it can prevent the loss of records. The controller asks it to [hand over](hand_over). The leader stops
+//! taking records, and waits until its followers have them. Its AlterPartition request then names the followers that do. A leader on
+//! a [slow disk](crate::slow_disks) does the same without being asked.
+//!
+//! Invariants:
+//!
+//! - The successor is one that the leader has named, unless the leader cannot take part or does not answer.
+//! - Each answer ends the partition epoch, also if the leader stays. So a late copy of an answer elects nobody.
+//! - The successor has current metadata, and if possible a disk that is not slow. Only a broker that shuts down takes any other.
+//! - Nothing here is in the log. A new controller finds drains and reassignments in its image, and shutdowns in heartbeats.
+
+use crate::active::Active;
+use crate::change::{Change, Election, Mover, hands_over};
+use crate::elections::ELECTIONS_MAX;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+use flowstone_metadata::records::{NO_LEADER_CHANGE, PartitionChangeRecord};
+use flowstone_metadata::{MetadataRecord, hand_over};
+use flowstone_types::{Instant, NodeId, PartitionId};
+
+/// How often a leader is asked again, and a move without a successor is checked.
+const REPEAT: Duration = Duration::from_secs(1);
+/// A leader that does not answer for this long is replaced without a hand-over. A leader answers within 6 s.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long a move waits for a successor whose disk is not slow. Under overload, all disks may be slow for good.
+const QUICK_DISK_WAIT: Duration = Duration::from_secs(6);
+/// How long a move is tried while a client waits for its response.
+const REQUEST_MAX: Duration = Duration::from_secs(15);
+/// How long a broker may hand over before its controlled shutdown begins. Docker kills a container after 10 s.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(8);
+
+/// Why a leader moves. A later reason replaces an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Reason {
+    /// `auto.leader.rebalance.enable`.
+    Balance,
+    /// Its broker is drained.
+    Drain,
+    /// An ElectLeaders request.
+    Election,
+    /// A reassignment is complete, but for the removal of the leader's replica.
+    Reassignment,
+    /// The reassignment that has added the leader's replica is to be cancelled.
+    Cancellation,
+    /// Its broker wants to shut down.
+    Shutdown,
+}
+
+/// A leader's answer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HandOver {
+    /// The in-sync followers that have all its records.
+    pub successors: Vec<NodeId>,
+    /// Whether producers still wait for acknowledgements. After a move, they would send their records again.
+    pub has_waiting: bool,
+}
+
+/// The moves that are planned. There is at most one for each partition.
+#[derive(Debug)]
+pub(crate) struct Moves {
+    planned: BTreeMap<PartitionId, Move>,
+    /// The active brokers that want to shut down and since when, the earliest first.
+    stopping: Vec<(NodeId, Instant)>,
+    /// When [`Active::advance_moves`] is due.
+    pub next_check: Instant,
+}
+
+#[derive(Debug)]
+struct Move {
+    reason: Reason,
+    since: Instant,
+    /// The leader that was asked and has not answered, and when it was first asked.
+    unanswered: Option<(NodeId, Instant)>,
+    next_request: Instant,
+}
+
+impl Moves {
+    pub const fn new() -> Self {
+        Self { planned: BTreeMap::new(), stopping: Vec::new(), next_check: Instant::NEVER }
+    }
+
+    /// Whether the broker hands over its partitions, because it wants to shut down.
+    pub fn is_stopping(&self, broker: NodeId) -> bool {
+        self.stopping.iter().any(|(id, _)| *id == broker)
+    }
+
+    /// The broker is no longer active.
+    pub fn stopped(&mut self, broker: NodeId) {
+        self.stopping.retain(|(id, _)| *id != broker);
+    }
+
+    /// Whether `one` has wanted to shut down before `other`.
+    fn stops_before(&self, one: NodeId, other: NodeId) -> bool {
+        self.stopping.iter().take_while(|(id, _)| *id != other).any(|(id, _)| *id == one)
+    }
+}
+
+impl Active {
+    /// Whether the leader of any of these partitions is still to move.
+    pub fn is_moving_any(&self, partitions: &[(String, Vec<i32>)]) -> bool {
+        partitions.iter().any(|(name, indexes)| {
+            let Some(topic) = self.image.topics.named(name) else { return false };
+            let id = |index: &i32| PartitionId { topic: topic.id, index: *index };
+            indexes.iter().any(|index| self.moves.planned.contains_key(&id(index)))
+        })
+    }
+
+    /// Plans a move, if `reason` would give the partition another leader. Returns whether it would.
+    pub(crate) fn plan_move(&mut self, id: PartitionId, reason: Reason) -> bool {
+        if self.moved(id, reason, |_| true).is_none() {
+            return false;
+        }
+        let now = self.now;
+        let new = Move { reason, since: now, unanswered: None, next_request: now };
+        let planned = self.moves.planned.entry(id).or_insert_with(|| {
+            self.moves.next_check = now;
+            new
+        });
+        if planned.reason < reason {
+            (planned.reason, planned.since) = (reason, now);
+            self.moves.next_check = now;
+        }
+        true
+    }
+
+    /// A broker wants to shut down. Returns whether it must first hand over partitions.
+    ///
+    /// It may get partitions from brokers that have wanted to shut down before it, so it also waits for those brokers.
+    pub(crate) fn hands_over_first(&mut self, broker: NodeId) -> bool {
+        if !hands_over(&self.image, broker) {
+            return false;
+        }
+        if !self.moves.is_stopping(broker) {
+            self.moves.stopping.push((broker, self.now));
+        }
+        let mut waits = self.moves.stopping[0].0 != broker;
+        for id in self.members.led(broker).collect::<Vec<_>>() {
+            waits |= self.plan_move(id, Reason::Shutdown);
+        }
+        let is_in_time = |since: &Instant| self.now.since(*since) < SHUTDOWN_MAX;
+        waits && self.moves.stopping.iter().any(|(id, since)| *id == broker && is_in_time(since))
+    }
+
+    /// Asks the leaders, and replaces those that cannot take part or do not answer. It is one round of elections.
+    pub(crate) fn advance_moves(&mut self) -> Vec<MetadataRecord> {
+        let now = self.now;
+        let (mut records, mut asked) = (Vec::new(), Vec::new());
+        let mut planned = core::mem::take(&mut self.moves.planned);
+        planned.retain(|id, it| {
+            if records.len() == ELECTIONS_MAX {
+                return true;
+            }
+            let Some(record) = self.moved_to_best(*id, it, |_| true) else {
+                it.unanswered = None;
+                return !it.is_given_up(now) && self.moved(*id, it.reason, |_| true).is_some();
+            };
+            let before = self.image.topics.partition(*id).expect("it has a change");
+            it.unanswered.take_if(|(leader, _)| *leader != before.leader);
+            let (_, first_asked) = *it.unanswered.get_or_insert((before.leader, now));
+            if !hands_over(&self.image, before.leader) || now.since(first_asked) >= ANSWER_MAX {
+                records.push(record.into());
+                return false;
+            }
+            if now >= it.next_request {
+                it.next_request = now.after(REPEAT);
+                asked.push((*id, before.leader_epoch));
+            }
+            true
+        });
+        self.moves.next_check = match (planned.is_empty(), records.len() == ELECTIONS_MAX) {
+            (true, _) => Instant::NEVER,
+            (false, true) => now,
+            (false, false) => now.after(REPEAT),
+        };
+        self.moves.planned = planned;
+        records.extend(hand_over::records(&asked));
+        records
+    }
+
+    /// The change that follows from a leader's answer.
+    pub(crate) fn leader_answered(
+        &mut self,
+        id: PartitionId,
+        answer: &HandOver,
+    ) -> PartitionChangeRecord {
+        let stays = PartitionChangeRecord {
+            topic_id: id.topic,
+            partition_id: id.index,
+            ..PartitionChangeRecord::default()
+        };
+        let Some(planned) = self.moves.planned.remove(&id) else { return stays };
+        // Nobody has asked for balance, so it must cost nothing. The next check of the balance tries again.
+        let is_optional = planned.reason == Reason::Balance;
+        let record = self.moved_to_best(id, &planned, |it| answer.successors.contains(&it));
+        if let Some(record) = record.filter(|_| !(is_optional && answer.has_waiting)) {
+            return record;
+        }
+        if !is_optional && !planned.is_given_up(self.now) {
+            self.moves.planned.insert(id, Move { unanswered: None, ..planned });
+        }
+        stays
+    }
+
+    /// The move to the best replica that passes `has_records`.
+    fn moved_to_best(
+        &self,
+        id: PartitionId,
+        planned: &Move,
+        has_records: impl Fn(NodeId) -> bool,
+    ) -> Option<PartitionChangeRecord> {
+        let before = self.image.topics.partition(id)?;
+        let is_optional = planned.reason == Reason::Balance;
+        // A member that does not learn of the new leader would hold up its producers.
+        if is_optional && !before.isr.iter().all(|it| self.has_current_metadata(*it)) {
+            return None;
+        }
+        let takes_slow = self.now.since(planned.since) >= QUICK_DISK_WAIT
+            && !(is_optional && self.can_lead(before.leader, before));
+        let takes_any = planned.reason == Reason::Shutdown || before.leader == NodeId::NONE;
+        let stays = |it| !self.moves.is_stopping(it);
+        let ranks: [&dyn Fn(NodeId) -> bool; 3] = [
+            &|it| stays(it) && self.can_lead(it, before),
+            &|it| takes_slow && stays(it) && self.has_current_metadata(it),
+            &|_| takes_any,
+        ];
+        ranks.iter().find_map(|is_of_rank| {
+            self.moved(id, planned.reason, |it| has_records(it) && is_of_rank(it))
+        })
+    }
+
+    /// The change that gives the partition another leader, which passes `accepts`. `None` if `reason` does not call for one.
+    fn moved(
+        &self,
+        id: PartitionId,
+        reason: Reason,
+        accepts: impl Fn(NodeId) -> bool,
+    ) -> Option<PartitionChangeRecord> {
+        let before = self.image.topics.partition(id)?;
+        let leader = before.leader;
+        let is_held_back = |directory: &_| self.slow_disks.holds_back(*directory, self.now);
+        let is_due = match reason {
+            Reason::Balance => !before.directories.first().is_some_and(is_held_back),
+            Reason::Drain => before.isr.len() > 1 && self.image.is_drained(leader),
+            Reason::Election => true,
+            Reason::Reassignment => before.removing.contains(&leader),
+            Reason::Cancellation => before.adding.contains(&leader),
+            Reason::Shutdown => before.isr.len() > 1 && self.moves.is_stopping(leader),
+        };
+        if !is_due {
+            return None;
+        }
+        let is_candidate = |node: &NodeId| match reason {
+            Reason::Balance | Reason::Drain | Reason::Election | Reason::Reassignment => {
+                *node == leader || accepts(*node)
+            }
+            Reason::Cancellation => !before.adding.contains(node) && accepts(*node),
+            Reason::Shutdown => {
+                *node != leader && !self.moves.stops_before(*node, leader) && accepts(*node)
+            }
+        };
+        let mut change = Change::new(self, id, before, self.rules(id.topic), Mover::Nobody);
+        change.election =
+            if reason <= Reason::Election { Election::Preferred } else { Election::Online };
+        change.candidates = Some(before.replicas.iter().copied().filter(is_candidate).collect());
+        let no_successor = [NO_LEADER_CHANGE, NodeId::NONE.0, leader.0];
+        change.build().filter(|record| !no_successor.contains(&record.leader))
+    }
+}
+
+impl Move {
+    fn is_given_up(&self, now: Instant) -> bool {
+        matches!(self.reason, Reason::Election | Reason::Cancellation)
+            && now.since(self.since) >= REQUEST_MAX
+    }
+}

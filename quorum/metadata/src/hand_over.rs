@@ -1,0 +1,62 @@
+//! The controller's request to leaders that they hand over their partitions.
+//!
+//! It is a `NoOpRecord` with a tagged field, which Apache Kafka skips. It changes no image and is in no snapshot: it reaches the
+//! leaders in a [`Delta`](crate::Delta), and the controller repeats it until they answer.
+
+use crate::record::MetadataRecord;
+use crate::records::NoOpRecord;
+use alloc::vec;
+use alloc::vec::Vec;
+use flowstone_schema::{Message, UnknownTags, schema};
+use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
+
+/// The tag before this one is that of [`kept`](crate::kept).
+const TAG: u32 = 10_001;
+/// The most partitions in one record: 25 KB.
+const PARTITIONS_MAX: usize = 1_000;
+
+schema! {
+    /// The tagged field of a `NoOpRecord`.
+    message HandOverField = 0, versions 0..=0, flexible 0 {
+        /// The partitions.
+        partitions: Vec<LedPartition>,
+    }
+
+    /// A partition of [`HandOverField`].
+    struct LedPartition {
+        /// The id of its topic.
+        topic_id: Uuid,
+        /// Its index.
+        partition_index: i32,
+        /// The epoch of the leader that is asked.
+        leader_epoch: i32,
+    }
+}
+
+/// The records that ask the leaders of these epochs.
+pub fn records(leaders: &[(PartitionId, LeaderEpoch)]) -> impl Iterator<Item = MetadataRecord> {
+    let partition = |(id, epoch): &(PartitionId, LeaderEpoch)| LedPartition {
+        topic_id: id.topic,
+        partition_index: id.index,
+        leader_epoch: epoch.0,
+        ..LedPartition::default()
+    };
+    leaders.chunks(PARTITIONS_MAX).map(move |leaders| {
+        let partitions = leaders.iter().map(partition).collect();
+        let field = HandOverField { partitions, ..HandOverField::default() };
+        let bytes = field.to_vec(0).expect("it has no texts");
+        NoOpRecord { unknown_tags: UnknownTags(vec![(TAG, bytes.into())]) }.into()
+    })
+}
+
+/// The leaders that a record asks. A field that cannot be read counts as missing, as it does in Apache Kafka.
+pub fn asked(record: &NoOpRecord) -> impl Iterator<Item = (PartitionId, LeaderEpoch)> + use<> {
+    let field = record.unknown_tags.0.iter().find(|(tag, _)| *tag == TAG);
+    let field = field.and_then(|(_, bytes)| HandOverField::decode(0, bytes).ok());
+    field.into_iter().flat_map(|field| field.partitions).map(|it| {
+        (
+            PartitionId { topic: it.topic_id, index: it.partition_index },
+            LeaderEpoch(it.leader_epoch),
+        )
+    })
+}
