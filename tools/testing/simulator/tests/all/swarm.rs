@@ -129,8 +129,12 @@ macro_rules! histories {
 }
 
 histories! {
+    a_restored_broker_keeps_its_new_records:
+        "one-node short-timeouts tiered acks-all; +500 restore-disks leader tiered 6000",
     the_tiered_records_outlive_all_disks:
         "one-node short-timeouts tiered acks-all; +2000 lose-all-disks leader tiered 1",
+    local_retention_frees_the_full_disk_of_a_single_broker:
+        "one-node short-timeouts tiered acks-all; +500 fill-disk leader tiered 14000",
     a_restored_copy_refuses_a_former_reader:
         "one-node short-timeouts plain acks-all guests backup; +0 revoke leader plain 1; +0 restore-copy leader plain 1",
     a_return_with_a_fork_keeps_the_local_group:
@@ -143,6 +147,12 @@ histories! {
         "one-node second-site plain acks-1; +5263 trim follower plain 1035; +244 fail-over voter plain 1281",
     a_recovered_quorum_keeps_a_trim:
         "one-controller short-timeouts plain acks-all quiet; +500 kill follower plain 12000; +4000 trim leader plain 1; +0 lose-quorum leader plain 1",
+    a_moved_leader_loses_no_record:
+        "three-nodes short-timeouts slow-network plain acks-1; +0 move-leader leader plain 1; +1500 move-leader leader plain 1",
+    a_leader_without_a_controller_keeps_its_producers:
+        "one-controller short-timeouts plain acks-0; +0 kill controller plain 10000; +500 kill follower plain 10000",
+    a_follower_that_was_paused_twice_can_lead:
+        "one-controller short-timeouts min-isr-1 plain acks-all; +0 pause follower plain 1400; +3000 pause follower plain 1400; +3500 kill last-follower plain 14000; +0 kill leader plain 14000",
     the_witness_keeps_a_room_with_replicas:
         "two-rooms short-timeouts plain acks-1; +0 cut-rooms leader plain 15000; +5000 pause controller plain 2800",
     a_hanging_disk_of_the_only_voter_is_reported:

@@ -50,7 +50,15 @@ async fn create(run: &Run, name: &str) {
     };
     let unclean =
         run.has("unclean-elections").then_some(("unclean.leader.election.enable", "true"));
-    let all: Vec<_> = own.iter().copied().chain(unclean).chain([("retention.ms", "-1")]).collect();
+    // A mirror stops, and asks the operator, if tombstones have expired before it read them.
+    let for_mirror = run.has("second-site").then_some(("delete.retention.ms", "3600000"));
+    let all: Vec<_> = own
+        .iter()
+        .copied()
+        .chain(unclean)
+        .chain(for_mirror)
+        .chain([("retention.ms", "-1")])
+        .collect();
     let (name, replication_factor) = (name.to_owned(), run.site().brokers().count() as i16);
     create_as(run, NewTopic { name, partitions: 1, replication_factor, configs: configs(&all) })
         .await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flowstone_metadata::ConfigResource;
 use flowstone_runtime::{now, sleep};
+use flowstone_segments::{Part, names};
 use flowstone_types::NodeId;
 
 use super::faults::{Fault, Harm};
@@ -15,7 +16,6 @@ use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::Change;
 use super::table::Kind;
-use crate::scenarios::cluster::DATA;
 
 /// A cluster is calm once it has been settled for this long.
 const CALM_AFTER: Duration = Duration::from_secs(1);
@@ -107,17 +107,17 @@ fn note_deletions(run: &Run) {
     }
 }
 
-/// Whether a node leads a topic with local retention, and has a closed segment of it. An open transaction would keep that.
+/// Whether a node leads a topic with local retention, and the store has a copy of its first local segment.
 fn may_delete(run: &Run, node: i32) -> bool {
     let (site, topic) = (run.site(), "tiered");
-    let image = site.image();
-    let is_tiered =
-        image.config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true");
-    is_tiered && !run.has("transactions") && site.leader(topic) == Some(node) && {
-        let paths = run.control.image(site.member(node).machine).paths();
-        let own = paths.iter().filter(|it| it.starts_with(format!("{DATA}/{topic}-0")));
-        own.filter(|it| it.extension().is_some_and(|it| it == "log")).count() > 1
-    }
+    let Some(state) = site.replica(topic, node).filter(|it| it.leads_in.is_some()) else {
+        return false;
+    };
+    let first = format!("{}{:020}-", names::partition_prefix(topic, state.id), state.local_start.0);
+    let is_manifest =
+        |key: &String| key.starts_with(&first) && key.ends_with(Part::Manifest.suffix());
+    site.image().config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true")
+        && run.bucket.objects.borrow().keys().any(is_manifest)
 }
 
 /// The services for which a client waits, and which it must get.
