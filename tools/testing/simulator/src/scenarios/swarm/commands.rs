@@ -145,6 +145,10 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
     let scope = scope.await;
     run.tell(format_args!("trim {topic} below {}", scope.offsets.end));
     run.ledger.borrow_mut().removed(&scope);
+    // DeleteRecords does not wait for a fenced broker, and an eligible replica may lead before it has fetched again (KIP-966).
+    if run.site().partition(topic).is_some_and(|it| !it.eligible.is_empty()) {
+        run.ledger.borrow_mut().excuse_revival(topic, "an eligible replica has missed a trim");
+    }
     Some(())
 }
 
