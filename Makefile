@@ -126,7 +126,7 @@ flame: dist ## A flame graph of the broker under one row's load: ROW=produce-16k
 
 messages: ## Writes the declarations of Kafka's requests and responses again. JAR= names the kafka-clients jar of another release.
 	@$(if $(JAR),,$(SETUP) jars)
-	@python3 node/protocol/messages/generate.py $(or $(JAR),$(BUILD)/clients/kafka/libs-4.4/kafka-clients-4.4.0.jar)
+	@python3 storage/messages/generate.py $(or $(JAR),$(BUILD)/clients/kafka/libs-4.4/kafka-clients-4.4.0.jar)
 
 audit: cargo ## Licences, sources and bans of all dependencies, and known vulnerabilities where their database can be reached.
 	@$(SETUP) base

@@ -70,8 +70,8 @@ impl MetadataQuorum {
         let own = self.0.last_committed.get().filter(|_| self.0.compared.get() != Some(epoch))?;
         let mut fetch = fetch.clone();
         // Without a replica id, the leader does not take the offset for this node's log end.
-        fetch.replica_id = -1;
-        fetch.replica_state.replica_id = -1;
+        fetch.replica_id.0 = -1;
+        fetch.replica_state.replica_id.0 = -1;
         fetch.replica_state.replica_epoch = -1;
         fetch.max_wait_ms = 0;
         let asked = &mut fetch.topics[0].partitions[0];

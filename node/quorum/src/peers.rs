@@ -3,6 +3,7 @@
 use crate::quorum::MetadataQuorum;
 use crate::troubles::{Line, Trouble};
 use flowstone_links::{Address, CallError, Link};
+use flowstone_raft::messages::{add_voter_in, fetch_in};
 use flowstone_raft::{Code, Destination, Failure, Input, Request, RequestId, Response, Role};
 use flowstone_runtime::{now, spawn};
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
@@ -129,7 +130,7 @@ fn has_metadata(response: &Response) -> bool {
 fn wrong_leader(response: &Response, epoch: LeaderEpoch, broker: Option<NodeId>) -> Option<String> {
     let Response::Fetch(response) = response else { return None };
     let told = &response.responses.first()?.partitions.first()?.current_leader;
-    let (leader, led) = (told.leader_id, told.leader_epoch);
+    let (leader, led) = (told.leader_id.0, told.leader_epoch);
     if broker == Some(NodeId(leader)) {
         return Some(format!(
             "controller {leader} leads, but {leader} is the node.id of this broker. Each node needs its own node.id"
@@ -192,7 +193,9 @@ async fn ask(link: &Link, request: Request, timeout: Duration) -> Result<Respons
         Request::EndQuorumEpoch(request) => {
             Response::EndQuorumEpoch(link.call(&request, timeout).await?)
         }
-        Request::Fetch(request) => Response::Fetch(link.call(&request, timeout).await?),
+        Request::Fetch(request) => {
+            Response::Fetch(link.call_with(|version| fetch_in(version, request), timeout).await?)
+        }
         Request::FetchSnapshot(request) => {
             Response::FetchSnapshot(link.call(&request, timeout).await?)
         }
@@ -200,7 +203,8 @@ async fn ask(link: &Link, request: Request, timeout: Duration) -> Result<Respons
             Response::DescribeQuorum(link.call(&request, timeout).await?)
         }
         Request::AddRaftVoter(request) => {
-            Response::AddRaftVoter(link.call(&request, timeout).await?)
+            let build = |version| add_voter_in(version, request);
+            Response::AddRaftVoter(link.call_with(build, timeout).await?)
         }
         Request::RemoveRaftVoter(request) => {
             Response::RemoveRaftVoter(link.call(&request, timeout).await?)
@@ -225,12 +229,14 @@ mod tests {
     #[test]
     fn a_refused_join_is_told_with_its_reason() {
         let join = |error_code| {
-            let error_message = Some("not caught up".to_owned());
-            let response = AddRaftVoterResponse { error_code, error_message, ..Default::default() };
+            let error_message = Some("not caught up".into());
+            let response = AddRaftVoterResponse::default()
+                .with_error_code(error_code)
+                .with_error_message(error_message);
             refusal(&Response::AddRaftVoter(response))
         };
         let fetch = |error_code| {
-            refusal(&Response::Fetch(FetchResponse { error_code, ..Default::default() }))
+            refusal(&Response::Fetch(FetchResponse::default().with_error_code(error_code)))
         };
         assert_eq!((join(0), fetch(7)), (None, None));
         assert!(join(7).unwrap().ends_with("error 7 \"not caught up\""));
@@ -246,7 +252,7 @@ mod tests {
             response.responses.push(FetchedTopic::default());
             response.responses[0].partitions.push(FetchedPartition::default());
             let told = &mut response.responses[0].partitions[0].current_leader;
-            (told.leader_id, told.leader_epoch) = (leader_id, leader_epoch);
+            (told.leader_id.0, told.leader_epoch) = (leader_id, leader_epoch);
             wrong_leader(&Response::Fetch(response), LeaderEpoch(5), Some(NodeId(4)))
         };
         assert_eq!([named(1, 5), named(1, 6), named(-1, 4)], [None, None, None]);

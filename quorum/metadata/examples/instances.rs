@@ -11,8 +11,9 @@ use flowstone_controller::messages::{
     AlterPartitionResponse, AssignReplicasToDirsRequest, AssignReplicasToDirsResponse,
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
     BrokerRegistrationResponse, ControllerRegistrationRequest, ControllerRegistrationResponse,
-    CreateTopicsRequest, CreateTopicsResponse, EnvelopeRequest, EnvelopeResponse,
+    EnvelopeRequest, EnvelopeResponse,
 };
+use flowstone_messages::{CreateTopicsRequest, CreateTopicsResponse};
 use flowstone_metadata::MetadataRecord;
 use flowstone_raft::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, BeginQuorumEpochRequest, BeginQuorumEpochResponse,

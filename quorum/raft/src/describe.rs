@@ -5,8 +5,8 @@ use crate::control::KraftVoter;
 use crate::io::{Response, Token};
 use crate::leader::{Leader, Progress};
 use crate::messages::{
-    DescribePartition, DescribeQuorumRequest, DescribeQuorumResponse, DescribeTopic,
-    DescribedPartition, DescribedTopic, QuorumNode, QuorumReplica,
+    BrokerId, DescribePartition, DescribeQuorumRequest, DescribeQuorumResponse, DescribeTopic,
+    DescribedPartition, DescribedTopic, QuorumNode, QuorumReplica, metadata_topic,
 };
 use crate::raft::Raft;
 use crate::rpc::only;
@@ -15,7 +15,7 @@ use crate::voters::ReplicaKey;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{CLUSTER_METADATA, LeaderEpoch, NodeId, Now, Offset, Timestamp};
+use flowstone_types::{LeaderEpoch, NodeId, Now, Offset, Timestamp};
 
 /// The leader counts as caught up, as in Kafka, unless a flush of its log has been running for this long.
 const FLUSH_LATE: Duration = Duration::from_millis(500);
@@ -80,7 +80,7 @@ impl Raft {
     }
 
     pub(crate) fn on_describe(&mut self, now: Now, token: Token, request: &DescribeQuorumRequest) {
-        let ours = |topic: &DescribeTopic| topic.topic_name == CLUSTER_METADATA;
+        let ours = |topic: &DescribeTopic| topic.topic_name == metadata_topic();
         let asked: Option<&DescribePartition> =
             only(&request.topics, ours, |topic| &topic.partitions[..], |p| p.partition_index);
         let mut response = DescribeQuorumResponse::default();
@@ -91,20 +91,16 @@ impl Raft {
             response.nodes = described.iter().flat_map(nodes).collect();
             let partition = match described {
                 Some(described) => partition(&described),
-                None => DescribedPartition {
-                    error_code: Code::NotLeaderOrFollower.number(),
-                    leader_id: self.leader().unwrap_or(NodeId::NONE).0,
-                    leader_epoch: self.epoch.0,
-                    high_watermark: -1,
-                    ..DescribedPartition::default()
-                },
+                None => DescribedPartition::default()
+                    .with_error_code(Code::NotLeaderOrFollower.number())
+                    .with_leader_id(BrokerId(self.leader().unwrap_or(NodeId::NONE).0))
+                    .with_leader_epoch(self.epoch.0)
+                    .with_high_watermark(-1),
             };
             let partitions = vec![partition];
-            let topic = DescribedTopic {
-                topic_name: CLUSTER_METADATA.into(),
-                partitions,
-                ..DescribedTopic::default()
-            };
+            let topic = DescribedTopic::default()
+                .with_topic_name(metadata_topic())
+                .with_partitions(partitions);
             response.topics = vec![topic];
         }
         self.respond(token, Response::DescribeQuorum(response));
@@ -113,16 +109,14 @@ impl Raft {
 
 /// The answer for a topic that is not the metadata log.
 fn unknown(topic: &DescribeTopic) -> DescribedTopic {
-    let partition = |asked: &DescribePartition| DescribedPartition {
-        partition_index: asked.partition_index,
-        error_code: Code::UnknownTopicOrPartition.number(),
-        ..DescribedPartition::default()
+    let partition = |asked: &DescribePartition| {
+        DescribedPartition::default()
+            .with_partition_index(asked.partition_index)
+            .with_error_code(Code::UnknownTopicOrPartition.number())
     };
-    DescribedTopic {
-        topic_name: topic.topic_name.clone(),
-        partitions: topic.partitions.iter().map(partition).collect(),
-        ..DescribedTopic::default()
-    }
+    DescribedTopic::default()
+        .with_topic_name(topic.topic_name.clone())
+        .with_partitions(topic.partitions.iter().map(partition).collect())
 }
 
 fn state(replica: ReplicaKey, progress: Option<&Progress>) -> ReplicaState {
@@ -136,30 +130,28 @@ fn state(replica: ReplicaKey, progress: Option<&Progress>) -> ReplicaState {
 
 fn partition(described: &QuorumDescription) -> DescribedPartition {
     let replicas = |states: &[ReplicaState]| {
-        let replica = |state: &ReplicaState| QuorumReplica {
-            replica_id: state.replica.id.0,
-            replica_directory_id: state.replica.directory,
-            log_end_offset: state.log_end.0,
-            last_fetch_timestamp: state.last_fetch.0,
-            last_caught_up_timestamp: state.last_caught_up.0,
-            ..QuorumReplica::default()
+        let replica = |state: &ReplicaState| {
+            QuorumReplica::default()
+                .with_replica_id(BrokerId(state.replica.id.0))
+                .with_replica_directory_id(state.replica.directory)
+                .with_log_end_offset(state.log_end.0)
+                .with_last_fetch_timestamp(state.last_fetch.0)
+                .with_last_caught_up_timestamp(state.last_caught_up.0)
         };
         states.iter().map(replica).collect()
     };
-    DescribedPartition {
-        leader_id: described.leader.0,
-        leader_epoch: described.epoch.0,
-        high_watermark: described.high_watermark,
-        current_voters: replicas(&described.voters),
-        observers: replicas(&described.observers),
-        ..DescribedPartition::default()
-    }
+    DescribedPartition::default()
+        .with_leader_id(BrokerId(described.leader.0))
+        .with_leader_epoch(described.epoch.0)
+        .with_high_watermark(described.high_watermark)
+        .with_current_voters(replicas(&described.voters))
+        .with_observers(replicas(&described.observers))
 }
 
 fn nodes(described: &QuorumDescription) -> impl Iterator<Item = QuorumNode> {
-    described.endpoints.iter().map(|voter| QuorumNode {
-        node_id: voter.voter_id,
-        listeners: voter.endpoints.clone(),
-        ..QuorumNode::default()
+    described.endpoints.iter().map(|voter| {
+        QuorumNode::default()
+            .with_node_id(BrokerId(voter.voter_id))
+            .with_listeners(voter.endpoints.iter().cloned().map(Into::into).collect())
     })
 }

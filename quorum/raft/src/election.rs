@@ -32,7 +32,7 @@ impl Raft {
         let partition =
             only(&vote.topics, ours, |topic| &topic.partitions[..], |p| p.partition_index);
         let response = match partition {
-            _ if !self.is_our_cluster(vote.cluster_id.as_ref()) => {
+            _ if !self.is_our_cluster(vote.cluster_id.as_deref()) => {
                 refused(Code::InconsistentClusterId)
             }
             None => refused(Code::InvalidRequest),

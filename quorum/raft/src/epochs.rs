@@ -37,7 +37,7 @@ impl Raft {
             only(&request.topics, ours, |topic| &topic.partitions[..], |p| p.partition_index);
         let mut response = BeginQuorumEpochResponse::default();
         match partition {
-            _ if !self.is_our_cluster(request.cluster_id.as_ref()) => {
+            _ if !self.is_our_cluster(request.cluster_id.as_deref()) => {
                 response.error_code = Code::InconsistentClusterId.number();
             }
             None => response.error_code = Code::InvalidRequest.number(),
@@ -109,7 +109,7 @@ impl Raft {
             only(&request.topics, ours, |topic| &topic.partitions[..], |p| p.partition_index);
         let mut response = EndQuorumEpochResponse::default();
         match partition {
-            _ if !self.is_our_cluster(request.cluster_id.as_ref()) => {
+            _ if !self.is_our_cluster(request.cluster_id.as_deref()) => {
                 response.error_code = Code::InconsistentClusterId.number();
             }
             None => response.error_code = Code::InvalidRequest.number(),

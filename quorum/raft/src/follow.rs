@@ -13,9 +13,9 @@ use crate::io::{Destination, Effect, Fault, Request, SnapshotFile};
 use crate::links::{Asked, Peer};
 use crate::log::EpochEnd;
 use crate::messages::{
-    FetchPartition, FetchRequest, FetchResponse, FetchSnapshotRequest, FetchSnapshotResponse,
-    FetchTopic, FetchedPartition, FetchedTopic, PieceId, PiecePartition, PieceRequestPartition,
-    PieceRequestTopic, PieceTopic, ReplicaEpoch,
+    BrokerId, FetchPartition, FetchRequest, FetchResponse, FetchSnapshotRequest,
+    FetchSnapshotResponse, FetchTopic, FetchedPartition, FetchedTopic, PieceId, PiecePartition,
+    PieceRequestPartition, PieceRequestTopic, PieceTopic, ReplicaEpoch, metadata_topic,
 };
 use crate::raft::Raft;
 use crate::rpc::{address_in, only};
@@ -23,7 +23,7 @@ use crate::settings::Role;
 use crate::snapshot::SnapshotId;
 use crate::state::{Address, State, Taking};
 use crate::voters::{Quorum, QuorumHistory};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -106,30 +106,24 @@ impl Raft {
     }
 
     fn fetch_request(&self) -> FetchRequest {
-        let partition = FetchPartition {
-            current_leader_epoch: self.epoch.0,
-            fetch_offset: self.log.end().0,
-            last_fetched_epoch: self.log.last_epoch().0,
-            partition_max_bytes: BYTES_MAX,
-            replica_directory_id: self.me.directory,
-            high_watermark: self.high_watermark.map_or(-1, |high| high.0),
-            ..FetchPartition::default()
-        };
-        let topic = FetchTopic {
-            topic: CLUSTER_METADATA.into(),
-            topic_id: Uuid::METADATA_TOPIC,
-            partitions: vec![partition],
-            ..FetchTopic::default()
-        };
-        FetchRequest {
-            cluster_id: Some(self.settings.cluster_id.clone()),
-            replica_id: self.me.id.0,
-            replica_state: ReplicaEpoch { replica_id: self.me.id.0, ..ReplicaEpoch::default() },
-            max_wait_ms: MAX_WAIT_MS,
-            max_bytes: BYTES_MAX,
-            topics: vec![topic],
-            ..FetchRequest::default()
-        }
+        let partition = FetchPartition::default()
+            .with_current_leader_epoch(self.epoch.0)
+            .with_fetch_offset(self.log.end().0)
+            .with_last_fetched_epoch(self.log.last_epoch().0)
+            .with_partition_max_bytes(BYTES_MAX)
+            .with_replica_directory_id(self.me.directory)
+            .with_high_watermark(self.high_watermark.map_or(-1, |high| high.0));
+        let topic = FetchTopic::default()
+            .with_topic(metadata_topic())
+            .with_topic_id(Uuid::METADATA_TOPIC)
+            .with_partitions(vec![partition]);
+        FetchRequest::default()
+            .with_cluster_id(Some(self.settings.cluster_id.clone().into()))
+            .with_replica_id(BrokerId(self.me.id.0))
+            .with_replica_state(ReplicaEpoch::default().with_replica_id(BrokerId(self.me.id.0)))
+            .with_max_wait_ms(MAX_WAIT_MS)
+            .with_max_bytes(BYTES_MAX)
+            .with_topics(vec![topic])
     }
 
     /// Handles the response to a Fetch. `of_leader` tells whether the leader was asked. Returns whether the
@@ -137,20 +131,20 @@ impl Raft {
     pub(crate) fn fetched(&mut self, now: Now, of_leader: bool, response: FetchResponse) -> bool {
         let FetchResponse { error_code, responses, node_endpoints, .. } = response;
         let ours =
-            |t: &FetchedTopic| t.topic_id == Uuid::METADATA_TOPIC || t.topic == CLUSTER_METADATA;
+            |t: &FetchedTopic| t.topic_id == Uuid::METADATA_TOPIC || t.topic == metadata_topic();
         let partition = only(&responses, ours, |t| &t.partitions[..], |p| p.partition_index);
         let Some(partition) = partition.filter(|_| error_code == 0) else { return false };
         let told = &partition.current_leader;
         let node = node_endpoints.iter().find(|node| node.node_id == told.leader_id);
         let address = node.and_then(|node| {
-            Some(Address { host: node.host.clone(), port: u16::try_from(node.port).ok()? })
+            Some(Address { host: node.host.to_string(), port: u16::try_from(node.port).ok()? })
         });
-        if !self.told_by_response(now, told.leader_id, told.leader_epoch, address.clone()) {
+        if !self.told_by_response(now, told.leader_id.0, told.leader_epoch, address.clone()) {
             // If this has told a leader, that one is asked at once. A peer with an older epoch is left alone.
             let told_leader = told.leader_epoch == self.epoch.0;
             return told_leader && matches!(&self.state, State::Follower(_)) && !of_leader;
         }
-        self.leader_moved(NodeId(told.leader_id), address);
+        self.leader_moved(NodeId(told.leader_id.0), address);
         if !of_leader || partition.error_code != 0 {
             return false;
         }

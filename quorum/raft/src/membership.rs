@@ -27,6 +27,7 @@ use crate::voters::{ReplicaKey, endpoint, is_same, key};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::time::Duration;
+use flowstone_schema::StrBytes;
 use flowstone_types::{Instant, NodeId, Now, Offset};
 
 /// Maximum time for the commit of an AddRaftVoter, whatever timeout it has.
@@ -37,7 +38,7 @@ type Refusal = (Code, &'static str);
 
 impl Raft {
     /// The checks before every change of voters.
-    fn check_change(&self, cluster: Option<&alloc::string::String>) -> Result<Offset, Refusal> {
+    fn check_change(&self, cluster: Option<&str>) -> Result<Offset, Refusal> {
         if !self.is_our_cluster(cluster) {
             return Err((Code::InconsistentClusterId, "the request has another cluster id"));
         }
@@ -81,7 +82,7 @@ impl Raft {
     }
 
     fn check_add(&self, request: &AddRaftVoterRequest) -> Result<Address, Refusal> {
-        let high_watermark = self.check_change(request.cluster_id.as_ref())?;
+        let high_watermark = self.check_change(request.cluster_id.as_deref())?;
         self.check_logged_change(high_watermark)?;
         let id = NodeId(request.voter_id);
         if id.0 < 0 || request.voter_directory_id.is_zero() {
@@ -92,7 +93,8 @@ impl Raft {
         }
         let missing =
             (Code::InvalidRequest, "the voter's listeners do not include the controller listener");
-        let at = endpoint(&request.listeners, &self.settings.listener).ok_or(missing)?;
+        let listeners = endpoints_of(request);
+        let at = endpoint(&listeners, &self.settings.listener).ok_or(missing)?;
         if !self.links.is_ready(Peer::Node(id)) {
             return Err((Code::RequestTimedOut, "the new voter is not ready for a request"));
         }
@@ -140,7 +142,7 @@ impl Raft {
         voters.voters.push(KraftVoter {
             voter_id: new.id.0,
             voter_directory_id: new.directory,
-            endpoints: request.listeners.clone(),
+            endpoints: endpoints_of(&request),
             kraft_version_feature: KraftVersionRange {
                 min_supported_version: least,
                 max_supported_version: most,
@@ -164,7 +166,7 @@ impl Raft {
     ) {
         let gone =
             ReplicaKey { id: NodeId(request.voter_id), directory: request.voter_directory_id };
-        let checked = self.check_change(request.cluster_id.as_ref()).and_then(|high_watermark| {
+        let checked = self.check_change(request.cluster_id.as_deref()).and_then(|high_watermark| {
             self.check_logged_change(high_watermark)?;
             if !self.quorum().keys().any(|voter| voter == gone) {
                 return Err((Code::VoterNotFound, "there is no such voter"));
@@ -223,14 +225,14 @@ impl Raft {
     }
 
     fn check_update(&self, request: &UpdateRaftVoterRequest) -> Result<KraftVoter, Refusal> {
-        if self.is_our_cluster(request.cluster_id.as_ref()) {
+        if self.is_our_cluster(request.cluster_id.as_deref()) {
             self.check_leads(request.current_leader_epoch).map_err(|error| (error, ""))?;
         }
         // Without a directory id, a replaced disk would have the vote of this one (KIP-853).
         if request.voter_id < 0 || request.voter_directory_id.is_zero() {
             return Err((Code::InvalidRequest, ""));
         }
-        let high_watermark = self.check_change(request.cluster_id.as_ref())?;
+        let high_watermark = self.check_change(request.cluster_id.as_deref())?;
         let quorum = self.quorum();
         let replica =
             ReplicaKey { id: NodeId(request.voter_id), directory: request.voter_directory_id };
@@ -409,26 +411,22 @@ impl Raft {
             (Asked::Update, Request::UpdateRaftVoter(request))
         } else if let Some(old) = self.quorum().with_id(self.me.id) {
             // The old voter is this node before its disk was replaced. It must be removed first.
-            let request = RemoveRaftVoterRequest {
-                cluster_id,
-                voter_id,
-                voter_directory_id: old.voter_directory_id,
-                ..RemoveRaftVoterRequest::default()
-            };
+            let request = RemoveRaftVoterRequest::default()
+                .with_cluster_id(cluster_id.map(Into::into))
+                .with_voter_id(voter_id)
+                .with_voter_directory_id(old.voter_directory_id);
             (Asked::Join, Request::RemoveRaftVoter(request))
         } else {
             let timeout = self.settings.timers.request_timeout;
-            let request = AddRaftVoterRequest {
-                cluster_id,
-                timeout_ms: timeout.as_millis() as i32,
-                voter_id,
-                voter_directory_id,
-                listeners,
+            let request = AddRaftVoterRequest::default()
+                .with_cluster_id(cluster_id.map(Into::into))
+                .with_timeout_ms(timeout.as_millis() as i32)
+                .with_voter_id(voter_id)
+                .with_voter_directory_id(voter_directory_id)
+                .with_listeners(listeners.into_iter().map(Into::into).collect())
                 // The new voter must fetch before the change can be committed. If it waited for the commit, it
                 // would wait for itself.
-                ack_when_committed: false,
-                ..AddRaftVoterRequest::default()
-            };
+                .with_ack_when_committed(false);
             (Asked::Join, Request::AddRaftVoter(request))
         };
         let next = now.clock.after(self.settings.timers.fetch_timeout);
@@ -464,24 +462,28 @@ impl Raft {
     }
 }
 
-fn message(error: Code, why: &str) -> Option<alloc::string::String> {
-    (error != Code::None).then(|| why.to_string())
+fn endpoints_of(request: &AddRaftVoterRequest) -> Vec<VoterEndpoint> {
+    request.listeners.iter().map(Into::into).collect()
+}
+
+fn message(error: Code, why: &str) -> Option<StrBytes> {
+    (error != Code::None).then(|| why.to_string().into())
 }
 
 fn add_response(error: Code, why: &str) -> Response {
-    Response::AddRaftVoter(AddRaftVoterResponse {
-        error_code: error.number(),
-        error_message: message(error, why),
-        ..AddRaftVoterResponse::default()
-    })
+    Response::AddRaftVoter(
+        AddRaftVoterResponse::default()
+            .with_error_code(error.number())
+            .with_error_message(message(error, why)),
+    )
 }
 
 fn remove_response(error: Code, why: &str) -> Response {
-    Response::RemoveRaftVoter(RemoveRaftVoterResponse {
-        error_code: error.number(),
-        error_message: message(error, why),
-        ..RemoveRaftVoterResponse::default()
-    })
+    Response::RemoveRaftVoter(
+        RemoveRaftVoterResponse::default()
+            .with_error_code(error.number())
+            .with_error_message(message(error, why)),
+    )
 }
 
 /// Why `kraft.version` stays 0.

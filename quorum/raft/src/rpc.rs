@@ -15,13 +15,12 @@ use crate::control::VoterEndpoint;
 use crate::io::{Failure, Request, Response, Token};
 use crate::links::{Asked, Peer};
 use crate::messages::{
-    BeginQuorumEpochResponse, EndQuorumEpochResponse, EpochPartition, EpochTopic, FetchEndpoint,
-    NodeEndpoint, VoteResponse, VotedPartition, VotedTopic,
+    BeginQuorumEpochResponse, BrokerId, EndQuorumEpochResponse, EpochPartition, EpochTopic,
+    FetchEndpoint, NodeEndpoint, VoteResponse, VotedPartition, VotedTopic,
 };
 use crate::raft::Raft;
 use crate::state::{Address, State};
 use crate::voters::endpoint;
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use flowstone_types::{CLUSTER_METADATA, LeaderEpoch, NodeId, Now};
@@ -45,11 +44,11 @@ impl Told {
     }
 
     pub(crate) fn fetch_nodes(&self) -> Vec<FetchEndpoint> {
-        let node = |at: &VoterEndpoint| FetchEndpoint {
-            node_id: self.id,
-            host: at.host.clone(),
-            port: at.port.into(),
-            ..FetchEndpoint::default()
+        let node = |at: &VoterEndpoint| {
+            FetchEndpoint::default()
+                .with_node_id(BrokerId(self.id))
+                .with_host(at.host.clone().into())
+                .with_port(at.port.into())
         };
         self.endpoint.iter().map(node).collect()
     }
@@ -224,8 +223,8 @@ impl Raft {
     }
 
     /// Whether a request belongs to this cluster. A request without a cluster id is accepted.
-    pub(crate) fn is_our_cluster(&self, cluster: Option<&String>) -> bool {
-        cluster.is_none_or(|cluster| *cluster == self.settings.cluster_id)
+    pub(crate) fn is_our_cluster(&self, cluster: Option<&str>) -> bool {
+        cluster.is_none_or(|cluster| cluster == self.settings.cluster_id)
     }
 
     pub(crate) fn vote_response(&self, listener: &str, error: Code, granted: bool) -> VoteResponse {

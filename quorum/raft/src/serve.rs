@@ -13,10 +13,10 @@ use crate::io::{Effect, Response, Token};
 use crate::leader::{FETCHES_WAITING_MAX, Leader, WaitingFetch};
 use crate::log::Position;
 use crate::messages::{
-    CurrentLeader, EpochEndOffset, FetchPartition, FetchRequest, FetchResponse,
+    BrokerId, CurrentLeader, EpochEndOffset, FetchPartition, FetchRequest, FetchResponse,
     FetchSnapshotRequest, FetchSnapshotResponse, FetchTopic, FetchedPartition, FetchedSnapshotId,
     FetchedTopic, PieceId, PieceLeader, PiecePartition, PieceRequestPartition, PieceRequestTopic,
-    PieceTopic,
+    PieceTopic, metadata_topic,
 };
 use crate::raft::Raft;
 use crate::rpc::only;
@@ -44,13 +44,12 @@ impl Raft {
     ) {
         let ours = |topic: &FetchTopic| {
             topic.topic_id == Uuid::METADATA_TOPIC
-                || (topic.topic_id.is_zero() && topic.topic == CLUSTER_METADATA)
+                || (topic.topic_id.is_zero() && topic.topic == metadata_topic())
         };
         let partition = only(&request.topics, ours, |topic| &topic.partitions[..], |p| p.partition);
-        let refused =
-            |error: Code| FetchResponse { error_code: error.number(), ..FetchResponse::default() };
+        let refused = |error: Code| FetchResponse::default().with_error_code(error.number());
         let response = match partition {
-            _ if !self.is_our_cluster(request.cluster_id.as_ref()) => {
+            _ if !self.is_our_cluster(request.cluster_id.as_deref()) => {
                 refused(Code::InconsistentClusterId)
             }
             None => refused(Code::InvalidRequest),
@@ -109,20 +108,14 @@ impl Raft {
             Position::Valid => None,
             Position::Diverging(ours) => {
                 let mut response = self.fetch_response(listener, Code::None);
-                only_of(&mut response).diverging_epoch = EpochEndOffset {
-                    epoch: ours.epoch.0,
-                    end_offset: ours.end.0,
-                    ..EpochEndOffset::default()
-                };
+                only_of(&mut response).diverging_epoch =
+                    EpochEndOffset::default().with_epoch(ours.epoch.0).with_end_offset(ours.end.0);
                 Some(response)
             }
             Position::Snapshot(id) => {
                 let mut response = self.fetch_response(listener, Code::None);
-                only_of(&mut response).snapshot_id = FetchedSnapshotId {
-                    end_offset: id.end.0,
-                    epoch: id.epoch.0,
-                    ..FetchedSnapshotId::default()
-                };
+                only_of(&mut response).snapshot_id =
+                    FetchedSnapshotId::default().with_end_offset(id.end.0).with_epoch(id.epoch.0);
                 Some(response)
             }
         };
@@ -232,27 +225,21 @@ impl Raft {
     fn fetch_response(&self, listener: &str, error: Code) -> FetchResponse {
         let told = self.told(listener);
         let high_watermark = self.leader_high_watermark().map_or(-1, |high| high.0);
-        let current_leader = CurrentLeader {
-            leader_id: told.id,
-            leader_epoch: told.epoch,
-            ..CurrentLeader::default()
-        };
-        let partition = FetchedPartition {
-            error_code: error.number(),
-            high_watermark,
-            log_start_offset: self.log.start().0,
-            current_leader,
-            records: Some(Bytes::new()),
-            ..FetchedPartition::default()
-        };
-        let topic = FetchedTopic {
-            topic: CLUSTER_METADATA.into(),
-            topic_id: Uuid::METADATA_TOPIC,
-            partitions: vec![partition],
-            ..FetchedTopic::default()
-        };
+        let current_leader = CurrentLeader::default()
+            .with_leader_id(BrokerId(told.id))
+            .with_leader_epoch(told.epoch);
+        let partition = FetchedPartition::default()
+            .with_error_code(error.number())
+            .with_high_watermark(high_watermark)
+            .with_log_start_offset(self.log.start().0)
+            .with_current_leader(current_leader)
+            .with_records(Some(Bytes::new()));
+        let topic = FetchedTopic::default()
+            .with_topic(metadata_topic())
+            .with_topic_id(Uuid::METADATA_TOPIC)
+            .with_partitions(vec![partition]);
         let node_endpoints = told.fetch_nodes();
-        FetchResponse { responses: vec![topic], node_endpoints, ..FetchResponse::default() }
+        FetchResponse::default().with_responses(vec![topic]).with_node_endpoints(node_endpoints)
     }
 
     pub(crate) fn on_piece(
@@ -269,7 +256,7 @@ impl Raft {
             ..FetchSnapshotResponse::default()
         };
         let response = match asked {
-            _ if !self.is_our_cluster(request.cluster_id.as_ref()) => {
+            _ if !self.is_our_cluster(request.cluster_id.as_deref()) => {
                 refused(Code::InconsistentClusterId)
             }
             None => refused(Code::InvalidRequest),
@@ -348,7 +335,7 @@ fn id_of(asked: &PieceRequestPartition) -> SnapshotId {
 
 /// The fetching replica. `None` for a consumer.
 fn replica_of(request: &FetchRequest, partition: &FetchPartition) -> Option<ReplicaKey> {
-    let id = request.replica_state.replica_id.max(request.replica_id);
+    let id = request.replica_state.replica_id.max(request.replica_id).0;
     (id >= 0).then_some(ReplicaKey { id: NodeId(id), directory: partition.replica_directory_id })
 }
 

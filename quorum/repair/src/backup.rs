@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use flowstone_metadata::LoadError;
 use flowstone_raft::messages::{
     FetchPartition, FetchRequest, FetchSnapshotRequest, FetchTopic, FetchedPartition, PieceId,
-    PieceRequestPartition, PieceRequestTopic,
+    PieceRequestPartition, PieceRequestTopic, metadata_topic,
 };
 use flowstone_raft::{Code, SnapshotId};
 use flowstone_schema::Request;
@@ -67,7 +67,9 @@ pub async fn download<C: Controller>(
             Code::NotLeaderOrFollower => {
                 let mut nodes = response.node_endpoints.iter();
                 let node = nodes.find(|node| node.node_id == leader.leader_id);
-                return Err(DownloadError::Retry(node.map(|node| (node.host.clone(), node.port))));
+                return Err(DownloadError::Retry(
+                    node.map(|node| (String::from(&*node.host), node.port)),
+                ));
             }
             _ => check(partition.error_code)?,
         }
@@ -149,23 +151,17 @@ const fn check<E>(code: i16) -> Result<(), DownloadError<E>> {
 }
 
 fn fetch_request(cluster_id: &str, epoch: i32, from: SnapshotId) -> FetchRequest {
-    let partition = FetchPartition {
-        current_leader_epoch: epoch,
-        fetch_offset: from.end.0,
-        last_fetched_epoch: from.epoch.0,
-        partition_max_bytes: BYTES_MAX,
-        ..FetchPartition::default()
-    };
-    let topic = FetchTopic {
-        topic: CLUSTER_METADATA.into(),
-        topic_id: Uuid::METADATA_TOPIC,
-        partitions: vec![partition],
-        ..FetchTopic::default()
-    };
-    FetchRequest {
-        cluster_id: Some(cluster_id.into()),
-        max_bytes: BYTES_MAX,
-        topics: vec![topic],
-        ..FetchRequest::default()
-    }
+    let partition = FetchPartition::default()
+        .with_current_leader_epoch(epoch)
+        .with_fetch_offset(from.end.0)
+        .with_last_fetched_epoch(from.epoch.0)
+        .with_partition_max_bytes(BYTES_MAX);
+    let topic = FetchTopic::default()
+        .with_topic(metadata_topic())
+        .with_topic_id(Uuid::METADATA_TOPIC)
+        .with_partitions(vec![partition]);
+    FetchRequest::default()
+        .with_cluster_id(Some(String::from(cluster_id).into()))
+        .with_max_bytes(BYTES_MAX)
+        .with_topics(vec![topic])
 }

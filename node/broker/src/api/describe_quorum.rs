@@ -7,11 +7,11 @@ use flowstone_base::refusal::Refusal;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_raft::{QuorumDescription, ReplicaState as Replica};
 use flowstone_types::CLUSTER_METADATA;
+use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use flowstone_wire::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
-use flowstone_wire::{ErrorCode, string};
 use std::iter::once;
 use std::rc::Rc;
 
@@ -93,12 +93,7 @@ fn state(replica: &Replica, version: i16) -> ReplicaState {
 
 fn nodes(quorum: &QuorumDescription) -> Vec<Node> {
     let nodes = quorum.endpoints.iter().map(|voter| {
-        let listeners = voter.endpoints.iter().map(|endpoint| {
-            Listener::default()
-                .with_name(string(endpoint.name.clone()))
-                .with_host(string(endpoint.host.clone()))
-                .with_port(endpoint.port)
-        });
+        let listeners = voter.endpoints.iter().cloned().map(Listener::from);
         Node::default().with_node_id(BrokerId(voter.voter_id)).with_listeners(listeners.collect())
     });
     nodes.collect()

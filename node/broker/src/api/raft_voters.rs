@@ -7,8 +7,7 @@ use crate::broker::Broker;
 use flowstone_audit::Change;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
-use flowstone_raft::control::VoterEndpoint;
-use flowstone_raft::{Request, Response, messages};
+use flowstone_raft::{Request, Response};
 use flowstone_security::audit::changes::change;
 use flowstone_shard::network::client::Client;
 use flowstone_wire::messages::{
@@ -18,31 +17,18 @@ use flowstone_wire::{ErrorCode, string};
 use std::iter::once;
 use std::rc::Rc;
 
+/// The error while this node stops.
+const STOPPING: ErrorCode = ErrorCode::NotController;
+
 impl Respond for AddRaftVoterRequest {
     /// Makes an observer a voter.
     async fn respond(request: Self, Call { broker, client, .. }: Call<'_>) -> AddRaftVoterResponse {
-        let listeners = request.listeners.iter().map(|listener| VoterEndpoint {
-            name: listener.name.to_string(),
-            host: listener.host.to_string(),
-            port: listener.port,
-            ..VoterEndpoint::default()
-        });
-        let request = Request::AddRaftVoter(messages::AddRaftVoterRequest {
-            cluster_id: request.cluster_id.as_deref().map(str::to_owned),
-            timeout_ms: request.timeout_ms,
-            voter_id: request.voter_id,
-            voter_directory_id: request.voter_directory_id,
-            listeners: listeners.collect(),
-            ack_when_committed: request.ack_when_committed,
-            ..messages::AddRaftVoterRequest::default()
-        });
-        let (code, message) = match ask(broker, client, request).await {
-            Some(Response::AddRaftVoter(response)) => (response.error_code, response.error_message),
-            _ => stopping(),
-        };
-        AddRaftVoterResponse::default()
-            .with_error_code(code)
-            .with_error_message(message.map(string))
+        match ask(broker, client, Request::AddRaftVoter(request)).await {
+            Some(Response::AddRaftVoter(response)) => response,
+            _ => AddRaftVoterResponse::default()
+                .with_error_code(STOPPING as i16)
+                .with_error_message(Some(STOPPING.message().into())),
+        }
     }
 }
 
@@ -73,21 +59,12 @@ impl Respond for RemoveRaftVoterRequest {
         request: Self,
         Call { broker, client, .. }: Call<'_>,
     ) -> RemoveRaftVoterResponse {
-        let request = Request::RemoveRaftVoter(messages::RemoveRaftVoterRequest {
-            cluster_id: request.cluster_id.map(|id| id.to_string()),
-            voter_id: request.voter_id,
-            voter_directory_id: request.voter_directory_id,
-            ..messages::RemoveRaftVoterRequest::default()
-        });
-        let (code, message) = match ask(broker, client, request).await {
-            Some(Response::RemoveRaftVoter(response)) => {
-                (response.error_code, response.error_message)
-            }
-            _ => stopping(),
-        };
-        RemoveRaftVoterResponse::default()
-            .with_error_code(code)
-            .with_error_message(message.map(string))
+        match ask(broker, client, Request::RemoveRaftVoter(request)).await {
+            Some(Response::RemoveRaftVoter(response)) => response,
+            _ => RemoveRaftVoterResponse::default()
+                .with_error_code(STOPPING as i16)
+                .with_error_message(Some(STOPPING.message().into())),
+        }
     }
 }
 
@@ -127,9 +104,4 @@ async fn ask(broker: &Rc<Broker>, client: &Client, request: Request) -> Option<R
         async move { broker.quorum().replica()?.request(listener, request).await }
     };
     broker.call(CONTROLLER_SHARD, ask).await
-}
-
-fn stopping() -> (i16, Option<String>) {
-    let code = ErrorCode::NotController;
-    (code as i16, Some(code.message().to_owned()))
 }

@@ -8,17 +8,17 @@ use crate::broker::Broker;
 use flowstone_base::node::Node;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Settings;
-use flowstone_controller::messages::{self, AskedConfig, AskedTopic, CreatedTopicResult};
 use flowstone_controller::{
     Active, Allowance, Enforcement, NewTopic, Random, TopicDefaults, create_topics_within,
 };
 use flowstone_runtime::{deadline, now, random_u64, spawn};
 use flowstone_types::{SHARE_GROUP_STATE, TRANSACTION_STATE, is_internal_topic};
 use flowstone_wire::frame::PREFIX_LEN;
-use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use flowstone_wire::messages::create_topics_response::CreatableTopicResult;
+use flowstone_wire::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use flowstone_wire::{Api, ErrorCode, client, string, topic_name};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::debug;
@@ -97,7 +97,7 @@ pub async fn ensure(
     topic
         .configs
         .extend(configs.iter().map(|&(key, value)| (key.to_owned(), Some(value.to_owned()))));
-    let response = controller_link::ask(broker, request(topic)).await;
+    let response = controller_link::ask(broker, request(&[topic])).await;
     let response = response.map_err(|error| failed(&error.to_string()))?;
     let code = response.topics.first().map_or(0, |topic| topic.error_code);
     broker.own_rights.note(code, "the active controller", "Create on the cluster");
@@ -108,46 +108,52 @@ pub async fn ensure(
     }
 }
 
-/// This node's own request for a topic.
-fn request(topic: NewTopic) -> messages::CreateTopicsRequest {
-    let config = |(name, value)| AskedConfig { name, value, ..AskedConfig::default() };
-    let topic = AskedTopic {
-        name: topic.name,
-        num_partitions: topic.partitions,
-        replication_factor: topic.replication_factor,
-        configs: topic.configs.into_iter().map(config).collect(),
-        ..AskedTopic::default()
+/// The request for these topics.
+fn request(topics: &[NewTopic]) -> CreateTopicsRequest {
+    let config = |(name, value): &(String, Option<String>)| {
+        CreatableTopicConfig::default()
+            .with_name(string(name.clone()))
+            .with_value(value.clone().map(string))
     };
-    messages::CreateTopicsRequest {
-        topics: vec![topic],
-        timeout_ms: CREATION_MS_MAX,
-        ..messages::CreateTopicsRequest::default()
-    }
+    let topic = |topic: &NewTopic| {
+        CreatableTopic::default()
+            .with_name(topic_name(&topic.name))
+            .with_num_partitions(topic.partitions)
+            .with_replication_factor(topic.replication_factor)
+            .with_configs(topic.configs.iter().map(config).collect())
+    };
+    CreateTopicsRequest::default()
+        .with_topics(topics.iter().map(topic).collect())
+        .with_timeout_ms(CREATION_MS_MAX)
 }
 
-impl ToController for messages::CreateTopicsRequest {
+impl ToController for CreateTopicsRequest {
+    /// In later versions, a quota of the controller could refuse an internal topic (KIP-599).
+    fn versions() -> RangeInclusive<i16> {
+        4..=4
+    }
+
     async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
-        let names: Vec<String> = self.topics.iter().map(|topic| topic.name.clone()).collect();
-        let topic = |topic: AskedTopic| NewTopic {
-            name: topic.name,
+        let config = |config: &CreatableTopicConfig| {
+            (config.name.to_string(), config.value.as_deref().map(str::to_owned))
+        };
+        let topic = |topic: &CreatableTopic| NewTopic {
+            name: topic.name.to_string(),
             partitions: topic.num_partitions,
             replication_factor: topic.replication_factor,
             assignments: Vec::new(),
-            configs: topic.configs.into_iter().map(|config| (config.name, config.value)).collect(),
+            configs: topic.configs.iter().map(config).collect(),
         };
-        let topics = self.topics.into_iter().map(topic).collect();
+        let topics = self.topics.iter().map(topic).collect();
         let answers = create_here(broker, None, topics).await.unwrap_or_else(|refusal| {
-            names.into_iter().map(|name| (name, Some(refusal.code))).collect()
+            self.topics.iter().map(|topic| (topic.name.to_string(), Some(refusal.code))).collect()
         });
-        let result = |(name, code): (String, Option<ErrorCode>)| CreatedTopicResult {
-            name,
-            error_code: code.unwrap_or(ErrorCode::None) as i16,
-            ..CreatedTopicResult::default()
+        let result = |(name, code): (String, Option<ErrorCode>)| {
+            CreatableTopicResult::default()
+                .with_name(topic_name(&name))
+                .with_error_code(code.unwrap_or(ErrorCode::None) as i16)
         };
-        messages::CreateTopicsResponse {
-            topics: answers.into_iter().map(result).collect(),
-            ..messages::CreateTopicsResponse::default()
-        }
+        CreateTopicsResponse::default().with_topics(answers.into_iter().map(result).collect())
     }
 }
 
@@ -234,21 +240,7 @@ async fn create_elsewhere(
     from: &Requester,
     topics: &[NewTopic],
 ) -> Result<Vec<(String, Option<ErrorCode>)>, Refusal> {
-    let config = |(name, value): &(String, Option<String>)| {
-        CreatableTopicConfig::default()
-            .with_name(string(name.clone()))
-            .with_value(value.clone().map(string))
-    };
-    let topic = |topic: &NewTopic| {
-        CreatableTopic::default()
-            .with_name(topic_name(&topic.name))
-            .with_num_partitions(topic.partitions)
-            .with_replication_factor(topic.replication_factor)
-            .with_configs(topic.configs.iter().map(config).collect())
-    };
-    let request = CreateTopicsRequest::default()
-        .with_topics(topics.iter().map(topic).collect())
-        .with_timeout_ms(CREATION_MS_MAX);
+    let request = request(topics);
     let unreachable = |why: String| Refusal::new(ErrorCode::CoordinatorNotAvailable, why);
     let version = Api::CreateTopics.row().highest;
     let frame = client::encode(&request, version, 0, from.client_id());

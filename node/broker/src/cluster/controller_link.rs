@@ -4,13 +4,14 @@ use super::controller_rpcs::ToController;
 use crate::broker::Broker;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, EnvelopeRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, EnvelopeRequest,
 };
 use flowstone_links::CallError;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now, sleep};
 use flowstone_schema::Message;
 use flowstone_types::NodeId;
+use flowstone_wire::messages::CreateTopicsRequest;
 use futures_lite::future::or;
 use std::future::pending;
 use std::rc::Rc;
@@ -89,7 +90,7 @@ async fn ask_here<R: ToController>(
                 link.close("another controller is active");
                 Err(CallError::TimedOut { to: address.clone() })
             };
-            return Ok(or(link.call(&request, timeout), given_up).await?);
+            return Ok(or(link.call_in(R::versions(), &request, timeout), given_up).await?);
         }
         deadline(until, changed).await.ok_or(NoAnswer::NoController)?;
     }

@@ -23,6 +23,7 @@ use flowstone_schema::Request;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::info;
@@ -30,6 +31,11 @@ use tracing::info;
 /// A request of a broker or controller to the active controller. The response has an error code, if this node is not
 /// the active controller, too.
 pub trait ToController: Request<Response: Send> + Send + 'static {
+    /// The versions in which this node sends it.
+    fn versions() -> RangeInclusive<i16> {
+        Self::VERSION_MIN..=Self::VERSION_MAX
+    }
+
     /// Answers it. Runs on the shard with the metadata quorum.
     fn answer(self, broker: &Rc<Broker>) -> impl Future<Output = Self::Response>;
 }

@@ -9,8 +9,9 @@ use flowstone_controller::messages::{
     EnvelopeRequest,
 };
 use flowstone_raft::messages::{
-    AddRaftVoterRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest, FetchRequest,
-    FetchSnapshotRequest, RemoveRaftVoterRequest, UpdateRaftVoterRequest, VoteRequest,
+    AddRaftVoterRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest, FETCH_VERSION_MIN,
+    FetchRequest, FetchSnapshotRequest, RemoveRaftVoterRequest, UpdateRaftVoterRequest,
+    VoteRequest,
 };
 use flowstone_schema::Message;
 use flowstone_types::AclOperation::{self, Alter, ClusterAction};
@@ -22,7 +23,7 @@ const fn api<M: Message>(needs: AclOperation) -> PeerApi {
 
 /// The requests that controller listeners take besides those of the API table.
 pub const PEER_APIS: &[PeerApi] = &[
-    api::<FetchRequest>(ClusterAction),
+    PeerApi { lowest: FETCH_VERSION_MIN, ..api::<FetchRequest>(ClusterAction) },
     api::<VoteRequest>(ClusterAction),
     api::<BeginQuorumEpochRequest>(ClusterAction),
     api::<EndQuorumEpochRequest>(ClusterAction),

@@ -124,7 +124,7 @@ fn broker_of(head: Head, body: &Bytes) -> Option<ConnectedBroker> {
         }
         FetchRequest::KEY => {
             let replica = decode::<FetchRequest>(head, body).ok()?.replica_state;
-            (replica.replica_id, replica.replica_epoch, true)
+            (replica.replica_id.0, replica.replica_epoch, true)
         }
         _ => return None,
     };

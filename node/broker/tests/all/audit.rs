@@ -340,8 +340,11 @@ fn changes_of_voters_are_in_the_log() {
     }
     let log = Log(fresh_dir("audit-voters"));
     let daemon = log.start(&["flowstone.audit.events=changes"]);
-    ask_controller(&daemon, &AddRaftVoterRequest { voter_id: 7, ..Default::default() });
-    ask_controller(&daemon, &RemoveRaftVoterRequest { voter_id: 8, ..Default::default() });
+    ask_controller(&daemon, &AddRaftVoterRequest::default().with_cluster_id(None).with_voter_id(7));
+    ask_controller(
+        &daemon,
+        &RemoveRaftVoterRequest::default().with_cluster_id(None).with_voter_id(8),
+    );
     assert!(daemon.end_by(Signal::TERM).success());
     let (_, lines) = log.read();
     assert_eq!(of(&lines, "api"), ["", "AddRaftVoter", "RemoveRaftVoter", ""], "{lines:#?}");

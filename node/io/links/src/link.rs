@@ -91,6 +91,15 @@ impl Link {
         self.in_time(timeout, call).await
     }
 
+    /// The same for a request whose fields depend on the version. `build` is told the version.
+    pub async fn call_with<R: Request>(
+        &self,
+        build: impl FnOnce(i16) -> R,
+        timeout: Duration,
+    ) -> Result<R::Response, CallError> {
+        self.in_time(timeout, async move |open: &Connection| open.call(build).await).await
+    }
+
     /// Opens the connection, if it is not open.
     pub async fn connect(&self, timeout: Duration) -> Result<(), CallError> {
         self.in_time(timeout, async |_| Ok(())).await

@@ -20,8 +20,8 @@ use flowstone_config::Settings;
 use flowstone_links::{Link, Links};
 use flowstone_partition::{FetchError, FetchPosition};
 use flowstone_raft::messages::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
-    ForgottenTopic, ReplicaEpoch,
+    BrokerId, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition,
+    FetchedTopic, ForgottenTopic, ReplicaEpoch, fetch_in,
 };
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, spawn, yield_now};
@@ -199,7 +199,9 @@ impl Fetcher {
         let mut request = request(&self.context.base.node, settings, wait, asking);
         request.max_bytes =
             self.size.borrow_mut().for_request(settings.replica_fetch_response_bytes_max);
-        link.call(&request, timeout).await.map_err(|why| why.to_string())
+        link.call_with(|version| fetch_in(version, request), timeout)
+            .await
+            .map_err(|why| why.to_string())
     }
 
     /// The link to the leader. There is a new one if the leader has moved.
@@ -315,16 +317,14 @@ fn millis(setting: i32) -> Duration {
 }
 
 fn wanted(settings: &Settings, id: PartitionId, position: &FetchPosition) -> FetchPartition {
-    let mut wanted = FetchPartition {
-        partition: id.index,
-        current_leader_epoch: position.leader_epoch.0,
-        fetch_offset: position.durable.0,
-        last_fetched_epoch: position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0,
-        log_start_offset: position.log_start.0,
-        partition_max_bytes: settings.replica_fetch_bytes_max,
-        high_watermark: position.high_watermark.0,
-        ..FetchPartition::default()
-    };
+    let mut wanted = FetchPartition::default()
+        .with_partition(id.index)
+        .with_current_leader_epoch(position.leader_epoch.0)
+        .with_fetch_offset(position.durable.0)
+        .with_last_fetched_epoch(position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0)
+        .with_log_start_offset(position.log_start.0)
+        .with_partition_max_bytes(settings.replica_fetch_bytes_max)
+        .with_high_watermark(position.high_watermark.0);
     if position.is_flushing() {
         LogEnd(position.offset.0).add_to(&mut wanted.unknown_tags);
     }
@@ -332,32 +332,29 @@ fn wanted(settings: &Settings, id: PartitionId, position: &FetchPosition) -> Fet
 }
 
 fn request(node: &Node, settings: &Settings, wait: Duration, asking: &Asking) -> FetchRequest {
-    let topics = asking.named.chunk_by(|a, b| a.0.topic == b.0.topic).map(|named| FetchTopic {
-        topic_id: named[0].0.topic,
-        partitions: named.iter().map(|(id, position)| wanted(settings, *id, position)).collect(),
-        ..FetchTopic::default()
+    let topics = asking.named.chunk_by(|a, b| a.0.topic == b.0.topic).map(|named| {
+        FetchTopic::default().with_topic_id(named[0].0.topic).with_partitions(
+            named.iter().map(|(id, position)| wanted(settings, *id, position)).collect(),
+        )
     });
-    let forgotten =
-        asking.forgotten.chunk_by(|a, b| a.topic == b.topic).map(|ids| ForgottenTopic {
-            topic_id: ids[0].topic,
-            partitions: ids.iter().map(|id| id.index).collect(),
-            ..ForgottenTopic::default()
-        });
-    let mut request = FetchRequest {
-        replica_id: node.id.0,
-        replica_state: ReplicaEpoch {
-            replica_id: node.id.0,
-            replica_epoch: node.broker_epoch(),
-            ..ReplicaEpoch::default()
-        },
-        max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
-        min_bytes: settings.replica_fetch_bytes_min,
-        session_id: asking.id,
-        session_epoch: asking.epoch,
-        topics: topics.collect(),
-        forgotten_topics_data: forgotten.collect(),
-        ..FetchRequest::default()
-    };
+    let forgotten = asking.forgotten.chunk_by(|a, b| a.topic == b.topic).map(|ids| {
+        ForgottenTopic::default()
+            .with_topic_id(ids[0].topic)
+            .with_partitions(ids.iter().map(|id| id.index).collect())
+    });
+    let mut request = FetchRequest::default()
+        .with_replica_id(BrokerId(node.id.0))
+        .with_replica_state(
+            ReplicaEpoch::default()
+                .with_replica_id(BrokerId(node.id.0))
+                .with_replica_epoch(node.broker_epoch()),
+        )
+        .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX))
+        .with_min_bytes(settings.replica_fetch_bytes_min)
+        .with_session_id(asking.id)
+        .with_session_epoch(asking.epoch)
+        .with_topics(topics.collect())
+        .with_forgotten_topics_data(forgotten.collect());
     Unanswered(asking.unanswered).add_to(&mut request.unknown_tags);
     request
 }

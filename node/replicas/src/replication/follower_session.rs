@@ -247,8 +247,9 @@ impl Member {
     /// What a response says by leaving it out.
     fn unchanged(&self) -> Option<FetchedPartition> {
         let (high_watermark, log_start_offset) = self.told?;
-        let mut answer =
-            FetchedPartition { high_watermark, log_start_offset, ..Default::default() };
+        let mut answer = FetchedPartition::default()
+            .with_high_watermark(high_watermark)
+            .with_log_start_offset(log_start_offset);
         if let Some(expired) = self.expired {
             expired.add_to(&mut answer.unknown_tags);
         }

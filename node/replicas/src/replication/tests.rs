@@ -94,22 +94,19 @@ impl Broker {
         let mut memory = Allowance(1 << 30);
         let read = read_partition(&self.partition, &wanted, &reader, room, &mut memory).await;
         match read.result {
-            Err(refusal) => {
-                FetchedPartition { error_code: refusal.code as i16, ..FetchedPartition::default() }
-            }
-            Ok(read) => FetchedPartition {
-                high_watermark: read.high_watermark.0,
-                log_start_offset: read.log_start.0,
-                diverging_epoch: read.diverging.map_or_else(EpochEndOffset::default, |parted| {
-                    EpochEndOffset {
-                        epoch: parted.epoch.0,
-                        end_offset: parted.end.0,
-                        ..EpochEndOffset::default()
-                    }
-                }),
-                records: Some(read.parts.concat().into()),
-                ..FetchedPartition::default()
-            },
+            Err(refusal) => FetchedPartition::default().with_error_code(refusal.code as i16),
+            Ok(read) => FetchedPartition::default()
+                .with_high_watermark(read.high_watermark.0)
+                .with_log_start_offset(read.log_start.0)
+                .with_diverging_epoch(read.diverging.map_or_else(
+                    EpochEndOffset::default,
+                    |parted| {
+                        EpochEndOffset::default()
+                            .with_epoch(parted.epoch.0)
+                            .with_end_offset(parted.end.0)
+                    },
+                ))
+                .with_records(Some(read.parts.concat().into())),
         }
     }
 
@@ -328,10 +325,10 @@ fn a_follower_that_cannot_copy_logs_why() {
             flowstone_batch::stamp(&mut batch, Offset(1), LeaderEpoch(99));
             Bytes::from(batch)
         };
-        let with = |records| FetchedPartition { records: Some(records), ..copied.clone() };
+        let with = |records| copied.clone().with_records(Some(records));
         let error_code = ErrorCode::CorruptMessage as i16;
         for (case, answer) in [
-            ("an error", FetchedPartition { error_code, ..FetchedPartition::default() }),
+            ("an error", FetchedPartition::default().with_error_code(error_code)),
             ("no batch", with(vec![7; 100].into())),
             ("a batch below the log end", copied.clone()),
             ("a later epoch", with(of_later_epoch)),

@@ -1,4 +1,4 @@
-//! The requests of brokers and controllers to the active controller, in all versions of Apache Kafka 4.3.1; CreateTopics in one.
+//! The requests of brokers and controllers to the active controller, in all versions of Apache Kafka 4.3.1.
 //!
 //! Separate because these are only Kafka's lists of fields.
 
@@ -6,7 +6,6 @@ mod envelope;
 mod partitions;
 mod producer_ids;
 mod registration;
-mod topics;
 
 pub use envelope::{EnvelopeRequest, EnvelopeResponse};
 pub use partitions::{
@@ -21,10 +20,6 @@ pub use registration::{
     BrokerRegistrationResponse, ControllerRegistrationRequest, ControllerRegistrationResponse,
     RegisteredFeature, RegisteredListener,
 };
-pub use topics::{
-    AskedConfig, AskedReplicas, AskedTopic, CreateTopicsRequest, CreateTopicsResponse,
-    CreatedTopicResult,
-};
 
 use flowstone_schema::answered;
 
@@ -36,5 +31,4 @@ answered! {
     AssignReplicasToDirsRequest by AssignReplicasToDirsResponse,
     AllocateProducerIdsRequest by AllocateProducerIdsResponse,
     EnvelopeRequest by EnvelopeResponse,
-    CreateTopicsRequest by CreateTopicsResponse,
 }

@@ -143,14 +143,13 @@ fn a_quorum_grows_and_shrinks() {
     for id in [2, 3] {
         cluster.start(id, Disk::default(), false);
         cluster.run(1_000);
-        let listeners = voter(id).endpoints;
-        let request = AddRaftVoterRequest {
-            timeout_ms: 1_000,
-            voter_id: id,
-            voter_directory_id: key(id).directory,
-            listeners,
-            ..AddRaftVoterRequest::default()
-        };
+        let listeners = voter(id).endpoints.into_iter().map(Into::into).collect();
+        let request = AddRaftVoterRequest::default()
+            .with_cluster_id(None)
+            .with_timeout_ms(1_000)
+            .with_voter_id(id)
+            .with_voter_directory_id(key(id).directory)
+            .with_listeners(listeners);
         cluster.ask(1, Request::AddRaftVoter(request));
         cluster.run(1_000);
         let Some(Response::AddRaftVoter(added)) = cluster.answers.pop() else { panic!() };
@@ -158,11 +157,10 @@ fn a_quorum_grows_and_shrinks() {
     }
     cluster.assert_settled();
     assert_eq!(cluster.nodes[&3].raft.quorum(), &quorum(&[1, 2, 3]));
-    let request = RemoveRaftVoterRequest {
-        voter_id: 1,
-        voter_directory_id: key(1).directory,
-        ..RemoveRaftVoterRequest::default()
-    };
+    let request = RemoveRaftVoterRequest::default()
+        .with_cluster_id(None)
+        .with_voter_id(1)
+        .with_voter_directory_id(key(1).directory);
     cluster.ask(1, Request::RemoveRaftVoter(request));
     cluster.run(10_000);
     let Some(Response::RemoveRaftVoter(removed)) = cluster.answers.pop() else { panic!() };
@@ -209,11 +207,10 @@ fn a_removed_leader_that_alone_has_the_batch_leads_once_more() {
     cluster.run(5_000);
     let (first, other) = (cluster.leader(), 3 - cluster.leader());
     cluster.cut_off.insert(first);
-    let request = RemoveRaftVoterRequest {
-        voter_id: first,
-        voter_directory_id: key(first).directory,
-        ..RemoveRaftVoterRequest::default()
-    };
+    let request = RemoveRaftVoterRequest::default()
+        .with_cluster_id(None)
+        .with_voter_id(first)
+        .with_voter_directory_id(key(first).directory);
     cluster.ask(first, Request::RemoveRaftVoter(request));
     cluster.run(5_000);
     assert!(cluster.nodes.values().all(|node| node.raft.leading().is_none()));

@@ -37,7 +37,10 @@ fn answers_name_the_leader() {
     let Response::Fetch(told) = response(&one.fetch(3, 0, 0)) else { panic!() };
     let partition = &told.responses[0].partitions[0];
     assert_eq!(Code::of(partition.error_code), Code::NotLeaderOrFollower);
-    assert_eq!((partition.current_leader.leader_id, partition.current_leader.leader_epoch), (2, 4));
+    assert_eq!(
+        (partition.current_leader.leader_id.0, partition.current_leader.leader_epoch),
+        (2, 4)
+    );
     assert_eq!((&told.node_endpoints[0].host[..], told.node_endpoints[0].port), ("host2", 9093));
 }
 
@@ -47,8 +50,9 @@ fn answers_name_the_leader() {
 fn a_leader_is_named_with_its_endpoint_or_not_at_all() {
     let told = |one: &mut One| {
         let Response::Fetch(told) = response(&one.fetch(3, 0, 0)) else { panic!() };
-        let leader = told.responses[0].partitions[0].current_leader.leader_id;
-        let nodes: Vec<_> = told.node_endpoints.into_iter().map(|node| node.host).collect();
+        let leader = told.responses[0].partitions[0].current_leader.leader_id.0;
+        let nodes: Vec<_> =
+            told.node_endpoints.into_iter().map(|node| node.host.to_string()).collect();
         (leader, nodes.concat())
     };
     let state = Some(saved(4, 1, -1));
@@ -132,9 +136,11 @@ fn observers_do_not_count() {
 /// As Apache Kafka, the error is that of the partition, not of the request.
 #[test]
 fn another_topic_is_not_described() {
-    let partitions = vec![DescribePartition { partition_index: 7, ..DescribePartition::default() }];
-    let topic = DescribeTopic { topic_name: "t".into(), partitions, ..DescribeTopic::default() };
-    let request = DescribeQuorumRequest { topics: vec![topic], ..DescribeQuorumRequest::default() };
+    let partitions = vec![DescribePartition::default().with_partition_index(7)];
+    let topic = DescribeTopic::default()
+        .with_topic_name(messages::TopicName("t".into()))
+        .with_partitions(partitions);
+    let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
     let answer = response(&leader().request(Request::DescribeQuorum(request)));
     let Response::DescribeQuorum(answer) = answer else { panic!("{answer:?}") };
     let partition = &answer.topics[0].partitions[0];
@@ -456,11 +462,12 @@ fn a_voter_whose_leader_is_gone_asks_its_bootstrap_servers() {
     assert_eq!(one.raft.state_name(), "follower");
     let id = asks_server(&lost(&effects, &mut one)).expect("a server that answers");
     let mut told = fetched(9, -1, &[]);
-    told.responses[0].partitions[0].current_leader.leader_id = 5;
+    told.responses[0].partitions[0].current_leader.leader_id.0 = 5;
     told.responses[0].partitions[0].error_code = Code::FencedLeaderEpoch.number();
     let (host, port) = ("host5".to_string(), 9093);
-    told.node_endpoints =
-        vec![FetchEndpoint { node_id: 5, host, port, ..FetchEndpoint::default() }];
+    told.node_endpoints = vec![
+        FetchEndpoint::default().with_node_id(5.into()).with_host(host.into()).with_port(port),
+    ];
     one.input(answer(id, told));
     assert_eq!((one.raft.leader(), one.raft.epoch().0), (Some(NodeId(5)), 9));
 }

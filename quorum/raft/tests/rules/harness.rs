@@ -318,52 +318,41 @@ pub fn end(leader: i32, epoch: i32, successors: &[i32]) -> Request {
 }
 
 pub fn fetch(from: ReplicaKey, epoch: i32, at: i64, last_epoch: i32) -> FetchRequest {
-    let partition = FetchPartition {
-        current_leader_epoch: epoch,
-        fetch_offset: at,
-        last_fetched_epoch: last_epoch,
-        partition_max_bytes: 1 << 20,
-        replica_directory_id: from.directory,
-        ..FetchPartition::default()
-    };
-    let topic = FetchTopic {
-        topic_id: Uuid::METADATA_TOPIC,
-        partitions: vec![partition],
-        ..FetchTopic::default()
-    };
-    FetchRequest {
-        cluster_id: Some(CLUSTER.into()),
-        replica_state: ReplicaEpoch { replica_id: from.id.0, ..ReplicaEpoch::default() },
-        max_wait_ms: 500,
-        topics: vec![topic],
-        ..FetchRequest::default()
-    }
+    let partition = FetchPartition::default()
+        .with_current_leader_epoch(epoch)
+        .with_fetch_offset(at)
+        .with_last_fetched_epoch(last_epoch)
+        .with_partition_max_bytes(1 << 20)
+        .with_replica_directory_id(from.directory);
+    let topic =
+        FetchTopic::default().with_topic_id(Uuid::METADATA_TOPIC).with_partitions(vec![partition]);
+    FetchRequest::default()
+        .with_cluster_id(Some(CLUSTER.into()))
+        .with_replica_state(ReplicaEpoch::default().with_replica_id(BrokerId(from.id.0)))
+        .with_max_wait_ms(500)
+        .with_topics(vec![topic])
 }
 
 /// What leader 2 of `epoch` answers to a Fetch.
 pub fn fetched(epoch: i32, high_watermark: i64, records: &[Bytes]) -> FetchResponse {
     let current_leader =
-        CurrentLeader { leader_id: 2, leader_epoch: epoch, ..CurrentLeader::default() };
+        CurrentLeader::default().with_leader_id(BrokerId(2)).with_leader_epoch(epoch);
     let records: Vec<u8> = records.iter().flat_map(|batch| batch.to_vec()).collect();
-    let partition = FetchedPartition {
-        high_watermark,
-        current_leader,
-        records: Some(records.into()),
-        ..FetchedPartition::default()
-    };
-    let topic = FetchedTopic {
-        topic_id: Uuid::METADATA_TOPIC,
-        partitions: vec![partition],
-        ..FetchedTopic::default()
-    };
-    FetchResponse { responses: vec![topic], ..FetchResponse::default() }
+    let partition = FetchedPartition::default()
+        .with_high_watermark(high_watermark)
+        .with_current_leader(current_leader)
+        .with_records(Some(records.into()));
+    let topic = FetchedTopic::default()
+        .with_topic_id(Uuid::METADATA_TOPIC)
+        .with_partitions(vec![partition]);
+    FetchResponse::default().with_responses(vec![topic])
 }
 
 /// What leader 2 of `epoch` answers where the logs part.
 pub fn diverging(epoch: i32, ends: (i32, i64)) -> FetchResponse {
     let mut response = fetched(epoch, 1_000, &[]);
     response.responses[0].partitions[0].diverging_epoch =
-        EpochEndOffset { epoch: ends.0, end_offset: ends.1, ..EpochEndOffset::default() };
+        EpochEndOffset::default().with_epoch(ends.0).with_end_offset(ends.1);
     response
 }
 

@@ -210,7 +210,7 @@ fn taking_a_snapshot_counts_as_following() {
 fn told_snapshot(epoch: i32) -> FetchResponse {
     let mut response = fetched(epoch, 100, &[]);
     response.responses[0].partitions[0].snapshot_id =
-        FetchedSnapshotId { end_offset: 40, epoch: 3, ..FetchedSnapshotId::default() };
+        FetchedSnapshotId::default().with_end_offset(40).with_epoch(3);
     response
 }
 

@@ -9,22 +9,21 @@ use flowstone_raft::*;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
 
 fn add(id: i32) -> AddRaftVoterRequest {
-    AddRaftVoterRequest {
-        cluster_id: Some(CLUSTER.into()),
-        timeout_ms: 1_000,
-        voter_id: id,
-        voter_directory_id: key(id).directory,
-        listeners: voter(id).endpoints,
-        ..AddRaftVoterRequest::default()
-    }
+    AddRaftVoterRequest::default()
+        .with_cluster_id(Some(CLUSTER.into()))
+        .with_timeout_ms(1_000)
+        .with_voter_id(id)
+        .with_voter_directory_id(key(id).directory)
+        .with_listeners(voter(id).endpoints.into_iter().map(Into::into).collect())
 }
 
 fn remove(id: i32) -> Request {
-    Request::RemoveRaftVoter(RemoveRaftVoterRequest {
-        voter_id: id,
-        voter_directory_id: key(id).directory,
-        ..RemoveRaftVoterRequest::default()
-    })
+    Request::RemoveRaftVoter(
+        RemoveRaftVoterRequest::default()
+            .with_cluster_id(None)
+            .with_voter_id(id)
+            .with_voter_directory_id(key(id).directory),
+    )
 }
 
 fn update(id: i32, epoch: i32, port: u16) -> UpdateRaftVoterRequest {
@@ -80,9 +79,9 @@ fn changes_of_voters_have_preconditions() {
     let mut one = leader();
     let mut asked = |request| code(&one.request(request));
     assert_eq!(asked(Request::AddRaftVoter(add(2))), Code::DuplicateVoter);
-    let no_listener = AddRaftVoterRequest { listeners: vec![], ..add(4) };
+    let no_listener = add(4).with_listeners(vec![]);
     assert_eq!(asked(Request::AddRaftVoter(no_listener)), Code::InvalidRequest);
-    let other = AddRaftVoterRequest { cluster_id: Some("another".into()), ..add(4) };
+    let other = add(4).with_cluster_id(Some("another".into()));
     assert_eq!(asked(Request::AddRaftVoter(other)), Code::InconsistentClusterId);
     assert_eq!(asked(remove(4)), Code::VoterNotFound);
     let stored =
@@ -124,7 +123,7 @@ fn an_addition_may_be_answered_before_it_is_committed() {
     let mut fetches = fetch(key(4), 1, 3, 1);
     fetches.max_wait_ms = 0;
     one.request(Request::Fetch(fetches));
-    let early = AddRaftVoterRequest { ack_when_committed: false, ..add(4) };
+    let early = add(4).with_ack_when_committed(false);
     let id = asks_versions(&one.request(Request::AddRaftVoter(early)));
     assert_eq!(code(&one.input(supports(id, Some((0, 1))))), Code::None);
     assert_eq!(one.raft.high_watermark(), Some(Offset(3)));

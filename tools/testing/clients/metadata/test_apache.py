@@ -27,10 +27,6 @@ STATES = [
     r"metadataVersion:\s+Optional\[3.9-IV0\]", r"metadataVersion:\s+Optional\[4.3-IV0\]", r"SCRAM-SHA-512:\s+alice", r"delegationToken:\s+\w",
     r"ip\(127.0.0.9\)", r"CLIENT_METRICS:watch", r"permissionType=DENY",
 ]  # fmt: skip
-# The quorum's own versions of Fetch begin with 12: before, a request cannot name its cluster (KIP-595).
-NOT_OURS = {f"missing {kind} 1 {version}" for kind in ("request", "response") for version in range(4, 12)}
-# Brokers ask the controller for their internal topics in one version of CreateTopics.
-NOT_OURS |= {f"missing {kind} 19 {version}" for kind in ("request", "response") for version in (2, 3, 5, 6, 7)}
 # UnregisterControllerRecord.
 SINCE_4_4 = ("record 29 ",)
 
@@ -101,7 +97,7 @@ def test_kafkas_classes_keep_every_byte(examples, libs, unknown):
     kafka = java("RoundTrip", libs=libs, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     told = kafka.communicate(instances, timeout=60)[0].splitlines()
     assert kafka.returncode == 0
-    wrong = [line for line in told if line.split()[0] in ("CHANGED", "REFUSED", "missing") and line not in NOT_OURS]
+    wrong = [line for line in told if line.split()[0] in ("CHANGED", "REFUSED", "missing")]
     assert not wrong, f"METADATA_SEED={seed}"
     counted = [int(line.split()[-1]) for line in told if line.split()[0] in ("record", "request", "response")]
     assert sum(counted) == len(instances.splitlines()) and min(counted) == 30

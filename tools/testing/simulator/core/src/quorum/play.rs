@@ -307,23 +307,23 @@ impl Play<'_> {
             Deed::Add(machine) => {
                 tell!(self.story, now, "somebody asks that {machine} vote");
                 let myself = voter(machine, directory(machine));
-                self.ask(&Request::AddRaftVoter(AddRaftVoterRequest {
-                    cluster_id: Some(CLUSTER.into()),
-                    timeout_ms: 5_000,
-                    voter_id: machine.into(),
-                    voter_directory_id: directory(machine),
-                    listeners: myself.endpoints,
-                    ..AddRaftVoterRequest::default()
-                }));
+                self.ask(&Request::AddRaftVoter(
+                    AddRaftVoterRequest::default()
+                        .with_cluster_id(Some(CLUSTER.into()))
+                        .with_timeout_ms(5_000)
+                        .with_voter_id(machine.into())
+                        .with_voter_directory_id(directory(machine))
+                        .with_listeners(myself.endpoints.into_iter().map(Into::into).collect()),
+                ));
             }
             Deed::Remove(machine) => {
                 tell!(self.story, now, "somebody asks that {machine} vote no more");
-                self.ask(&Request::RemoveRaftVoter(RemoveRaftVoterRequest {
-                    cluster_id: Some(CLUSTER.into()),
-                    voter_id: machine.into(),
-                    voter_directory_id: directory(machine),
-                    ..RemoveRaftVoterRequest::default()
-                }));
+                self.ask(&Request::RemoveRaftVoter(
+                    RemoveRaftVoterRequest::default()
+                        .with_cluster_id(Some(CLUSTER.into()))
+                        .with_voter_id(machine.into())
+                        .with_voter_directory_id(directory(machine)),
+                ));
             }
         }
     }

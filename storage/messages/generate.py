@@ -15,7 +15,7 @@ Definition = dict[str, Any]
 
 SOURCE = Path(__file__).resolve().parent / "src"
 GENERATED = SOURCE / "generated"
-TABLE = SOURCE.parents[1] / "wire" / "src" / "table.rs"
+TABLE = SOURCE.parents[2] / "node" / "protocol" / "wire" / "src" / "table.rs"
 
 TYPES = {
     "bool": "bool",
