@@ -7,11 +7,10 @@ use crate::record::MetadataRecord;
 use crate::records::NoOpRecord;
 use alloc::vec;
 use alloc::vec::Vec;
+use flowstone_schema::extensions::HAND_OVER;
 use flowstone_schema::{Message, UnknownTags, schema};
 use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
 
-/// The tag before this one is that of [`kept`](crate::kept).
-const TAG: u32 = 10_001;
 /// The most partitions in one record: 25 KB.
 const PARTITIONS_MAX: usize = 1_000;
 
@@ -45,13 +44,13 @@ pub fn records(leaders: &[(PartitionId, LeaderEpoch)]) -> impl Iterator<Item = M
         let partitions = leaders.iter().map(partition).collect();
         let field = HandOverField { partitions, ..HandOverField::default() };
         let bytes = field.to_vec(0).expect("it has no texts");
-        NoOpRecord { unknown_tags: UnknownTags(vec![(TAG, bytes.into())]) }.into()
+        NoOpRecord { unknown_tags: UnknownTags(vec![(HAND_OVER, bytes.into())]) }.into()
     })
 }
 
 /// The leaders that a record asks. A field that cannot be read counts as missing, as it does in Apache Kafka.
 pub fn asked(record: &NoOpRecord) -> impl Iterator<Item = (PartitionId, LeaderEpoch)> + use<> {
-    let field = record.unknown_tags.0.iter().find(|(tag, _)| *tag == TAG);
+    let field = record.unknown_tags.0.iter().find(|(tag, _)| *tag == HAND_OVER);
     let field = field.and_then(|(_, bytes)| HandOverField::decode(0, bytes).ok());
     field.into_iter().flat_map(|field| field.partitions).map(|it| {
         (

@@ -19,13 +19,11 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use flowstone_schema::extensions::KEPT_TOPIC;
 use flowstone_schema::{Message, UnknownTags, schema};
 use flowstone_types::{NodeId, PartitionId, Timestamp, Uuid};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
-
-/// Far from the tags that Apache Kafka gives out.
-const TAG: u32 = 10_000;
 
 schema! {
     /// The tagged field of a `RemoveTopicRecord`.
@@ -199,11 +197,11 @@ fn removal(
 }
 
 fn written(field: &impl Message) -> UnknownTags {
-    UnknownTags(vec![(TAG, field.to_vec(0).expect("its texts came from records").into())])
+    UnknownTags(vec![(KEPT_TOPIC, field.to_vec(0).expect("its texts came from records").into())])
 }
 
 /// A field that cannot be read counts as missing, as it does in Apache Kafka.
 fn read<M: Message>(tags: &UnknownTags) -> Option<M> {
-    let (_, bytes) = tags.0.iter().find(|(tag, _)| *tag == TAG)?;
+    let (_, bytes) = tags.0.iter().find(|(tag, _)| *tag == KEPT_TOPIC)?;
     M::decode(0, bytes).ok()
 }

@@ -30,6 +30,7 @@
 
 extern crate alloc;
 
+pub mod extensions;
 mod field;
 mod macros;
 mod reader;

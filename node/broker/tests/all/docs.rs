@@ -8,6 +8,7 @@ use std::process::Command;
 
 const APIS: (&str, &str) = ("<!-- apis -->\n", "<!-- /apis -->");
 const PERMISSIONS: (&str, &str) = ("<!-- permissions -->\n", "<!-- /permissions -->");
+const EXTENSIONS: (&str, &str) = ("<!-- extensions -->\n", "<!-- /extensions -->");
 const KEYS: (&str, &str) = ("<!-- keys -->\n", "<!-- /keys -->");
 const METRICS: (&str, &str) = ("<!-- metrics -->\n", "<!-- /metrics -->");
 const DAEMON: (&str, &str) = ("<!-- flowstoned -->\n", "<!-- /flowstoned -->");
@@ -50,6 +51,11 @@ fn the_table_of_apis_is_the_one_that_is_served() {
 #[test]
 fn the_table_of_permissions_is_the_one_that_is_enforced() {
     check_table("acls.md", PERMISSIONS, &permissions_table());
+}
+
+#[test]
+fn the_reference_has_every_extension_of_the_protocol() {
+    check_table("extensions.md", EXTENSIONS, &flowstone_schema::extensions::markdown());
 }
 
 #[test]

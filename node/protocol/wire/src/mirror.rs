@@ -1,14 +1,13 @@
 //! Writes to a mirror topic: Produce requests whose partitions have one more tagged field.
 
 use bytes::{Buf, BufMut};
+use flowstone_schema::extensions::MIRROR_WRITE;
 use flowstone_types::Offset;
 
 use crate::messages::produce_request::PartitionProduceData;
 
 /// The first version of Produce with tagged fields.
 pub const SINCE_VERSION: i16 = 9;
-/// Far from the tags that Apache Kafka gives out.
-const TAG: u32 = 0x4653;
 const BATCHES: u8 = 0;
 const PROMOTE: u8 = 1;
 
@@ -30,12 +29,12 @@ pub enum MirrorWrite {
 impl MirrorWrite {
     /// Whether a partition of a request has the field.
     pub fn is_in(data: &PartitionProduceData) -> bool {
-        data.unknown_tags.get(TAG).is_some()
+        data.unknown_tags.get(MIRROR_WRITE).is_some()
     }
 
     /// Reads the field. `None` if it is missing or not valid.
     pub fn of(data: &PartitionProduceData) -> Option<Self> {
-        let mut field = &data.unknown_tags.get(TAG)?[..];
+        let mut field = &data.unknown_tags.get(MIRROR_WRITE)?[..];
         match field.try_get_u8().ok()? {
             BATCHES => {
                 let from = Offset(field.try_get_i64().ok()?);
@@ -57,6 +56,6 @@ impl MirrorWrite {
             }
             Self::Promote => field.put_u8(PROMOTE),
         }
-        PartitionProduceData::default().with_index(index).with_tag(TAG, field.into())
+        PartitionProduceData::default().with_index(index).with_tag(MIRROR_WRITE, field.into())
     }
 }

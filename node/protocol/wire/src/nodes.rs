@@ -1,13 +1,11 @@
 //! The versions and states of all nodes. DescribeCluster carries them in one more tagged field, for a client with Describe on
 //! the cluster. A broker that does not know the field answers without it.
 
+use flowstone_schema::extensions::NODES;
 use flowstone_schema::{Message, schema};
 use flowstone_types::Uuid;
 
 use crate::messages::{DescribeClusterRequest, DescribeClusterResponse};
-
-/// The tag after that of [`crate::symptoms`].
-const TAG: u32 = 0x4655;
 
 schema! {
     /// The registered brokers and controllers, also those that are down.
@@ -36,21 +34,21 @@ schema! {
 impl Nodes {
     /// Adds the field to a request.
     pub fn ask(request: DescribeClusterRequest) -> DescribeClusterRequest {
-        request.with_tag(TAG, bytes::Bytes::new())
+        request.with_tag(NODES, bytes::Bytes::new())
     }
 
     /// Whether a request has the field.
     pub fn are_asked(request: &DescribeClusterRequest) -> bool {
-        request.unknown_tags.get(TAG).is_some()
+        request.unknown_tags.get(NODES).is_some()
     }
 
     /// Adds the field to a response.
     pub fn answer(&self, response: DescribeClusterResponse) -> DescribeClusterResponse {
-        response.with_tag(TAG, self.to_vec(0).expect("its texts are short").into())
+        response.with_tag(NODES, self.to_vec(0).expect("its texts are short").into())
     }
 
     /// `None` if the broker does not tell them.
     pub fn of(response: &DescribeClusterResponse) -> Option<Self> {
-        Self::decode(0, &response.unknown_tags.get(TAG)?[..]).ok()
+        Self::decode(0, &response.unknown_tags.get(NODES)?[..]).ok()
     }
 }

@@ -4,9 +4,7 @@
 
 use bytes::Bytes;
 use flowstone_schema::UnknownTags;
-
-/// Far from the tags that Apache Kafka gives out.
-const TAG: u32 = 0x4653;
+use flowstone_schema::extensions::{FETCH_LOG_END, FETCH_PIPELINING, FETCH_UNANSWERED};
 
 /// In a follower's request: how many of its earlier requests had no response yet. The next request on the connection ends the wait
 /// of this one.
@@ -16,12 +14,12 @@ pub struct Unanswered(pub u8);
 impl Unanswered {
     /// Adds the field to the tags of a request.
     pub fn add_to(self, tags: &mut UnknownTags) {
-        tags.insert(TAG, vec![self.0].into());
+        tags.insert(FETCH_UNANSWERED, vec![self.0].into());
     }
 
     /// `None` if the field is missing.
     pub fn of(tags: &UnknownTags) -> Option<Self> {
-        tags.get(TAG)?.first().copied().map(Self)
+        tags.get(FETCH_UNANSWERED)?.first().copied().map(Self)
     }
 }
 
@@ -35,12 +33,15 @@ pub struct Pipelining {
 impl Pipelining {
     /// Adds the field to the tags of a response.
     pub fn add_to(self, tags: &mut UnknownTags) {
-        tags.insert(TAG, Bytes::from_static(if self.has_waited { &[1] } else { &[0] }));
+        tags.insert(
+            FETCH_PIPELINING,
+            Bytes::from_static(if self.has_waited { &[1] } else { &[0] }),
+        );
     }
 
     /// `None` if the field is missing.
     pub fn of(tags: &UnknownTags) -> Option<Self> {
-        tags.get(TAG)?.first().map(|flags| Self { has_waited: flags & 1 != 0 })
+        tags.get(FETCH_PIPELINING)?.first().map(|flags| Self { has_waited: flags & 1 != 0 })
     }
 }
 
@@ -51,11 +52,11 @@ pub struct LogEnd(pub i64);
 impl LogEnd {
     /// Adds the field to the tags of a partition.
     pub fn add_to(self, tags: &mut UnknownTags) {
-        tags.insert(TAG, self.0.to_be_bytes().to_vec().into());
+        tags.insert(FETCH_LOG_END, self.0.to_be_bytes().to_vec().into());
     }
 
     /// `None` if the field is missing.
     pub fn of(tags: &UnknownTags) -> Option<Self> {
-        Some(Self(i64::from_be_bytes(*tags.get(TAG)?.first_chunk()?)))
+        Some(Self(i64::from_be_bytes(*tags.get(FETCH_LOG_END)?.first_chunk()?)))
     }
 }

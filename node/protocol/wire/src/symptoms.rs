@@ -1,12 +1,10 @@
 //! Recent trouble that Kafka's APIs do not show. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it
 //! needs Describe on the cluster. A broker that does not know the field answers without it.
 
+use flowstone_schema::extensions::SYMPTOMS;
 use flowstone_schema::{Message, schema};
 
 use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-
-/// The tag after that of [`crate::usage`].
-const TAG: u32 = 0x4654;
 
 /// The values of [`Symptom::kind`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -69,21 +67,21 @@ schema! {
 impl Symptoms {
     /// Adds the field to a request.
     pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
-        request.with_tag(TAG, bytes::Bytes::new())
+        request.with_tag(SYMPTOMS, bytes::Bytes::new())
     }
 
     /// Whether a request has the field.
     pub fn are_asked(request: &DescribeLogDirsRequest) -> bool {
-        request.unknown_tags.get(TAG).is_some()
+        request.unknown_tags.get(SYMPTOMS).is_some()
     }
 
     /// Adds the field to a response.
     pub fn answer(&self, response: DescribeLogDirsResponse) -> DescribeLogDirsResponse {
-        response.with_tag(TAG, self.to_vec(0).expect("its texts are short").into())
+        response.with_tag(SYMPTOMS, self.to_vec(0).expect("its texts are short").into())
     }
 
     /// `None` if the broker does not tell them.
     pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
-        Self::decode(0, &response.unknown_tags.get(TAG)?[..]).ok()
+        Self::decode(0, &response.unknown_tags.get(SYMPTOMS)?[..]).ok()
     }
 }

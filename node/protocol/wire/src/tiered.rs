@@ -4,13 +4,12 @@
 //! CreateTopics carries the request of `flowstone tiered restore` in such a field. The request has 0 partitions, so a controller
 //! that does not know the field refuses it.
 
+use flowstone_schema::extensions::TIERED_STATUS;
 use flowstone_schema::{Message, schema};
 use flowstone_types::Uuid;
 
 use crate::messages::create_topics_request::CreatableTopic;
 use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-
-const TAG: u32 = 0x4661;
 
 schema! {
     /// What one broker knows of the store.
@@ -79,34 +78,36 @@ schema! {
 impl RestoreTopic {
     /// Adds the field to the topic of a CreateTopics request.
     pub fn add_to(&self, topic: CreatableTopic) -> CreatableTopic {
-        topic.with_num_partitions(0).with_tag(TAG, self.to_vec(0).expect("it has no text").into())
+        topic
+            .with_num_partitions(0)
+            .with_tag(TIERED_STATUS, self.to_vec(0).expect("it has no text").into())
     }
 
     /// Reads the field. `None` if it is missing or not valid.
     pub fn of(topic: &CreatableTopic) -> Option<Self> {
-        Self::decode(0, topic.unknown_tags.get(TAG)?).ok()
+        Self::decode(0, topic.unknown_tags.get(TIERED_STATUS)?).ok()
     }
 }
 
 impl TieredStatus {
     /// Adds the field to a request.
     pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
-        request.with_tag(TAG, bytes::Bytes::new())
+        request.with_tag(TIERED_STATUS, bytes::Bytes::new())
     }
 
     /// Whether a request has the field.
     pub fn is_asked(request: &DescribeLogDirsRequest) -> bool {
-        request.unknown_tags.get(TAG).is_some()
+        request.unknown_tags.get(TIERED_STATUS).is_some()
     }
 
     /// Adds the field to a response.
     pub fn answer(&self, response: DescribeLogDirsResponse) -> DescribeLogDirsResponse {
-        response.with_tag(TAG, self.to_vec(0).expect("its texts are short").into())
+        response.with_tag(TIERED_STATUS, self.to_vec(0).expect("its texts are short").into())
     }
 
     /// `None` if the broker has no store, or runs Apache Kafka.
     pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
-        Self::decode(0, &response.unknown_tags.get(TAG)?[..]).ok()
+        Self::decode(0, &response.unknown_tags.get(TIERED_STATUS)?[..]).ok()
     }
 }
 

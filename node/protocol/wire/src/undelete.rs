@@ -5,6 +5,7 @@
 //!    the field refuses it, and creates no empty topic.
 
 use bytes::Bytes;
+use flowstone_schema::extensions::{KEPT_LOGS, UNDELETE};
 use flowstone_schema::{Message, schema};
 use flowstone_types::Uuid;
 
@@ -12,8 +13,6 @@ use crate::messages::create_topics_request::CreatableTopic;
 use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use crate::topic_name;
 
-/// Far from the tags that Apache Kafka gives out.
-const TAG: u32 = 0x4660;
 /// The first version of CreateTopics with tagged fields.
 pub const SINCE_VERSION: i16 = 5;
 
@@ -83,22 +82,22 @@ impl Deleted {
     /// The request for the topics of one name, or for all. Only with a name, the broker checks the logs on its disks.
     pub fn request(name: Option<&str>) -> DescribeLogDirsRequest {
         let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
-        request.with_tag(TAG, name.unwrap_or_default().to_owned().into())
+        request.with_tag(KEPT_LOGS, name.unwrap_or_default().to_owned().into())
     }
 
     /// The name in a request with the field. It is empty for all topics.
     pub fn asked(request: &DescribeLogDirsRequest) -> Option<&str> {
-        str::from_utf8(request.unknown_tags.get(TAG)?).ok()
+        str::from_utf8(request.unknown_tags.get(KEPT_LOGS)?).ok()
     }
 
     /// Adds the field to a response.
     pub fn add_to(&self, response: DescribeLogDirsResponse) -> DescribeLogDirsResponse {
-        response.with_tag(TAG, field(self))
+        response.with_tag(KEPT_LOGS, field(self))
     }
 
     /// `None` if the broker does not keep deleted topics.
     pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
-        Self::decode(0, response.unknown_tags.get(TAG)?).ok()
+        Self::decode(0, response.unknown_tags.get(KEPT_LOGS)?).ok()
     }
 }
 
@@ -109,12 +108,12 @@ impl Undelete {
             .with_name(topic_name(name))
             .with_num_partitions(0)
             .with_replication_factor(-1)
-            .with_tag(TAG, field(self))
+            .with_tag(UNDELETE, field(self))
     }
 
     /// Reads the field. `None` if it is missing or not valid.
     pub fn of(topic: &CreatableTopic) -> Option<Self> {
-        Self::decode(0, topic.unknown_tags.get(TAG)?).ok()
+        Self::decode(0, topic.unknown_tags.get(UNDELETE)?).ok()
     }
 }
 

@@ -1,13 +1,11 @@
 //! Who uses which topic. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it needs Describe on
 //! the cluster. A broker that does not know the field answers without it.
 
+use flowstone_schema::extensions::USAGE;
 use flowstone_schema::{Message, schema};
 use flowstone_types::Uuid;
 
 use crate::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-
-/// Far from the tags that Apache Kafka gives out.
-const TAG: u32 = 0x4653;
 
 schema! {
     /// The users of topics on one broker. It is also the content of the file `flowstone-usage`.
@@ -58,7 +56,7 @@ impl Usage {
     pub fn request(topic: Option<Uuid>) -> DescribeLogDirsRequest {
         let field = topic.map(|id| id.0.to_be_bytes().to_vec()).unwrap_or_default();
         let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
-        request.with_tag(TAG, field.into())
+        request.with_tag(USAGE, field.into())
     }
 
     /// Adds the field to the response, if the request has it. `of` gets the request's topic.
@@ -67,14 +65,14 @@ impl Usage {
         of: impl FnOnce(Option<Uuid>) -> Self,
     ) -> DescribeLogDirsResponse {
         let response = DescribeLogDirsResponse::default();
-        let Some(field) = request.unknown_tags.get(TAG) else { return response };
+        let Some(field) = request.unknown_tags.get(USAGE) else { return response };
         let topic = field[..].try_into().ok().map(|id| Uuid(u128::from_be_bytes(id)));
-        response.with_tag(TAG, of(topic).to_bytes().into())
+        response.with_tag(USAGE, of(topic).to_bytes().into())
     }
 
     /// `None` if the broker does not record the users of topics.
     pub fn of(response: &DescribeLogDirsResponse) -> Option<Self> {
-        Self::from_bytes(response.unknown_tags.get(TAG)?)
+        Self::from_bytes(response.unknown_tags.get(USAGE)?)
     }
 
     /// Its version, and then its fields.

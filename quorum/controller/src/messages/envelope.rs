@@ -1,7 +1,7 @@
 //! Envelope (key 58): a broker passes a client's request on to the active controller (KIP-590).
 
 use bytes::Bytes;
-use flowstone_schema::schema;
+use flowstone_schema::{extensions, schema};
 
 schema! {
     /// A request of a client.
@@ -12,8 +12,8 @@ schema! {
         request_principal: Option<Bytes>,
         /// The bytes of the client's address.
         client_host_address: Bytes,
-        /// The claims of the client's token, as JSON. Only Flowstone has this field; Apache Kafka skips it.
-        claims: Option<Bytes> [tag(10_000)],
+        /// The claims of the client's token, as JSON.
+        claims: Option<Bytes> [tag(extensions::CLAIMS)],
     }
 
     /// Answers [`EnvelopeRequest`].

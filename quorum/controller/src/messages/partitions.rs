@@ -1,7 +1,7 @@
 //! AlterPartition (key 56) and AssignReplicasToDirs (73): what brokers report of their partitions.
 
 use alloc::vec::Vec;
-use flowstone_schema::schema;
+use flowstone_schema::{extensions, schema};
 use flowstone_types::{PartitionId, Uuid};
 
 schema! {
@@ -37,10 +37,10 @@ schema! {
         leader_recovery_state: i8,
         /// The partition epoch that the change is based on.
         partition_epoch: i32,
-        /// In a hand-over: the followers that have all records. Apache Kafka skips this field and the next one.
-        successors: Option<Vec<i32>> [tag(10_000)],
+        /// In a hand-over: the followers that have all records.
+        successors: Option<Vec<i32>> [tag(extensions::SUCCESSORS)],
         /// In a hand-over: whether producers still wait for acknowledgements.
-        has_waiting: bool [tag(10_001)],
+        has_waiting: bool [tag(extensions::HAS_WAITING)],
     }
 
     /// A member of a new ISR.
@@ -95,18 +95,18 @@ schema! {
         broker_epoch: i64 = -1,
         /// The directories.
         directories: Vec<Directory>,
-        /// Deleted topics whose `flowstone.undelete.ms` is over. Apache Kafka skips this field.
-        expired_topics: Vec<Uuid> [tag(10_000)],
-        /// Deleted topics whose disk space the broker needs. Apache Kafka skips this field.
-        released_topics: Vec<Uuid> [tag(10_001)],
-        /// The directories whose writes are slow. Apache Kafka skips this field and the next three.
-        slow_directories: Vec<Uuid> [tag(10_002)],
+        /// Deleted topics whose `flowstone.undelete.ms` is over.
+        expired_topics: Vec<Uuid> [tag(extensions::EXPIRED_TOPICS)],
+        /// Deleted topics whose disk space the broker needs.
+        released_topics: Vec<Uuid> [tag(extensions::RELEASED_TOPICS)],
+        /// The directories whose writes are slow.
+        slow_directories: Vec<Uuid> [tag(extensions::SLOW_DIRECTORIES)],
         /// Replicas on slow disks, for which the broker asks whether they could leave their ISRs.
-        may_leave: Vec<SlowReplica> [tag(10_003)],
+        may_leave: Vec<SlowReplica> [tag(extensions::MAY_LEAVE)],
         /// Replicas on slow disks that are to leave their ISRs.
-        leave: Vec<SlowReplica> [tag(10_004)],
+        leave: Vec<SlowReplica> [tag(extensions::LEAVE)],
         /// The other brokers that have just answered this one. Only their replicas count as healthy.
-        answering_brokers: Vec<i32> [tag(10_005)],
+        answering_brokers: Vec<i32> [tag(extensions::ANSWERING_BROKERS)],
     }
 
     /// A replica on a slow disk.
@@ -151,7 +151,7 @@ schema! {
         directories: Vec<AssignedDirectory>,
         /// For each replica in `may_leave`, whether it could leave its ISR. Then for each one in `leave`, whether it is outside now.
         /// Empty if the controller does not know those fields.
-        granted: Vec<bool> [tag(10_000)],
+        granted: Vec<bool> [tag(extensions::GRANTED)],
     }
 
     /// A directory of [`AssignReplicasToDirsResponse`].

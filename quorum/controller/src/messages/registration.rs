@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use flowstone_schema::schema;
+use flowstone_schema::{extensions, schema};
 use flowstone_types::Uuid;
 
 schema! {
@@ -26,10 +26,10 @@ schema! {
         log_dirs: Vec<Uuid> [since(2).ignorable()],
         /// The broker epoch that it stored at a clean shutdown. -1 if there is none.
         previous_broker_epoch: i64 [since(3).ignorable()] = -1,
-        /// The broker epoch of its last run, if that run had `flowstone.durability=flushed`. Apache Kafka skips this field.
-        flushed_broker_epoch: i64 [tag(10_000)] = -1,
-        /// The topics that had a weaker durability in that run. Apache Kafka skips this field.
-        unflushed_topics: Vec<Uuid> [tag(10_001)],
+        /// The broker epoch of its last run, if that run had `flowstone.durability=flushed`.
+        flushed_broker_epoch: i64 [tag(extensions::FLUSHED_BROKER_EPOCH)] = -1,
+        /// The topics that had a weaker durability in that run.
+        unflushed_topics: Vec<Uuid> [tag(extensions::UNFLUSHED_TOPICS)],
     }
 
     /// A listener of a broker or controller.
@@ -80,10 +80,10 @@ schema! {
         offline_log_dirs: Vec<Uuid> [since(1).tag(0).ignorable()],
         /// Its log directories that take no new replicas (KIP-1066). Null while it does not know them.
         cordoned_log_dirs: Option<Vec<Uuid>> [since(2).tag(1).ignorable()],
-        /// The neighbours to which it has no connection. Apache Kafka skips this field.
-        unreachable_brokers: Vec<i32> [tag(10_000)],
-        /// The voters that have just answered it. Empty unless the controller has asked for that. Apache Kafka skips this field.
-        reached_voters: Option<Vec<i32>> [tag(10_001)],
+        /// The neighbours to which it has no connection.
+        unreachable_brokers: Vec<i32> [tag(extensions::UNREACHABLE_BROKERS)],
+        /// The voters that have just answered it. Empty unless the controller has asked for that.
+        reached_voters: Option<Vec<i32>> [tag(extensions::REACHED_VOTERS)],
     }
 
     /// Answers [`BrokerHeartbeatRequest`].
@@ -98,8 +98,8 @@ schema! {
         is_fenced: bool = true,
         /// Whether it may shut down now.
         should_shut_down: bool,
-        /// Whether the next heartbeats are to say which voters the broker reaches. Apache Kafka skips this field.
-        wants_reached_voters: bool [tag(10_000)],
+        /// Whether the next heartbeats are to say which voters the broker reaches.
+        wants_reached_voters: bool [tag(extensions::WANTS_REACHED_VOTERS)],
     }
 
     /// Registers a controller.

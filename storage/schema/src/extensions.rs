@@ -1,0 +1,113 @@
+//! The tagged fields that Flowstone adds to Kafka's messages and metadata records (KIP-482). Apache Kafka skips them.
+//!
+//! Their numbers are far from those that Kafka gives out. A number counts only within its struct, and a released one never changes.
+//! docs/extensions.md is generated from this table.
+
+use alloc::string::String;
+use core::fmt::Write;
+
+/// One tagged field.
+struct Extension {
+    tag: u32,
+    /// The message or record, and the struct within it.
+    within: &'static str,
+    meaning: &'static str,
+}
+
+macro_rules! extensions {
+    ($( $name:ident = $tag:literal, $within:literal, $meaning:literal; )+) => {
+        $(
+            #[doc = concat!("`", $within, "`: ", $meaning)]
+            pub const $name: u32 = $tag;
+        )+
+
+        const ALL: &[Extension] = &[$( Extension { tag: $name, within: $within, meaning: $meaning }, )+];
+    };
+}
+
+extensions! {
+    MIRROR_WRITE = 0x4653, "Produce request, partition",
+        "The partition is one of a mirror topic. The field has the source and the first offset of the batches, or asks for the promotion.";
+    FETCH_UNANSWERED = 0x4653, "Fetch request",
+        "How many earlier requests of this follower have no response yet.";
+    FETCH_LOG_END = 0x4653, "Fetch request, partition",
+        "The follower's log end offset, if that is above the fetch offset. The fetch offset is the end of its flushed records.";
+    FETCH_PIPELINING = 0x4653, "Fetch response",
+        "The leader knows the two fields above, and says whether the request has waited for records.";
+    FETCH_EXPIRED_BELOW = 0x4653, "Fetch response, partition",
+        "The offset after the last tombstone or marker that the leader has removed.";
+    USAGE = 0x4653, "DescribeLogDirs request and response",
+        "The producers and consumers of each topic.";
+    SYMPTOMS = 0x4654, "DescribeLogDirs request and response",
+        "The broker's recent problems, for `flowstone doctor` and `flowstone cluster health`.";
+    KEPT_LOGS = 0x4660, "DescribeLogDirs request and response",
+        "The logs of deleted topics that the broker keeps.";
+    TIERED_STATUS = 0x4661, "DescribeLogDirs request and response",
+        "The state of the broker's tiered storage.";
+    NODES = 0x4655, "DescribeCluster request and response",
+        "The versions and states of all nodes.";
+    UNDELETE = 0x4660, "CreateTopics request, topic",
+        "Undeletes the topic from the logs that the brokers keep. The request has 0 partitions, so Apache Kafka refuses it.";
+    FLUSHED_BROKER_EPOCH = 10_000, "BrokerRegistration request",
+        "The broker epoch of the last run, if that run flushed each record before it counted.";
+    UNFLUSHED_TOPICS = 10_001, "BrokerRegistration request",
+        "The topics that had a weaker durability in that run.";
+    UNREACHABLE_BROKERS = 10_000, "BrokerHeartbeat request",
+        "The neighbours to which the broker has no connection.";
+    REACHED_VOTERS = 10_001, "BrokerHeartbeat request",
+        "The voters that have just answered the broker.";
+    WANTS_REACHED_VOTERS = 10_000, "BrokerHeartbeat response",
+        "The controller asks for the field above.";
+    SUCCESSORS = 10_000, "AlterPartition request, partition",
+        "In a leader's hand-over: the followers that have all records.";
+    HAS_WAITING = 10_001, "AlterPartition request, partition",
+        "In a leader's hand-over: whether producers still wait for acknowledgements.";
+    EXPIRED_TOPICS = 10_000, "AssignReplicasToDirs request",
+        "The deleted topics whose `flowstone.undelete.ms` is over.";
+    RELEASED_TOPICS = 10_001, "AssignReplicasToDirs request",
+        "The deleted topics whose disk space the broker needs.";
+    SLOW_DIRECTORIES = 10_002, "AssignReplicasToDirs request",
+        "The log directories whose writes are slow.";
+    MAY_LEAVE = 10_003, "AssignReplicasToDirs request",
+        "The replicas on slow disks for which the broker asks whether they could leave their ISRs.";
+    LEAVE = 10_004, "AssignReplicasToDirs request",
+        "The replicas on slow disks that are to leave their ISRs.";
+    ANSWERING_BROKERS = 10_005, "AssignReplicasToDirs request",
+        "The other brokers that have just answered this broker.";
+    GRANTED = 10_000, "AssignReplicasToDirs response",
+        "The controller's decision for each replica on a slow disk.";
+    CLAIMS = 10_000, "Envelope request",
+        "The claims of the client's OAuth token, as JSON.";
+    KEPT_TOPIC = 10_000, "RemoveTopicRecord and NoOpRecord",
+        "A deleted topic is kept for an undelete, or is kept no longer.";
+    HAND_OVER = 10_001, "NoOpRecord",
+        "The controller asks the leaders of these partitions for their hand-over.";
+    INSPECTED_EPOCH = 10_100, "RegisterBrokerRecord",
+        "The broker epoch that a repair of the metadata has found on the broker's disks.";
+}
+
+/// The table in Markdown.
+pub fn markdown() -> String {
+    let mut table = String::from("| message or record | tag | content |\n|---|---:|---|\n");
+    for Extension { tag, within, meaning } in ALL {
+        writeln!(table, "| {within} | {tag} | {meaning} |").expect("a String takes all");
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::collections::BTreeSet;
+
+    #[test]
+    fn no_struct_has_a_tag_twice_or_one_that_kafka_may_give_out() {
+        let mut seen = BTreeSet::new();
+        for Extension { tag, within, .. } in ALL {
+            assert!(*tag >= 10_000, "{within}");
+            for within in within.split(" and ").filter(|it| *it != "response") {
+                assert!(seen.insert((within, tag)), "{within} has tag {tag} twice");
+            }
+        }
+    }
+}
