@@ -9,7 +9,7 @@ mod server;
 mod tests;
 mod url;
 
-pub use flowstone_client::http::{Head, HttpError, Response};
+pub use flowstone_http::{Head, HttpError, Response};
 pub use proxy::Proxy;
 pub use server::{Call, Request, Server};
 pub use url::{InvalidUrl, Url};

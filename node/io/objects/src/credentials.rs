@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_client::http::escaped;
 use flowstone_host::read_secrets;
+use flowstone_http::escaped;
 use flowstone_links::http::{Limits, Proxy, Response, Server, Url};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, offload_remote, sleep_until, spawn, wall_clock};

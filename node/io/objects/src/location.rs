@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_client::http::escaped;
 use flowstone_host::read_secrets;
+use flowstone_http::escaped;
 use flowstone_links::http::{Proxy, Url};
 use flowstone_s3::{
     Bucket, CredentialSource, Environment, Provider, Retries, SettingNames, is_amazon,

@@ -9,7 +9,6 @@ mod cluster;
 mod connection;
 mod error;
 mod fetch;
-pub mod http;
 mod isolation;
 mod layout;
 pub mod mirror;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use flowstone_client::http::{Head, escaped};
+use flowstone_http::{Head, escaped};
 use flowstone_types::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 

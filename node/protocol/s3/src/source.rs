@@ -1,6 +1,6 @@
 //! Where credentials come from. The choice is that of the AWS SDK for Java.
 
-use flowstone_client::http::escaped;
+use flowstone_http::escaped;
 
 use crate::Credentials;
 use crate::profile::{LACKS_KEY, Profile, ProfileFile};

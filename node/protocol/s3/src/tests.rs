@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_client::http::Head;
+use flowstone_http::Head;
 use flowstone_types::Timestamp;
 
 use crate::signature::{Request, sign};

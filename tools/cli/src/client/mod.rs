@@ -9,7 +9,6 @@ mod group;
 mod registry;
 mod registry_login;
 mod security;
-mod shim;
 mod timed;
 
 pub use blocking::connect;
@@ -23,7 +22,6 @@ pub use flowstone_runtime::block_on;
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
 pub use registry::Registry;
 pub use security::{Security, clock, read_properties, server_tls};
-pub use shim::{Events, Polled};
 pub use timed::NO_ANSWER;
 
 use std::time::{Duration, Instant};

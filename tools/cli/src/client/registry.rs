@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
-use flowstone_client::http::escaped;
+use flowstone_http::escaped;
 use flowstone_links::http::{HttpError, Request, Response, Server, Url};
 use flowstone_protect::{SchemaId, SchemaText};
 use flowstone_tls::{ClientTls, Settings, cas_of_host};

@@ -1,7 +1,7 @@
 //! Sends and receives on one connection. Each step is a task of its own, so that the caller may give up at any time.
 
 use bytes::Bytes;
-use flowstone_client::http::{Head, HttpError, Parser};
+use flowstone_http::{Head, HttpError, Parser};
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, PAGE_BYTES, deadline, give_way, local, now, spawn};
 use flowstone_transport::Stream;

@@ -3,7 +3,7 @@
 use super::Url;
 use crate::Address;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use flowstone_client::http::unescaped;
+use flowstone_http::unescaped;
 use std::net::IpAddr;
 
 /// An HTTP proxy. It has no `Debug`, so that no log shows its password.

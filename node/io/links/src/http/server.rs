@@ -5,7 +5,7 @@ use super::{Proxy, Url};
 use crate::Address;
 use crate::lookup::Lookup;
 use bytes::Bytes;
-use flowstone_client::http::{Head, HttpError, Parser};
+use flowstone_http::{Head, HttpError, Parser};
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, connect, deadline, now};
 use flowstone_tls::ClientTls;

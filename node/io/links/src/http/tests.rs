@@ -1,7 +1,7 @@
 //! URLs, responses however they are cut, and calls to a small server in the simulated world.
 
 use super::*;
-use flowstone_client::http::Parser;
+use flowstone_http::Parser;
 use flowstone_runtime::sim::World;
 use flowstone_runtime::{Buffer, Listener, local, sleep, spawn};
 use std::cell::RefCell;

@@ -5,6 +5,7 @@ use clap::Args;
 use flowstone_client::Error;
 use flowstone_mirror::{Forks, ReturnPlan, Step, Surveyed, fork_topic};
 use flowstone_plan::needs_consent;
+use flowstone_runtime::block_on;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
@@ -63,8 +64,8 @@ struct Found<'a> {
 impl Return {
     /// Changes nothing before the whole plan is confirmed, or while any topic cannot return.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let Loaded { events, flows, .. } = self.chosen.load()?;
-        events.run(async {
+        let Loaded { flows, .. } = self.chosen.load()?;
+        block_on(async {
             let Found { mut wanted, mirrored, abandoned } = self.find(&flows).await?;
             let new_table = || {
                 let mut table = Table::new(&RETURN_COLUMNS);
@@ -79,7 +80,8 @@ impl Return {
             }
             let plans = || wanted.iter().filter_map(|it| it.plan.as_ref());
             if self.is_confirmed(&wanted, &table)? {
-                let mut obstacles: Vec<String> = plans().flat_map(|it| it.obstacles.clone()).collect();
+                let mut obstacles: Vec<String> =
+                    plans().flat_map(|it| it.obstacles.clone()).collect();
                 for it in &wanted {
                     obstacles.extend(it.topic.open_transaction(&mut it.flow.clients().1).await?);
                 }
@@ -88,16 +90,25 @@ impl Return {
                 }
                 table = new_table();
                 for it in &wanted {
-                    let forks = give_back(it.flow, &it.topic, it.recreates()).await.map_err(Failure::from);
-                    let forks = forks.with_context(|| format!("{} has not returned. The same command continues", it.topic.name))?;
+                    let forks =
+                        give_back(it.flow, &it.topic, it.recreates()).await.map_err(Failure::from);
+                    let forks = forks.with_context(|| {
+                        format!("{} has not returned. The same command continues", it.topic.name)
+                    })?;
                     push_rows(&mut table, &it.topic, "mirrored", &forks);
                 }
             }
             table.print(common.json)?;
             ensure!(abandoned.is_empty(), "{}", abandoned.join("\n"));
             if !self.confirm.dry_run {
-                ensure!(plans().all(|it| it.gaps.is_empty()), "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them");
-                ensure!(plans().all(|it| it.stale_keys.is_empty()), "the topics have returned, but the partitions that are named above have outdated keys. Write or delete these keys again in the original");
+                ensure!(
+                    plans().all(|it| it.gaps.is_empty()),
+                    "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them"
+                );
+                ensure!(
+                    plans().all(|it| it.stale_keys.is_empty()),
+                    "the topics have returned, but the partitions that are named above have outdated keys. Write or delete these keys again in the original"
+                );
             }
             Ok(())
         })

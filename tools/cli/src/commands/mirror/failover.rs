@@ -6,12 +6,13 @@ use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use flowstone_client::{Cluster, Network};
 use flowstone_mirror::{Promotion, Step};
+use flowstone_runtime::block_on;
 use flowstone_types::Instant;
 use serde_json::json;
 
 use super::chosen::Chosen;
 use super::{Flow, Loaded, note};
-use crate::client::Polled;
+use crate::client::Sockets;
 use crate::commands::change::{Confirm, plan_table};
 use crate::failure::Failure;
 use crate::output::Table;
@@ -53,8 +54,8 @@ pub struct Promote {
 impl Promote {
     /// No topic is promoted before all are complete. After a failure, the table has the topics that were promoted.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let Loaded { events, flows, .. } = self.chosen.load()?;
-        events.run(async {
+        let Loaded { flows, .. } = self.chosen.load()?;
+        block_on(async {
             let mut target = flows[0].clients().1;
             let deadline = target.network().now().after(self.wait);
             let mut wanted = self.wanted(&flows, &mut target).await?;
@@ -82,7 +83,9 @@ impl Promote {
             for (flow, mut names) in wanted {
                 if self.chosen.all && !self.force {
                     for (name, source) in flow.without_source(&names).await.unwrap_or_default() {
-                        note(format!("{name} is not promoted, because its source {source} is deleted. Delete {name}, or name it with --force"));
+                        note(format!(
+                            "{name} is not promoted, because its source {source} is deleted. Delete {name}, or name it with --force"
+                        ));
                         names.retain(|it| *it != name);
                     }
                 }
@@ -108,15 +111,23 @@ impl Promote {
                 }
             }
             let (is_prepared, mut is_complete) = (result.is_ok(), true);
-            let mut table = Table::new(&["topic", "partition", "promoted_at", "source_end", "missing"]);
+            let mut table =
+                Table::new(&["topic", "partition", "promoted_at", "source_end", "missing"]);
             for (_, promotion) in &mut promotions {
                 if result.is_ok() {
                     if let Err((name, error)) = promotion.promote().await {
-                        result = Err(Failure::from(error)).context(format!("{name} and the topics after it are not promoted"));
+                        result = Err(Failure::from(error))
+                            .context(format!("{name} and the topics after it are not promoted"));
                     }
                     for it in promotion.result().await {
                         is_complete &= it.missing == Some(0);
-                        table.push([json!(it.topic), json!(it.index), json!(it.at), json!(it.source_end), json!(it.missing)]);
+                        table.push([
+                            json!(it.topic),
+                            json!(it.index),
+                            json!(it.at),
+                            json!(it.source_end),
+                            json!(it.missing),
+                        ]);
                     }
                 }
                 promotion.unfence().await;
@@ -138,7 +149,7 @@ impl Promote {
     async fn wanted<'a>(
         &self,
         flows: &'a [Flow],
-        target: &mut Cluster<Polled>,
+        target: &mut Cluster<Sockets>,
     ) -> anyhow::Result<Vec<(&'a Flow, Vec<String>)>> {
         let mut wanted: Vec<(&Flow, Vec<String>)> = Vec::new();
         for flow in flows {
@@ -159,7 +170,7 @@ impl Promote {
 
     async fn prepare(
         &self,
-        promotion: &mut Promotion<'_, Polled>,
+        promotion: &mut Promotion<'_, Sockets>,
         deadline: Instant,
     ) -> anyhow::Result<()> {
         if self.force {
@@ -188,7 +199,7 @@ impl Promote {
     async fn wait_for_topics(
         &self,
         flow: &Flow,
-        target: &mut Cluster<Polled>,
+        target: &mut Cluster<Sockets>,
         deadline: Instant,
     ) -> anyhow::Result<()> {
         let (mut source, mut told) = (flow.clients().0, false);

@@ -22,11 +22,11 @@ use flowstone_protect::Rules;
 
 use super::keygen::Keygen;
 use crate::Common;
-use crate::client::{Events, Polled, Security, clock, read_properties};
+use crate::client::{Security, Sockets, clock, read_properties};
 use crate::failure::Failure;
 use process::Process;
 
-type Flow = flowstone_mirror::Flow<Polled>;
+type Flow = flowstone_mirror::Flow<Sockets>;
 
 /// `flowstone mirror`.
 #[derive(Subcommand, Debug)]
@@ -75,7 +75,6 @@ struct File {
 
 /// What a file describes.
 struct Loaded {
-    events: Events,
     flows: Vec<Flow>,
     /// The host of each flow, in the order of the file.
     processes: Vec<Rc<Process>>,
@@ -91,8 +90,7 @@ impl File {
         };
         let Config { flows, without_effect } =
             Config::parse(properties.into_iter().map(|it| (it.key, it.value))).map_err(wrong)?;
-        let mut loaded =
-            Loaded { events: Events, flows: Vec::new(), processes: Vec::new(), without_effect };
+        let mut loaded = Loaded { flows: Vec::new(), processes: Vec::new(), without_effect };
         let process = |config: &flowstone_mirror::FlowConfig| {
             let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
             let rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
@@ -105,7 +103,7 @@ impl File {
                 let security = Security::of(&cluster.security, &self.config);
                 let security =
                     security.map_err(|why| wrong(format!("cluster {}: {why}", cluster.alias)))?;
-                Ok::<_, Failure>(Polled::of_mirror(security))
+                Ok::<_, Failure>(Sockets::of_mirror(security))
             };
             let (source, target) = (network(&config.source)?, network(&config.target)?);
             let host = process(config)?;

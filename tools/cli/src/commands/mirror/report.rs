@@ -7,6 +7,7 @@ use flowstone_client::Error;
 use flowstone_mirror::verify::verify;
 use flowstone_mirror::{Mode, Step};
 use flowstone_protect::Comparison;
+use flowstone_runtime::block_on;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
@@ -79,28 +80,23 @@ impl Plan {
         let mut problems = Vec::new();
         for (flow, process) in loaded.flows.iter().zip(&loaded.processes) {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
-            let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
-            if let Err(error) = loaded.events.run(flow.refuse_other_rules(&mut target, &mut topics))
-            {
+            let mut topics = block_on(flow.survey(&mut source, &mut target))?;
+            if let Err(error) = block_on(flow.refuse_other_rules(&mut target, &mut topics)) {
                 problems.push(format!("{name}: {error}"));
             }
-            problems.extend(loaded.events.run(try_rules(
-                (&name, process),
-                &mut source,
-                &topics,
-            ))?);
+            problems.extend(block_on(try_rules((&name, process), &mut source, &topics))?);
             problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
-            let missing = loaded.events.run(flow.missing_rights(&mut target))?;
+            let missing = block_on(flow.missing_rights(&mut target))?;
             problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
             for mut topic in topics {
                 let mut sample = None;
                 if matches!(topic.step, Step::Create | Step::Copy) {
-                    match loaded.events.run(flow.rehearse(&mut source, &mut target, &topic)) {
+                    match block_on(flow.rehearse(&mut source, &mut target, &topic)) {
                         Ok(record) => sample = record.and_then(|record| record.value),
                         Err(error) => topic.step = Step::Refused(error.to_string()),
                     }
                 }
-                for line in loaded.events.run(flow.config_notes(&mut target, &topic))? {
+                for line in block_on(flow.config_notes(&mut target, &topic))? {
                     super::note(format!("{name}: {}: {line}", topic.name));
                 }
                 let why = problem(&topic.step);
@@ -117,7 +113,7 @@ impl Plan {
                     json!(sample.as_deref().map(shown)),
                 ]);
             }
-            for it in loaded.events.run(flow.left_out(&mut source))? {
+            for it in block_on(flow.left_out(&mut source))? {
                 if it.state.is_some() {
                     let row =
                         [Some(&*name), Some(&*it.name), None, None, it.state, None, None, None];
@@ -159,12 +155,12 @@ impl Status {
             Table::new(&["flow", "topic", "partition", "state", "source_end", "copied", "lag"]);
         for flow in &loaded.flows {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
-            let mut topics = loaded.events.run(flow.survey(&mut source, &mut target))?;
+            let mut topics = block_on(flow.survey(&mut source, &mut target))?;
             let mut push_topic = |topic: &str, state: &str| {
                 let row = [Some(&*name), Some(topic), None, Some(state), None, None, None];
                 table.push(row.map(|cell| json!(cell)));
             };
-            for it in loaded.events.run(flow.left_out(&mut source))? {
+            for it in block_on(flow.left_out(&mut source))? {
                 if let Some(state) = it.state {
                     push_topic(&it.name, state);
                     refused(format!("{name}: {it}"));
@@ -175,16 +171,15 @@ impl Status {
                 let why = problem(&topic.step).unwrap_or_default();
                 refused(format!("{name}: topic {}: {why}", topic.source.name));
             }
-            let mut partitions =
-                loaded.events.run(flow.status(&mut source, &mut target, &topics))?;
+            let mut partitions = block_on(flow.status(&mut source, &mut target, &topics))?;
             if let Err(error) =
-                loaded.events.run(flow.find_differences(&topics, &mut partitions, self.rules))
+                block_on(flow.find_differences(&topics, &mut partitions, self.rules))
             {
                 refused(format!("{name}: the last batches are not compared: {error}"));
             }
             if self.rules {
                 let find = flow.find_refused_batches(&mut source, &topics, &mut partitions);
-                loaded.events.run(find)?;
+                block_on(find)?;
             }
             for (topic, partitions) in topics.iter().zip(partitions) {
                 for it in partitions {
@@ -224,8 +219,7 @@ impl Status {
                     flow.without_source(&flow.mirror_topics(&mut target, is_other, false).await?)
                         .await
                 };
-                let deleted =
-                    loaded.events.run(deleted).map_err(|why| refused(format!("{name}: {why}")));
+                let deleted = block_on(deleted).map_err(|why| refused(format!("{name}: {why}")));
                 for (_, topic) in deleted.unwrap_or_default() {
                     table.push([
                         json!(name),
@@ -262,7 +256,7 @@ impl Verify {
         let flows = loaded.flows.iter().zip(&loaded.processes);
         for (flow, process) in flows.filter(|(flow, _)| flow.config.mode == Mode::Exact) {
             let (mut source, mut target) = flow.clients();
-            for topic in loaded.events.run(flow.survey(&mut source, &mut target))? {
+            for topic in block_on(flow.survey(&mut source, &mut target))? {
                 let is_wanted = self.topics.is_empty() || self.topics.contains(&topic.name);
                 let Some(copy) =
                     topic.target.as_ref().filter(|_| is_wanted && topic.step == Step::Copy)
@@ -300,7 +294,7 @@ impl Verify {
                             bar.set_position(done);
                         }
                     };
-                    let found = loaded.events.run(verify(
+                    let found = block_on(verify(
                         &mut source,
                         &mut target,
                         (&topic, index),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use flowstone_mirror::{join_all, metrics, race};
+use flowstone_runtime::block_on;
 
 use super::{File, Flow, Loaded, log};
 use crate::console::http::{Request, Response, exchange};
@@ -56,7 +57,7 @@ fn skipped(text: &str) -> Result<Skipped, String> {
 impl Run {
     /// Copies until a signal comes.
     pub fn run(&self) -> anyhow::Result<()> {
-        let Loaded { events, mut flows, processes, without_effect } = self.file.load()?;
+        let Loaded { mut flows, processes, without_effect } = self.file.load()?;
         for process in processes {
             process.begin_to_copy();
         }
@@ -106,7 +107,7 @@ impl Run {
                 }
             }
         };
-        events.run(race(join_all(flows.iter().map(copy), usize::MAX), watch)).into_iter().collect()
+        block_on(race(join_all(flows.iter().map(copy), usize::MAX), watch)).into_iter().collect()
     }
 }
 

@@ -8,12 +8,12 @@ use flowstone_mirror::{Step, Surveyed, sample};
 use flowstone_protect::{Coverage, Rule};
 
 use super::process::Process;
-use crate::client::Polled;
+use crate::client::Sockets;
 
 /// Returns the problems, and prints the warnings. A path need only match in one topic of its rule.
 pub async fn try_rules(
     (flow, process): (&str, &Process),
-    source: &mut Cluster<Polled>,
+    source: &mut Cluster<Sockets>,
     topics: &[Surveyed],
 ) -> Result<Vec<String>, Error> {
     let (mut rules, mut problems) = (BTreeMap::<&str, (&Rule, Coverage)>::new(), Vec::new());

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use flowstone_client::http::unescaped;
+use flowstone_http::unescaped;
 use flowstone_runtime::{Buffer, Connection, Listener, now, random_u64, sleep, spawn, wall_clock};
 use flowstone_types::{Instant, Timestamp};
 
