@@ -3,7 +3,7 @@
 //! It is also a library, so that the simulator runs exactly this code. [`Boot`] is a node, and [`Boot::run`]
 //! runs one of its shards.
 //!
-//! Begin reading at `network/connection.rs`. ARCHITECTURE.md describes the folders and the way of a request.
+//! Begin reading at `broker.rs`. ARCHITECTURE.md describes the folders and the way of a request.
 
 mod api;
 mod broker;

@@ -2,12 +2,12 @@
 //!
 //! This crate knows no controller and no coordinator. node/broker holds a [`shard::Shard`], and adds them.
 
-pub mod api;
 pub mod brokers;
+pub mod connections;
+pub mod counters;
 pub mod fetch;
+pub mod handlers;
 pub mod leader_hints;
-pub mod metrics;
-pub mod network;
 pub mod new_logs;
 pub mod quotas;
 pub mod services;

@@ -1,10 +1,10 @@
 //! What a shard asks of the broker that holds it. node/broker implements [`Services`].
 
-use crate::network::client::{Client, ConnectionState};
-use crate::network::end::End;
-use crate::network::frames::Frames;
-use crate::network::open_connections::Handle;
-use crate::network::replies::{Pending, Reply};
+use crate::connections::client::{Client, ConnectionState};
+use crate::connections::end::End;
+use crate::connections::frames::Frames;
+use crate::connections::open_connections::Handle;
+use crate::connections::replies::{Pending, Reply};
 use bytes::Bytes;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_transactions::{Producer, Version};

@@ -6,9 +6,9 @@
 //! Each part is a type of its own that does not know the shard. The state of a feature goes into the part that
 //! it belongs to. A function that needs several parts takes them as arguments.
 
-use crate::metrics::counts::ShardMetrics;
-use crate::network::lost_coordinators::LostCoordinators;
-use crate::network::open_connections::Connections;
+use crate::connections::lost_coordinators::LostCoordinators;
+use crate::connections::open_connections::Connections;
+use crate::counters::counts::ShardMetrics;
 use crate::new_logs::NewLogs;
 use crate::quotas::limits::Quotas;
 use crate::services::Services;

@@ -14,7 +14,7 @@ use flowstone_coordinators::{
 use flowstone_metadata::features::GROUP_VERSION;
 use flowstone_runtime::{offload_costly, random_bytes, yield_now};
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};

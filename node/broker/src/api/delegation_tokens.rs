@@ -20,7 +20,7 @@ use flowstone_security::delegation::Delegation;
 use flowstone_security::identity::ANONYMOUS;
 use flowstone_security::permissions::Permissions;
 use flowstone_security::principal;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_tls::delegation::SecretKey;
 use flowstone_types::{AclOperation, AclResource, Timestamp, Uuid};

@@ -10,7 +10,7 @@ use flowstone_metadata::Image;
 use flowstone_runtime::wall_clock;
 use flowstone_security::audit::changes::change;
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_types::{AclOperation, AclResource, Uuid};
 use flowstone_wire::messages::delete_topics_response::DeletableTopicResult;
 use flowstone_wire::messages::{DeleteTopicsRequest, DeleteTopicsResponse};

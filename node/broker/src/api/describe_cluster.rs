@@ -6,7 +6,7 @@ use flowstone_access::Question;
 use flowstone_base::node::Node;
 use flowstone_metadata::{ConfigResource, Image, features};
 use flowstone_shard::brokers::{self, Reachable};
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_types::{AclOperation, NodeId};
 use flowstone_wire::messages::describe_cluster_response::DescribeClusterBroker;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeClusterResponse};

@@ -8,7 +8,7 @@ use flowstone_config::{Described, Overrides};
 use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_runtime::yield_now;
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_types::{AclOperation, NodeId};
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::describe_configs_response::{

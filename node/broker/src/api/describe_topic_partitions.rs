@@ -195,7 +195,7 @@ mod tests {
     use flowstone_base::cluster_view::ClusterView;
     use flowstone_config::Config;
     use flowstone_security::Security;
-    use flowstone_shard::network::client::Client;
+    use flowstone_shard::connections::client::Client;
     use flowstone_wire::messages::describe_topic_partitions_request::{
         Cursor as AskedCursor, TopicRequest,
     };

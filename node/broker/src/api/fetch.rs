@@ -1,8 +1,8 @@
 //! Fetch (key 1). node/shard has the handler.
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve};
-use flowstone_shard::api::fetch;
-use flowstone_shard::network::replies::Pending;
+use flowstone_shard::connections::replies::Pending;
+use flowstone_shard::handlers::fetch;
 use flowstone_wire::messages::{FetchRequest, FetchResponse};
 
 impl Serve for FetchRequest {

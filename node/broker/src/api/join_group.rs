@@ -6,7 +6,7 @@ use crate::coordinator::group_calls::ask_group_as;
 use bytes::Bytes;
 use flowstone_coordinators::{Answer, JoinGroup, JoinRefused, Joined, Protocol, Request, Text};
 use flowstone_runtime::random_bytes;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::StrBytes;
 use flowstone_wire::messages::join_group_response::JoinGroupResponseMember;

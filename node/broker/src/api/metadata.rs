@@ -9,7 +9,7 @@ use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::brokers::{self, Reachable, Replicas};
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{
     AclOperation, AclResource, NodeId, Uuid, is_internal_topic, valid_topic_name,

@@ -1,8 +1,8 @@
 //! Produce (key 0). node/shard has the handler.
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve};
-use flowstone_shard::api::{produce, produce_errors};
-use flowstone_shard::network::replies::Pending;
+use flowstone_shard::connections::replies::Pending;
+use flowstone_shard::handlers::{produce, produce_errors};
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 

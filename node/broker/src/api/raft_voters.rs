@@ -9,7 +9,7 @@ use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_base::refusal::Refusal;
 use flowstone_raft::{Request, Response};
 use flowstone_security::audit::changes::change;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };

@@ -4,7 +4,7 @@ use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve
 use super::share_words::{Consumer, Leaders, ask_for, refusal_of};
 use crate::share::state_messages::error_of;
 use flowstone_base::refusal::Refusal;
-use flowstone_shard::network::replies::Pending;
+use flowstone_shard::connections::replies::Pending;
 use flowstone_share::{CLOSE_EPOCH, OPEN_EPOCH, SessionError, Sessions};
 use flowstone_types::PartitionId;
 use flowstone_wire::by_topic;

@@ -12,7 +12,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_quotas::Kind;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{deadline, now, wall_clock};
-use flowstone_shard::network::replies::{Pending, Reply};
+use flowstone_shard::connections::replies::{Pending, Reply};
 use flowstone_shard::quotas::enforce;
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
 use flowstone_types::PartitionId;

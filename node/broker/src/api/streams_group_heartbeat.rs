@@ -15,7 +15,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::features::STREAMS_VERSION;
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{AclOperation, AclResource};
 use flowstone_wire::messages::streams::{StatusCode, TopicInfo, Topology};

@@ -9,7 +9,7 @@ use flowstone_coordinators::{
     Answer, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
 };
 use flowstone_metadata::Topic;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_shard::services::Writer;
 use flowstone_shard::verification::{Unverified, verify};
 use flowstone_transactions::Version;

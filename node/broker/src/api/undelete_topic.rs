@@ -6,7 +6,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Confirmation, CreatedTopic, Decision, undelete_topic};
 use flowstone_runtime::guarded_clock;
 use flowstone_security::permissions::Permissions;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_types::{AclOperation, AclResource, NodeId, Timestamp};
 use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::undelete::{BrokerLogs, SINCE_VERSION, Undelete};

@@ -6,7 +6,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, Allowance, Decision, Enforcement, Placer};
 use flowstone_runtime::now;
 use flowstone_security::principal;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use std::rc::Rc;
 
 /// Lets the controller of this node decide, within the quota of the client. From version `strict_since` on, what exceeds the

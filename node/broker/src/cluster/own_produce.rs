@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_links::{Address, Links};
-use flowstone_shard::api::produce::append_own;
 use flowstone_shard::brokers;
+use flowstone_shard::handlers::produce::append_own;
 use flowstone_shard::shard::Shard;
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::ProduceRequest;

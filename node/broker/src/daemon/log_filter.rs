@@ -44,8 +44,11 @@ const ALIASES: &[(&str, &str)] = &[
 ];
 /// Further names that configurations use, and the module that has that code. The modules within it count too.
 const SYNONYMS: &[(&str, &str)] = &[
+    ("flowstone_shard::api", "flowstone_shard::handlers"),
     ("flowstone_shard::cluster::peers", "flowstone_broker::cluster::peers"),
     ("flowstone_shard::coordinator", "flowstone_broker::coordinator"),
+    ("flowstone_shard::metrics", "flowstone_shard::counters"),
+    ("flowstone_shard::network", "flowstone_shard::connections"),
     ("flowstone_shard::share", "flowstone_broker::share"),
     ("flowstone_shard::transactions", "flowstone_broker::transactions"),
 ];
@@ -123,7 +126,9 @@ fn other_modules(name: &str) -> Vec<String> {
     let is_named =
         |alias: &str| path.strip_prefix("::").is_some_and(|path| alias.starts_with(path));
     let aliased = ALIASES.iter().filter(|(alias, _)| is_named(alias));
-    in_parts.chain(aliased.map(|(_, module)| (*module).to_owned())).collect()
+    let in_shard = format!("flowstone_shard{path}");
+    let renamed = synonyms(&in_shard).filter(|_| !path.is_empty());
+    in_parts.chain(renamed).chain(aliased.map(|(_, module)| (*module).to_owned())).collect()
 }
 
 /// The modules of [`SYNONYMS`] that `name` stands for.
@@ -175,6 +180,8 @@ mod tests {
             ),
             ("flowstone_shard=debug", "flowstone_broker::coordinator::groups", true),
             ("flowstone_shard::coordinator::log=debug", "flowstone_broker::coordinator::log", true),
+            ("flowstone_shard::network=debug", "flowstone_shard::connections::client", true),
+            ("flowstone_broker::metrics=debug", "flowstone_shard::counters::symptoms", true),
             ("flowstone_shard::cluster=debug", "flowstone_broker::cluster::peers", true),
             ("flowstone_shard::cluster=debug", "flowstone_broker::cluster::forward", false),
             ("flowstone_broker::tls=debug", "flowstone_broker::network::tls_renewal", true),

@@ -6,7 +6,7 @@ use super::ends::Wanted;
 use super::scrape::Scrape;
 use super::text::Series;
 use flowstone_coordinators::GroupFigures;
-use flowstone_shard::metrics::lag::{EndHistory, Unread};
+use flowstone_shard::counters::lag::{EndHistory, Unread};
 use flowstone_types::{Instant, NodeId, PartitionId};
 use std::sync::Arc;
 

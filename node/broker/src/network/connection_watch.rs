@@ -5,7 +5,7 @@ use super::memory_watch::MemoryWatch;
 use crate::broker::Broker;
 use flowstone_base::life::Stage;
 use flowstone_runtime::{buffers_grown, deadline, now};
-use flowstone_shard::network::open_connections::Handle;
+use flowstone_shard::connections::open_connections::Handle;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};

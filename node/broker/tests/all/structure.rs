@@ -81,7 +81,7 @@ fn names_module(text: &str, name: &str) -> bool {
 fn no_file_imports_itself_by_way_of_others() {
     let broker = imports_in("broker");
     assert!(broker["network::connection"].contains("api"), "the imports are read");
-    assert!(imports_in("shard")["fetch"].contains("network::client"), "those of folders, too");
+    assert!(imports_in("shard")["fetch"].contains("connections::client"), "those of folders, too");
     assert!(broker["api"].contains("api::handler"), "and what a parent uses of its children");
     for name in ["base", "broker", "replicas", "security", "shard"] {
         let left = circles(imports_in(name));

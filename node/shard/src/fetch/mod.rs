@@ -23,7 +23,7 @@ mod round;
 pub use limits::FetchLimits;
 pub use round::take_back;
 
-use crate::network::client::Client;
+use crate::connections::client::Client;
 use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::budget::Held;

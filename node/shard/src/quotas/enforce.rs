@@ -1,7 +1,7 @@
 //! Holds clients to their quotas.
 
 use super::limits::THROTTLE_MIN;
-use crate::network::client::Client;
+use crate::connections::client::Client;
 use crate::shard::Shard;
 use flowstone_quotas::{Kind, quotas_of};
 use flowstone_replicas::wakes::FetchWait;

@@ -3,7 +3,7 @@
 use super::timing::in_force;
 use flowstone_runtime::now;
 use flowstone_security::software::Software;
-use flowstone_shard::network::client::Client;
+use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{Instant, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;

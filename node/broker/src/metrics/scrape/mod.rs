@@ -21,7 +21,7 @@ use flowstone_runtime::{
     Memory, Sent, Space, busy_nanos, guarded_clock, memory, now, offload, pinned_bytes, wall_clock,
 };
 use flowstone_security::policy::decisions;
-use flowstone_shard::metrics::counts::{Counted, Logins, OfApi};
+use flowstone_shard::counters::counts::{Counted, Logins, OfApi};
 use flowstone_store::{CleaningUsage, Usage};
 use flowstone_types::{Offset, Timestamp, Uuid};
 use flowstone_wire::tiered::TieredStatus;

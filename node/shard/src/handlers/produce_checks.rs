@@ -1,6 +1,6 @@
 //! Checks a produced batch against the settings of its topic. A batch that takes long is checked on another thread.
 
-use crate::network::client::Client;
+use crate::connections::client::Client;
 use crate::shard::Shard;
 use bytes::Bytes;
 use flowstone_audit::kept;

@@ -1,8 +1,8 @@
 //! A request's context, and its response.
 
-use crate::metrics::counts::Counted;
-use crate::network::client::Client;
-use crate::network::replies::{Pending, Reply};
+use crate::connections::client::Client;
+use crate::connections::replies::{Pending, Reply};
+use crate::counters::counts::Counted;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;

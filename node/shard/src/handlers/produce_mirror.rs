@@ -6,8 +6,8 @@
 use super::call::Call;
 use super::produce_errors::counted;
 use super::produce_room;
-use crate::network::client::Client;
-use crate::network::replies::Pending;
+use crate::connections::client::Client;
+use crate::connections::replies::Pending;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;

@@ -2,7 +2,7 @@
 
 use super::call::{Answering, Call, Fetching};
 use super::{fetch, produce};
-use crate::network::client::{Client, ConnectionState};
+use crate::connections::client::{Client, ConnectionState};
 use crate::shard::Shard;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::turn_began;

@@ -11,7 +11,7 @@ use super::frames::{Frame, Frames, Next};
 use super::open_connections::Handle;
 use super::replies::Pending;
 use super::shares::{Peer, Share, api_of, is_for_admin_clients, share_of};
-use crate::api::{dispatch, fetch};
+use crate::handlers::{dispatch, fetch};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;

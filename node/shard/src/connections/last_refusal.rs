@@ -1,6 +1,6 @@
 //! When a connection last got NOT_LEADER_OR_FOLLOWER. Only such a client is sent to other brokers.
 
-use crate::api::call::Response;
+use crate::handlers::call::Response;
 use flowstone_runtime::now;
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;

@@ -4,10 +4,10 @@
 //! out. `fetch/mod.rs` reads and waits.
 
 use super::call::{Answering, Call, Fetching, Response, without_successes};
+use crate::connections::client::Client;
+use crate::connections::replies::{Pending, Reply};
 use crate::fetch::{self, FetchLimits, Reads};
 use crate::leader_hints::LeaderHints;
-use crate::network::client::Client;
-use crate::network::replies::{Pending, Reply};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
