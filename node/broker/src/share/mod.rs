@@ -10,6 +10,9 @@
 //! | `hand_over` | takes share partitions to another shard |
 //! | `groups` | asks the group coordinator, and changes the state that it asks for |
 //! | `state_calls`, `state_messages`, `peers` | ask share coordinators on any broker |
+//!
+//! `api/share_fetch.rs` applies a request's session and acknowledgements, and then fetches. The task of a share partition sends
+//! all its changes to the share coordinator in one write. Acknowledgements are confirmed once that write is committed.
 
 pub mod dead_letter_writes;
 mod dead_letters;
