@@ -3,6 +3,7 @@
 //! With transaction version 1 the coordinator only confirms that the producer has added the partition. With version 2 it
 //! adds the partition.
 
+use crate::connections::shares::Share;
 use crate::services::Writer;
 use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
@@ -12,6 +13,7 @@ use flowstone_runtime::sleep;
 use flowstone_transactions::{Producer, Version};
 use flowstone_types::PartitionId;
 use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
 use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,6 +22,8 @@ use std::time::Duration;
 const ROUNDS_MAX: usize = 5;
 /// The pause after CONCURRENT_TRANSACTIONS. Apache Kafka's coordinator gives that answer at once, and does not wait.
 const BACKOFF: Duration = Duration::from_millis(20);
+/// How long a request waits for a coordinator while other requests wait for its memory. Then the producer has to retry.
+const CROWDED_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Why a write is not verified.
 #[derive(Clone)]
@@ -31,8 +35,10 @@ pub enum Unverified {
 }
 
 /// Verifies writes to partitions that this broker leads. Each write is a partition and the base sequence of its batch.
+/// Their request holds memory of `share`.
 pub async fn verify(
     shard: &Rc<Shard>,
+    share: Share,
     writer: &Writer<'_>,
     writes: &[(PartitionId, i32)],
 ) -> Vec<Result<(), Unverified>> {
@@ -57,7 +63,11 @@ pub async fn verify(
         let epoch_min = tickets.iter().map(|(_, ticket)| ticket.coordinator_epoch()).max();
         let Some(epoch_min) = epoch_min else { break };
         let ids = tickets.iter().map(|(at, _)| writes[*at].0).collect();
-        let answers = shard.services().verify(writer, epoch_min, ids).await;
+        let unanswered = async {
+            crowded(shard, share).await;
+            vec![Err(ErrorCode::NetworkException); tickets.len()]
+        };
+        let answers = or(shard.services().verify(writer, epoch_min, ids), unanswered).await;
         let (mut places, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, ticket), answer) in tickets.into_iter().zip(answers) {
             match answer {
@@ -104,6 +114,16 @@ pub async fn verify(
         }
     }
     results
+}
+
+/// Returns once a request has held memory of `share` for too long. So a coordinator that hangs holds up only its own producers.
+async fn crowded(shard: &Shard, share: Share) {
+    loop {
+        sleep(CROWDED_WAIT_MAX).await;
+        if shard.connections.memory.for_requests(share).is_awaited() {
+            return;
+        }
+    }
 }
 
 /// What an error of the coordinator means for the write.

@@ -10,6 +10,7 @@ use flowstone_coordinators::{
 };
 use flowstone_metadata::Topic;
 use flowstone_shard::connections::client::Client;
+use flowstone_shard::connections::shares::Share;
 use flowstone_shard::services::Writer;
 use flowstone_shard::verification::{Unverified, verify};
 use flowstone_transactions::Version;
@@ -129,7 +130,8 @@ async fn commit(
     };
     let id =
         partition_of(&broker.view.image(), &request.group_id).ok_or(ErrorCode::NotCoordinator)?;
-    verify(broker, &writer, &[(id, 0)]).await.remove(0).map_err(|unverified| match unverified {
+    let verified = verify(broker, Share::Other, &writer, &[(id, 0)]).await.remove(0);
+    verified.map_err(|unverified| match unverified {
         // The client retries at the same group coordinator.
         Unverified::Later(_) => ErrorCode::CoordinatorLoadInProgress,
         Unverified::Refused(refusal) => match refusal.code {

@@ -26,7 +26,8 @@ impl<'a> MemoryWatch<'a> {
             return;
         }
         let Sent { copy, splice, send_zc } = broker.connections.fetched.get();
-        let traffic = broker.store.written_bytes() + copy + splice + send_zc;
+        let received = broker.connections.produced.get();
+        let traffic = received + broker.store.written_bytes() + copy + splice + send_zc;
         let news = traffic - std::mem::replace(&mut self.reported, traffic);
         let mut balance = node.memory_balance.lock().expect("no shard panics and lives");
         self.bytes = balance.report(broker.index - node.data_shards.start, news, now());

@@ -124,6 +124,8 @@ pub struct Connections {
     pub memory: ClientMemory,
     /// Bytes of the fetch responses that they have sent.
     pub fetched: Cell<Sent>,
+    /// Bytes of the produce requests that they have received.
+    pub produced: Cell<u64>,
     /// Sorted by key, so that a simulated run is repeatable.
     open: RefCell<BTreeMap<u64, Rc<Handle>>>,
     next: Cell<u64>,
@@ -136,6 +138,7 @@ impl Connections {
             counts: ConnectionCounts::new(node.shards),
             memory: ClientMemory::new(node.memory.shares),
             fetched: Cell::default(),
+            produced: Cell::new(0),
             open: RefCell::default(),
             next: Cell::new(0),
         }

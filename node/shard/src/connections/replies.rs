@@ -49,12 +49,12 @@ const SEND_BYTES_MAX: usize = 1024 * 1024;
 
 /// What a produce counts besides its frame until its reply is sent.
 const REPLY_BYTES: u64 = 1024;
-/// A connection may always go on while its unanswered requests count less than this.
-const OWN_BYTES: u64 = 8 * 1024;
-/// It never does from this size on. Five batches (`max.in.flight.requests.per.connection`) of Kafka's default maximum size fit.
+/// A connection waits for its replies once their requests count this much. Five batches of Kafka's default maximum size fit.
 const CONNECTION_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// Between the two, it may have one in this many of the shard's free bytes. So one connection takes a fifth of the budget at most,
-/// and a newcomer finds as much as the others have.
+/// Below that, it may always have so many requests: the default of `max.in.flight.requests.per.connection`.
+const REQUESTS_MIN: usize = 5;
+/// For further ones, it may have one in this many of the shard's free bytes. So they take a fifth of the budget at most, and a
+/// newcomer finds as much as the others have.
 const FREE_SHARE: u64 = 4;
 
 struct Queued {
@@ -99,9 +99,9 @@ impl Replies {
     /// Whether the connection may read another request.
     pub fn has_capacity(&self) -> bool {
         let unanswered = self.unanswered.borrow();
-        unanswered.bytes() < OWN_BYTES
-            || unanswered.bytes()
-                < CONNECTION_BYTES_MAX.min(unanswered.budget().free() / FREE_SHARE)
+        unanswered.bytes() < CONNECTION_BYTES_MAX
+            && (self.open.get() < REQUESTS_MIN
+                || unanswered.bytes() < unanswered.budget().free() / FREE_SHARE)
     }
 
     /// Waits until it may.
@@ -302,7 +302,7 @@ mod tests {
     fn a_full_budget_stops_no_connection() {
         let budget = Budget::new(1000 * KIB as u64);
         let waiting: Vec<_> = (0..50).map(|_| filled(&budget, 140 * KIB)).collect();
-        assert_eq!((budget.free(), waiting[49].open.get()), (0, 1));
-        assert!(filled(&budget, 100).open.get() >= 5);
+        assert_eq!((budget.free(), waiting[49].open.get()), (0, 5));
+        assert_eq!(filled(&budget, 100).open.get(), 5);
     }
 }

@@ -11,6 +11,7 @@ use super::produce_errors::counted;
 use super::{produce_mirror, produce_moved, produce_room};
 use crate::connections::client::Client;
 use crate::connections::replies::{Pending, Reply};
+use crate::connections::shares::Share;
 use crate::quotas::enforce;
 use crate::services::Writer;
 use crate::shard::Shard;
@@ -117,6 +118,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
     let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
     client.produced_at.set(Some(began));
+    shard.connections.produced.update(|it| it + client.limits.request_bytes as u64);
     let last_refusal = client.last_refusal.clone();
     let shard = Rc::clone(shard);
     Box::pin(async move {
@@ -186,7 +188,7 @@ async fn unverified(
             format!("the transaction coordinator has not verified this write: {}", code.name()),
         ),
     };
-    let results = entries.iter().zip(verify(shard, &writer, &writes).await);
+    let results = entries.iter().zip(verify(shard, Share::Produce, &writer, &writes).await);
     results.filter_map(|(entry, result)| Some((entry.position, refusal(result.err()?)))).collect()
 }
 

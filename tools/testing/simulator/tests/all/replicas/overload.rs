@@ -6,16 +6,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_batch::BatchBuilder;
 use flowstone_broker::Probe;
 use flowstone_runtime::sim::World;
-use flowstone_runtime::{Buffer, Connection, connect, now, sleep, spawn};
+use flowstone_runtime::{Buffer, Connection, connect, now, sleep, spawn, wall_clock};
 use flowstone_simulator::client::{CLIENT_ID, Client, fetch_request, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::members_with;
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Offset, ProducerId};
 use flowstone_wire::client::{decode, encode};
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest};
-use flowstone_wire::{Api, topic_name};
+use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest, TransactionalId};
+use flowstone_wire::{Api, ErrorCode, string, topic_name};
 
 /// A follower that is cut off stays in the ISR, so produces wait for it.
 const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\nflowstone.silence.ms=0\nmin.insync.replicas=1\n";
@@ -158,5 +159,50 @@ fn overload_slows_clients_down_and_stops_nothing() {
             let mut partitions = image.topics.named("wide").unwrap().partitions();
             assert!(partitions.all(|(_, it)| it.partition_epoch == 0), "an ISR has changed");
         }
+    });
+}
+
+/// Sends the first write of a transaction, and notes when it is told to retry.
+async fn begin_transaction(leader: SocketAddr, producer: i64, retries: Acks) {
+    let mut batch =
+        BatchBuilder::new(Offset::ZERO).producer(ProducerId(producer), 0, 0).transactional();
+    batch.push(wall_clock(), None, Some(&vec![7; 200_000][..]), &[]);
+    let id = TransactionalId(string(&format!("producer-{producer}")));
+    let request = produce_request("alone", 0, batch.build()).with_transactional_id(Some(id));
+    let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
+    let response = client.ask(PRODUCE_VERSION, &request).await.unwrap();
+    let code = response.responses[0].partition_responses[0].error_code;
+    assert_eq!(code, ErrorCode::NotEnoughReplicas as i16);
+    retries.borrow_mut().push(now());
+}
+
+#[test]
+fn a_coordinator_that_hangs_holds_up_only_its_own_producers() {
+    const TRANSACTIONS: usize = 8;
+    let world = World::new(1);
+    let members = members_with(&world, 1, false, PROPERTIES, || 1);
+    let control = world.control();
+    world.run(async move {
+        for member in &members {
+            member.format(&control).await;
+            member.boot_probed(&control, MEMORY_BYTES, Rc::new(drop));
+        }
+        sleep(Duration::from_secs(4)).await;
+        let leader = members[1].address(&control);
+        create(leader, "__transaction_state", 1, &[3]).await;
+        create(leader, "alone", 1, &[2]).await;
+        sleep(Duration::from_secs(3)).await;
+        let mut alone = Client::connect(leader, TIMEOUT).await.unwrap();
+
+        control.cut(members[1].machine, members[2].machine);
+        let retries = Acks::default();
+        for producer in 0..TRANSACTIONS {
+            spawn(begin_transaction(leader, producer as i64, Rc::clone(&retries)));
+        }
+        sleep(Duration::from_millis(100)).await;
+        assert!(retries.borrow().is_empty(), "the writes wait for their coordinator");
+        produce_alone(&mut alone, 200_000).await;
+        sleep(TIMEOUT).await;
+        assert_eq!(retries.borrow().len(), TRANSACTIONS);
     });
 }
