@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 impl Respond for AlterConfigsRequest {
     /// Answers for every resource, once the changes are applied.
     async fn respond(request: Self, call: Call<'_>) -> AlterConfigsResponse {
-        let outcomes = config_changes::alter(&request.resources, request.validate_only, call).await;
+        let alter = config_changes::alter(&request.resources, request.validate_only, call);
+        let outcomes = Box::pin(alter).await;
         response(&request, outcomes)
     }
 }
@@ -33,7 +34,8 @@ impl Handler for AlterConfigsRequest {
     }
 
     async fn refuse_forwarding(request: &Self, call: Call<'_>) -> Option<AlterConfigsResponse> {
-        Some(response(request, config_changes::refuse(request, &request.resources, call).await?))
+        let outcomes = Box::pin(config_changes::refuse(request, &request.resources, call)).await?;
+        Some(response(request, outcomes))
     }
 }
 

@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 impl Respond for IncrementalAlterConfigsRequest {
     /// Answers for every resource, once the changes are applied.
     async fn respond(request: Self, call: Call<'_>) -> IncrementalAlterConfigsResponse {
-        let outcomes = config_changes::alter(&request.resources, request.validate_only, call).await;
+        let alter = config_changes::alter(&request.resources, request.validate_only, call);
+        let outcomes = Box::pin(alter).await;
         response(&request, outcomes)
     }
 }
@@ -37,7 +38,8 @@ impl Handler for IncrementalAlterConfigsRequest {
         request: &Self,
         call: Call<'_>,
     ) -> Option<IncrementalAlterConfigsResponse> {
-        Some(response(request, config_changes::refuse(request, &request.resources, call).await?))
+        let outcomes = Box::pin(config_changes::refuse(request, &request.resources, call)).await?;
+        Some(response(request, outcomes))
     }
 }
 
