@@ -5,6 +5,7 @@ use crate::harness::*;
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, batches};
 use flowstone_raft::control::read_control_batch;
+use flowstone_raft::messages::{FetchRequest, fetch_in};
 use flowstone_raft::snapshot::{SnapshotError, SnapshotWriter, read_snapshot};
 use flowstone_raft::*;
 use flowstone_schema::Message;
@@ -111,7 +112,7 @@ fn sent(request: Request) -> Request {
         Vote(m) => Vote(over_the_wire(&m)),
         BeginQuorumEpoch(m) => BeginQuorumEpoch(over_the_wire(&m)),
         EndQuorumEpoch(m) => EndQuorumEpoch(over_the_wire(&m)),
-        Fetch(m) => Fetch(over_the_wire(&m)),
+        Fetch(m) => Fetch(over_the_wire(&fetch_in(FetchRequest::VERSION_MAX, m))),
         FetchSnapshot(m) => FetchSnapshot(over_the_wire(&m)),
         DescribeQuorum(m) => DescribeQuorum(over_the_wire(&m)),
         AddRaftVoter(m) => AddRaftVoter(over_the_wire(&m)),
