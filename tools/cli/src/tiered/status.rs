@@ -21,7 +21,8 @@ Examples:
   flowstone tiered status orders --json
 
 The store has the offsets from START to TIERED END, and the leader's disk has those from LOCAL START to END.
-The exit status is 1 if a broker lacks the store or cannot use it, if the store does not match a log, or if a partition's leader does not answer.";
+The exit status is 1 if a broker lacks the store or cannot use it, if the store does not match a log, or if a partition's leader
+does not answer.";
 
 /// `flowstone tiered status`.
 #[derive(Args, Debug)]
