@@ -49,7 +49,7 @@ impl Serve for ShareFetchRequest {
         response.throttle_time_ms =
             enforce::charge(broker, client, &[Kind::Request, Kind::Fetch], bytes);
         let response = response_to::<Self>(response);
-        client.last_refusal.note(&response);
+        response.note_refusal(&client.last_refusal);
         let reply = response.encode_fetch(broker, reply_to, false, records, began);
         Box::pin(ready(match (reply, memory) {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),

@@ -1,9 +1,7 @@
 //! When a connection last got NOT_LEADER_OR_FOLLOWER. Only such a client is sent to other brokers.
 
-use crate::handlers::call::Response;
 use flowstone_runtime::now;
 use flowstone_types::Instant;
-use flowstone_wire::ErrorCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -16,12 +14,9 @@ const COUNTS_FOR: Duration = Duration::from_secs(10);
 pub struct LastRefusal(Arc<AtomicU64>);
 
 impl LastRefusal {
-    /// Notes the response to a Produce, a Fetch or a ShareFetch.
-    #[inline]
-    pub fn note(&self, response: &Response) {
-        if response.has_error(ErrorCode::NotLeaderOrFollower) {
-            self.0.store(now().after(COUNTS_FOR).0, Relaxed);
-        }
+    /// Notes a refusal.
+    pub fn note(&self) {
+        self.0.store(now().after(COUNTS_FOR).0, Relaxed);
     }
 
     /// Whether the connection has just been refused.

@@ -1,6 +1,7 @@
 //! A request's context, and its response.
 
 use crate::connections::client::Client;
+use crate::connections::last_refusal::LastRefusal;
 use crate::connections::replies::{Pending, Reply};
 use crate::counters::counts::Counted;
 use crate::quotas::enforce;
@@ -113,6 +114,14 @@ impl Response {
         );
         self.has_error(ErrorCode::NotController)
             || is_of_quorum && self.has_error(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// Notes whether this response to a Produce, a Fetch or a ShareFetch sends its client to another leader.
+    #[inline]
+    pub fn note_refusal(&self, last: &LastRefusal) {
+        if self.has_error(ErrorCode::NotLeaderOrFollower) {
+            last.note();
+        }
     }
 
     /// Whether any part of the response has this error.

@@ -77,7 +77,7 @@ pub(super) async fn answer(
         count_use(shard, client, &response, &records);
     }
     let response = counted(response);
-    client.last_refusal.note(&response);
+    response.note_refusal(&client.last_refusal);
     let reply = response.encode_fetch(shard, reply_to, is_from_follower, records, began);
     let reply = match (reply, memory) {
         (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),

@@ -130,7 +130,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
             return failed.map_or(Reply::Nothing, Reply::HangUp);
         }
         let response = counted(response);
-        last_refusal.note(&response);
+        response.note_refusal(&last_refusal);
         response.encode(&shard, reply_to, began)
     })
 }
