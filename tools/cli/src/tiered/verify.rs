@@ -33,7 +33,8 @@ Examples:
   flowstone tiered verify -c server.properties --repair
 
 It downloads every segment unless you give --quick. The brokers may run Apache Kafka.
-The exit status is 5 if records are missing, damaged, cannot be decrypted, or are not in the log. It is 1 if a part could not be checked.";
+The exit status is 5 if records are missing, damaged, cannot be decrypted, or are not in the log.
+It is 1 if a part could not be checked.";
 
 /// A broker reads the object that names the cluster at least every ten seconds.
 const NOTICED_WITHIN: Duration = Duration::from_secs(12);
