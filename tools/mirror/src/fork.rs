@@ -149,13 +149,13 @@ impl<N: Network + Clone> Attempt<'_, N> {
         let original = self.original().clone();
         let saved = self.end_offsets(&self.fork_name.clone()).await?;
         let ends = self.end_offsets(&original.name).await?;
-        if !ends.iter().all(|(index, end)| saved.get(index) >= Some(end)) {
+        let is_saved = |(index, end)| saved.get(index) >= Some(end);
+        if ends.len() < original.partitions.len() || !ends.iter().all(is_saved) {
             return Err(Error::Invalid(format!(
                 "{} lacks records of {}",
                 self.fork_name, original.name
             )));
         }
-        assert!(!ends.is_empty(), "the two topics were compared");
         delete_topic(&mut self.target, &original).await
     }
 
@@ -217,6 +217,9 @@ impl<N: Network + Clone> Attempt<'_, N> {
         let stable =
             target.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
         let filled = target.offsets(name, &indices, LATEST).await?;
+        if !(stable.keys().eq(ends.keys()) && filled.keys().eq(ends.keys())) {
+            return Err(Error::Invalid(format!("offsets of {name} are missing in the response")));
+        }
         let mut has_any = false;
         for (((index, from), fork), end) in
             stable.iter().zip(filled.into_values()).zip(ends.values())
@@ -228,7 +231,6 @@ impl<N: Network + Clone> Attempt<'_, N> {
                 kept.extend((fork < *end).then_some((*index, (fork, *end))));
             }
         }
-        assert!(stable.keys().all(|it| ends.contains_key(it)), "both topics have these partitions");
         let trim = async |target: &mut _| delete_records(target, fork_name, &stable).await;
         target.retry(target.timeout, trim).await?;
         Ok(has_any)
