@@ -20,16 +20,17 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use flowstone_metadata::records::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use flowstone_metadata::{MetadataRecord, hand_over};
-use flowstone_types::{Instant, NodeId, PartitionId};
+use flowstone_types::{Instant, NodeId, Offset, PartitionId};
 
 /// How often a leader is asked again, and a move without a successor is checked.
 const REPEAT: Duration = Duration::from_secs(1);
-/// A leader that does not answer for this long is replaced without a hand-over. A leader answers within 6 s.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// A leader that has not answered so many requests is replaced without a hand-over. A leader answers within 6 s. Requests are
+/// counted and not seconds, because a controller whose disk hangs reaches nobody.
+const UNANSWERED_MAX: u32 = 10;
 /// How long a move waits for a successor whose disk is not slow. Under overload, all disks may be slow for good.
 const QUICK_DISK_WAIT: Duration = Duration::from_secs(6);
-/// How long a move is tried while a client waits for its response.
-const REQUEST_MAX: Duration = Duration::from_secs(15);
+/// How long a move is tried while a client waits for its response. The `flowstone` command waits for 10 s.
+const REQUEST_MAX: Duration = Duration::from_secs(8);
 /// How long a broker may hand over before its controlled shutdown begins. Docker kills a container after 10 s.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(8);
 
@@ -73,9 +74,11 @@ pub(crate) struct Moves {
 struct Move {
     reason: Reason,
     since: Instant,
-    /// The leader that was asked and has not answered, and when it was first asked.
-    unanswered: Option<(NodeId, Instant)>,
+    /// The leader that was asked and has not answered, and how often.
+    unanswered: Option<(NodeId, u32)>,
     next_request: Instant,
+    /// The last request is committed once everything below this offset is.
+    request_end: Offset,
 }
 
 impl Moves {
@@ -100,12 +103,13 @@ impl Moves {
 }
 
 impl Active {
-    /// Whether the leader of any of these partitions is still to move.
+    /// Whether the leader of any of these partitions is still to move, and not only for the balance or a drain.
     pub fn is_moving_any(&self, partitions: &[(String, Vec<i32>)]) -> bool {
         partitions.iter().any(|(name, indexes)| {
             let Some(topic) = self.image.topics.named(name) else { return false };
             let id = |index: &i32| PartitionId { topic: topic.id, index: *index };
-            indexes.iter().any(|index| self.moves.planned.contains_key(&id(index)))
+            let mut planned = indexes.iter().filter_map(|index| self.moves.planned.get(&id(index)));
+            planned.any(|it| it.reason > Reason::Drain)
         })
     }
 
@@ -115,7 +119,13 @@ impl Active {
             return false;
         }
         let now = self.now;
-        let new = Move { reason, since: now, unanswered: None, next_request: now };
+        let new = Move {
+            reason,
+            since: now,
+            unanswered: None,
+            next_request: now,
+            request_end: Offset::ZERO,
+        };
         let planned = self.moves.planned.entry(id).or_insert_with(|| {
             self.moves.next_check = now;
             new
@@ -156,17 +166,20 @@ impl Active {
             }
             let Some(record) = self.moved_to_best(*id, it, |_| true) else {
                 it.unanswered = None;
-                return !it.is_given_up(now) && self.moved(*id, it.reason, |_| true).is_some();
+                return self.goes_on(*id, it);
             };
             let before = self.image.topics.partition(*id).expect("it has a change");
             it.unanswered.take_if(|(leader, _)| *leader != before.leader);
-            let (_, first_asked) = *it.unanswered.get_or_insert((before.leader, now));
-            if !hands_over(&self.image, before.leader) || now.since(first_asked) >= ANSWER_MAX {
+            let (_, count) = it.unanswered.get_or_insert((before.leader, 0));
+            let is_due = now >= it.next_request && self.committed_end >= it.request_end;
+            if !hands_over(&self.image, before.leader) || (is_due && *count >= UNANSWERED_MAX) {
                 records.push(record.into());
                 return false;
             }
-            if now >= it.next_request {
+            if is_due {
+                *count += 1;
                 it.next_request = now.after(REPEAT);
+                it.request_end = self.end.plus(1); // The records of a round are committed together.
                 asked.push((*id, before.leader_epoch));
             }
             true
@@ -192,17 +205,26 @@ impl Active {
             partition_id: id.index,
             ..PartitionChangeRecord::default()
         };
-        let Some(planned) = self.moves.planned.remove(&id) else { return stays };
+        let Some(mut planned) = self.moves.planned.remove(&id) else { return stays };
         // Nobody has asked for balance, so it must cost nothing. The next check of the balance tries again.
         let is_optional = planned.reason == Reason::Balance;
         let record = self.moved_to_best(id, &planned, |it| answer.successors.contains(&it));
         if let Some(record) = record.filter(|_| !(is_optional && answer.has_waiting)) {
             return record;
         }
-        if !is_optional && !planned.is_given_up(self.now) {
+        if !is_optional && self.goes_on(id, &mut planned) {
             self.moves.planned.insert(id, Move { unanswered: None, ..planned });
         }
         stays
+    }
+
+    /// Whether a move that has found no successor is tried again.
+    fn goes_on(&self, id: PartitionId, planned: &mut Move) -> bool {
+        let is_awaited = matches!(planned.reason, Reason::Election | Reason::Cancellation);
+        if is_awaited && self.now.since(planned.since) >= REQUEST_MAX {
+            planned.reason = Reason::Drain; // The request may have replaced that reason.
+        }
+        self.moved(id, planned.reason, |_| true).is_some()
     }
 
     /// The move to the best replica that passes `has_records`.
@@ -222,9 +244,10 @@ impl Active {
             && !(is_optional && self.can_lead(before.leader, before));
         let takes_any = planned.reason == Reason::Shutdown || before.leader == NodeId::NONE;
         let stays = |it| !self.moves.is_stopping(it);
-        let ranks: [&dyn Fn(NodeId) -> bool; 3] = [
+        let ranks: [&dyn Fn(NodeId) -> bool; 4] = [
             &|it| stays(it) && self.can_lead(it, before),
             &|it| takes_slow && stays(it) && self.has_current_metadata(it),
+            &|it| takes_any && self.has_current_metadata(it),
             &|_| takes_any,
         ];
         ranks.iter().find_map(|is_of_rank| {
@@ -268,12 +291,5 @@ impl Active {
         change.candidates = Some(before.replicas.iter().copied().filter(is_candidate).collect());
         let no_successor = [NO_LEADER_CHANGE, NodeId::NONE.0, leader.0];
         change.build().filter(|record| !no_successor.contains(&record.leader))
-    }
-}
-
-impl Move {
-    fn is_given_up(&self, now: Instant) -> bool {
-        matches!(self.reason, Reason::Election | Reason::Cancellation)
-            && now.since(self.since) >= REQUEST_MAX
     }
 }

@@ -122,7 +122,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     let last_refusal = client.last_refusal.clone();
     let shard = Rc::clone(shard);
     Box::pin(async move {
-        begun.answer(&shard).await;
+        begun.answer(&shard, began).await;
         let response = begun.response.with_throttle_time_ms(throttle_ms);
         if acks == 0 {
             let failed = failure(&response);
@@ -352,7 +352,7 @@ impl Begun {
     }
 
     /// Waits until all appended batches are committed, or the request's time is over.
-    async fn answer(&mut self, shard: &Rc<Shard>) {
+    async fn answer(&mut self, shard: &Rc<Shard>, began: Instant) {
         for (position, appended, waits) in std::mem::take(&mut self.local) {
             let outcome = commit(appended, waits, self.until).await;
             self.fill(position, &outcome);
@@ -363,7 +363,7 @@ impl Begun {
             }
         }
         if produce_moved::has_moved(&self.response) {
-            Box::pin(produce_moved::await_hand_overs(shard, &self.response, self.until)).await;
+            Box::pin(produce_moved::await_hand_overs(shard, &self.response, began)).await;
             if let Some(listener) = self.hints {
                 produce_moved::tell_leaders(shard, listener, &mut self.response);
             }

@@ -9,6 +9,10 @@ use flowstone_wire::messages::produce_response::{
 use flowstone_wire::messages::{BrokerId, ProduceResponse};
 use flowstone_wire::{ErrorCode, string};
 use std::rc::Rc;
+use std::time::Duration;
+
+/// How long after its request a refusal may wait for the successor. The later responses of the connection wait with it.
+const HAND_OVER_WAIT_MAX: Duration = Duration::from_millis(300);
 
 /// Whether the response has such a partition.
 #[inline]
@@ -16,9 +20,10 @@ pub fn has_moved(response: &ProduceResponse) -> bool {
     response.responses.iter().flat_map(|topic| &topic.partition_responses).any(is_not_led)
 }
 
-/// Waits until those partitions have their next leaders, at most until `until`. An earlier response would name no other leader, and
-/// the producer would use up its retries.
-pub async fn await_hand_overs(shard: &Rc<Shard>, response: &ProduceResponse, until: Instant) {
+/// Waits until those partitions have their next leaders, or for a moment after the request `began`. An earlier response would
+/// name no other leader, and the producer would pause before its retry.
+pub async fn await_hand_overs(shard: &Rc<Shard>, response: &ProduceResponse, began: Instant) {
+    let until = began.after(HAND_OVER_WAIT_MAX);
     let mut ids = Vec::new();
     for topic in &response.responses {
         for answer in topic.partition_responses.iter().filter(|answer| is_not_led(answer)) {

@@ -3,7 +3,7 @@
 use crate::common::{self, Cluster, nodes, topic};
 use flowstone_controller::messages::AssignReplicasToDirsRequest;
 use flowstone_controller::{
-    Decision, ElectionType, ErrorKind, HandOver, Heartbeat, HeartbeatAnswer, IsrAlteration,
+    Decision, Effect, ElectionType, ErrorKind, HandOver, Heartbeat, HeartbeatAnswer, IsrAlteration,
 };
 use flowstone_metadata::records::{ConfigRecord, PartitionChangeRecord, RegisterBrokerRecord};
 use flowstone_metadata::{Image, MetadataRecord, features};
@@ -145,7 +145,7 @@ fn a_leader_that_does_not_answer_is_moved_after_ten_seconds() {
 fn a_replica_that_lacks_records_is_not_elected() {
     let (mut cluster, t) = imbalanced();
     elect(&mut cluster);
-    for _ in 0..3 {
+    for _ in 0..2 {
         assert_eq!(election_result(&mut cluster), None);
         cluster.pass(5 * SECOND);
         assert_eq!(answer(&mut cluster, t, &[3], false), 2);
@@ -288,4 +288,37 @@ fn a_move_takes_a_slow_disk_only_after_a_wait_and_the_balance_only_from_another_
     };
     assert_eq!([5, 6].map(|seconds| leader(elect, &[1], seconds)), [2, 1]);
     assert_eq!([&[1][..], &[1, 2, 3]].map(|slow| leader(MOVES[0], slow, 6)), [2, 1]);
+}
+
+#[test]
+fn a_controller_that_commits_nothing_does_not_count_its_leader_as_silent() {
+    let (mut cluster, t) = imbalanced();
+    drain(&mut cluster, 2);
+    let mut end = cluster.controller.committed_image().1;
+    for _ in 0..20 {
+        cluster.now = cluster.now.after(SECOND);
+        for id in 1..=4 {
+            let heartbeat = cluster.beat(id);
+            cluster.controller.heard(cluster.now, &heartbeat);
+        }
+        let mut effects = Vec::new();
+        cluster.controller.tick(cluster.now, end, &mut effects);
+        for effect in effects {
+            if let Effect::Append(append) = effect {
+                end = end.plus(append.records.len() as i64);
+            }
+        }
+    }
+    assert_eq!(cluster.led(t, 0).0, 2);
+}
+
+#[test]
+fn a_drain_goes_on_after_an_election_has_failed() {
+    let (mut cluster, t) = imbalanced();
+    drain(&mut cluster, 2);
+    elect(&mut cluster);
+    cluster.pass(8 * SECOND);
+    assert_eq!(answer(&mut cluster, t, &[], false), 2);
+    assert_eq!(election_result(&mut cluster), Some(Err(ErrorKind::PreferredLeaderNotAvailable)));
+    assert_eq!(answer(&mut cluster, t, &[3], false), 3);
 }
