@@ -8,9 +8,10 @@ use std::time::Duration;
 use super::cluster::{Cluster, PATIENCE};
 use crate::log_dirs::format_others;
 use flowstone_runtime::sim::{DiskFaults, DiskOperation};
-use flowstone_runtime::{File, OpenOptions, fs, now, sleep, spawn};
+use flowstone_runtime::{File, OpenOptions, connect, fs, now, sleep, spawn};
 use flowstone_simulator::client::{Client, fetch_request, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::Member;
+use flowstone_wire::client::encode;
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -300,22 +301,37 @@ fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncat
 
         sleep(100 * MILLI).await; // The journal's first file is made.
 
-        // The old leader hears of the election only after the heal. Before that, it could not connect to the new one.
-        let others =
-            cluster.members[..3].iter().map(|controller| (controller.machine, old.machine));
-        let ways: Vec<_> = others.chain([new, third].map(|it| (old.machine, it.machine))).collect();
+        // The old leader hands over, but the controller gets its answer late.
+        let controllers = || cluster.members[..3].iter().map(|controller| controller.machine);
         assert!(cluster.assign(&replicas).await);
-        for (from, to) in &ways {
-            control.cut(*from, *to);
+        controllers().for_each(|to| control.delay(old.machine, to, "-to-controller"));
+        spawn(async move {
+            let mut client = Client::connect(new_address, PATIENCE).await.unwrap();
+            client
+                .ask(1, &ElectLeadersRequest::default().with_topic_partitions(None))
+                .await
+                .unwrap();
+        });
+        sleep(300 * MILLI).await;
+
+        // It hears of the election only after the heal, and takes a record with acks=0 that no follower gets.
+        controllers().for_each(|from| control.delay(from, old.machine, "raft-client-"));
+        for follower in [new, third] {
+            control.cut(old.machine, follower.machine);
         }
-        assert_eq!(cluster.produce_with(address, 1_000, 1).await, Some(ErrorCode::None));
-        let mut client = Client::connect(new_address, PATIENCE).await.unwrap();
-        let elect = ElectLeadersRequest::default().with_topic_partitions(None);
-        client.ask(1, &elect.with_timeout_ms(1_000)).await.unwrap();
+        let large = produce_request("t", 0, one_record(&[9; 1_000])).with_acks(0);
+        let connection = connect(address).await.unwrap();
+        connection.send(vec![encode(&large, 8, 0, None).unwrap()]).await.unwrap();
         sleep(50 * MILLI).await;
-        for (from, to) in ways {
-            control.heal(from, to);
+        let has_it = |bytes: &Vec<u8>| bytes.chunks(400).any(|part| part == [9; 400]);
+        assert!(control.files(old.machine).values().any(has_it));
+        controllers().for_each(|to| control.release(old.machine, to, "-to-controller"));
+        sleep(100 * MILLI).await;
+        controllers().for_each(|from| control.release(from, old.machine, "raft-client-"));
+        for follower in [new, third] {
+            control.heal(old.machine, follower.machine);
         }
+        let mut client = Client::connect(new_address, PATIENCE).await.unwrap();
         let took = produce(&mut client, "t", 0).await;
         assert!(took < 250 * MILLI, "{took:?}");
         assert_eq!(cluster.led().await.1.len(), 3, "the old leader has the record too");
