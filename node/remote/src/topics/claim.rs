@@ -7,7 +7,7 @@ use flowstone_objects::ObjectError;
 use flowstone_runtime::{fs, now, random_bytes, sleep};
 use flowstone_segments::names;
 use flowstone_tiering::{Claim, ClaimObject, Writer};
-use flowstone_types::{NodeId, Uuid};
+use flowstone_types::{Instant, NodeId, Uuid};
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -36,6 +36,29 @@ struct Claimer {
     written: Option<Uuid>,
     /// The token of a write that has failed, and must be repeated.
     pending: Option<Uuid>,
+    /// Since when this broker has no object, and waits for the other brokers to hold the store.
+    deferred: Option<Instant>,
+}
+
+/// What the objects of some other active brokers show.
+#[derive(Default)]
+struct Witnesses {
+    asked: usize,
+    /// Those that have an object.
+    found: usize,
+    /// Those that hold the store, with the processes that this cluster has registered.
+    holding: usize,
+}
+
+impl Witnesses {
+    const fn hold(&self) -> bool {
+        self.holding > 0 && 2 * self.holding >= self.asked
+    }
+
+    /// Whether the store may be that of another copy of this cluster.
+    const fn object(&self) -> bool {
+        2 * self.holding < self.found
+    }
 }
 
 pub(super) async fn run(
@@ -53,6 +76,7 @@ pub(super) async fn run(
         tokens,
         written: None,
         pending: None,
+        deferred: None,
     };
     let holds = &tier.base.node.status.holds_store;
     while is_registered() && !tier.is_stopping() {
@@ -66,6 +90,7 @@ pub(super) async fn run(
             Ok(()) => holds.store(claimer.claim.is_held(), Relaxed),
             // The other shards may not notice by themselves that a bucket was emptied.
             Err(RemoteError::Unmarked(_)) => holds.store(false, Relaxed),
+            Err(_) if claimer.claim.is_store_full() => holds.store(true, Relaxed),
             Err(_) => drop(holds.fetch_and(claimer.claim.is_held(), Relaxed)),
         }
         let problem = match &result {
@@ -74,9 +99,9 @@ pub(super) async fn run(
             Err(error) => Some(error.to_string()),
         };
         if let Some(why) = tier.report(JOB, problem) {
-            error!("this broker uploads and deletes nothing: {why}");
+            error!("this broker cannot claim the store: {why}");
         }
-        let waits = result.is_ok() && !claimer.claim.is_held() && !claimer.claim.is_lost();
+        let waits = result.is_ok() && !claimer.claim.is_held() && !claimer.is_shut_out();
         let is_back_soon = tier.is_down() && !holds.load(Relaxed);
         sleep(if waits || is_back_soon { WAITING_PAUSE } else { claimer.poll_interval() }).await;
     }
@@ -94,21 +119,29 @@ impl Claimer {
             Some(it) if self.tokens.contains(&it.token) => Writer::Earlier,
             Some(_) => Writer::Other,
         };
+        // The original of a clone may have no broker with this id.
+        if writer == Writer::Nobody && self.claim.is_new() && self.witnesses().await?.object() {
+            self.deferred.get_or_insert_with(now);
+            return Ok(());
+        }
+        self.deferred = None;
         // A new disk replaces a lost one. A restored one may rejoin a cluster that has kept the store.
         let is_successor =
-            writer == Writer::Other && (self.tokens.is_empty() || self.others_hold().await?);
+            writer == Writer::Other && (self.tokens.is_empty() || self.witnesses().await?.hold());
         let own = self.object(Uuid::ZERO).answer_time();
         let wait = found.map_or(own, |it| it.answer_time().max(own));
         if self.claim.observe(writer, is_successor, now(), wait) {
             self.tokens.extend(found.filter(|_| writer == Writer::Other).map(|it| it.token));
-            self.write().await?;
+            let written = self.write().await;
+            self.claim.note_write(written.is_ok(), now(), wait);
+            written?;
         }
         Ok(())
     }
 
     async fn write(&mut self) -> Result<(), RemoteError> {
         let tier = Rc::clone(&self.tier);
-        if !self.claim.is_held() {
+        if !self.claim.is_held() && !self.claim.is_store_full() {
             tier.base.node.status.holds_store.store(false, Relaxed);
         }
         let token = self.pending.unwrap_or_else(|| Uuid::from_bytes(random_bytes()));
@@ -133,19 +166,19 @@ impl Claimer {
         Ok(())
     }
 
-    /// Whether at least half of some other brokers hold the store, with the processes that this cluster has registered.
-    async fn others_hold(&self) -> Result<bool, RemoteError> {
+    async fn witnesses(&self) -> Result<Witnesses, RemoteError> {
         let (image, me) = (self.tier.base.view.image(), self.tier.base.node.id);
         let others = image.brokers.iter().filter(|(id, _)| **id != me && image.is_active(**id));
-        let (mut asked, mut holding) = (0, 0);
+        let mut witnesses = Witnesses::default();
         for (id, broker) in others.take(WITNESSES_MAX) {
             let found = self.read(*id).await?;
-            asked += 1;
-            holding += usize::from(
+            witnesses.asked += 1;
+            witnesses.found += usize::from(found.is_some());
+            witnesses.holding += usize::from(
                 found.is_some_and(|it| it.is_held && it.incarnation == broker.incarnation_id),
             );
         }
-        Ok(holding > 0 && 2 * holding >= asked)
+        Ok(witnesses)
     }
 
     /// A damaged object counts as missing.
@@ -171,11 +204,17 @@ impl Claimer {
         self.tier.check_interval().min(POLL_INTERVAL_MAX)
     }
 
+    /// Brokers that have just started hold the store after one answer time.
+    fn is_shut_out(&self) -> bool {
+        let patience = self.object(Uuid::ZERO).answer_time() * 2;
+        self.claim.is_lost() || self.deferred.is_some_and(|at| now().since(at) >= patience)
+    }
+
     fn problem(&self) -> Option<String> {
         let store = &self.tier.settings.location;
-        if self.claim.is_lost() {
+        if self.is_shut_out() {
             Some(format!(
-                "another copy of this broker has used {store} since these disks were copied. If this cluster is a clone, give it a \
+                "another copy of this cluster has used {store} since these disks were copied. If this cluster is a clone, give it a \
                  copy of the store. If it replaces the original, run `flowstone tiered restore`"
             ))
         } else {

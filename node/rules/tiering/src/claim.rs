@@ -4,7 +4,8 @@
 //! Each broker keeps an object in the store. Each write gives it a new random token, which goes to the broker's disk first. A
 //! token that the disk lacks was written by another copy of this broker.
 //!
-//! Invariant: a broker that starts changes nothing until a running copy has had the time to write the object again.
+//! Invariant: a broker that starts changes nothing until a running copy has had the time to write the object again. A store
+//! that refuses the object for that long may be full, and only deletions can free it. The broker then does without the write.
 
 use alloc::format;
 use alloc::string::String;
@@ -78,12 +79,31 @@ enum Stage {
 pub struct Claim {
     stage: Stage,
     has_held: bool,
+    /// Since when the store refuses the object, while no other copy has written it.
+    refused_since: Option<Instant>,
+    is_store_full: bool,
 }
 
 impl Claim {
-    /// Whether the broker may upload and delete.
+    /// Whether the broker has waited for a running copy, and has found none.
     pub fn is_held(&self) -> bool {
         self.stage == Stage::Held
+    }
+
+    /// Whether the broker may change the store although it cannot write its object.
+    pub const fn is_store_full(&self) -> bool {
+        self.is_store_full
+    }
+
+    /// Whether nothing was observed yet.
+    pub fn is_new(&self) -> bool {
+        self.stage == Stage::New
+    }
+
+    /// Takes the result of the write that [`Self::observe`] has asked for.
+    pub fn note_write(&mut self, is_stored: bool, now: Instant, wait: Duration) {
+        self.refused_since = (!is_stored).then(|| self.refused_since.unwrap_or(now));
+        self.is_store_full = self.refused_since.is_some_and(|since| now >= since.after(wait));
     }
 
     /// Whether the broker has left the store to another copy.
@@ -105,6 +125,9 @@ impl Claim {
         now: Instant,
         wait: Duration,
     ) -> bool {
+        if writer == Writer::Other {
+            (self.refused_since, self.is_store_full) = (None, false);
+        }
         let before = self.stage;
         self.stage = match (before, writer) {
             (Stage::New, Writer::Nobody)
@@ -154,6 +177,21 @@ mod tests {
     fn an_outdated_copy_needs_the_operator_or_its_cluster() {
         assert_eq!(steps(&[Other, Other, Nobody, This, This, This], false), "- - w - - wh");
         assert_eq!(steps(&[Other, This, This, This], true), "w - - wh");
+    }
+
+    #[test]
+    fn a_full_store_can_be_freed_unless_another_copy_has_written() {
+        let (mut claim, second) = (Claim::default(), Duration::from_secs(1));
+        let mut at = Instant(0);
+        let mut refuse = |writer| {
+            at = at.after(second);
+            if claim.observe(writer, false, at, second * 2) {
+                claim.note_write(false, at, second * 2);
+            }
+            claim.is_store_full()
+        };
+        let freed = [Earlier, Earlier, Earlier, Earlier, Other, Other].map(&mut refuse);
+        assert_eq!(freed, [false, false, true, true, false, false]);
     }
 
     #[test]

@@ -105,6 +105,8 @@ pub fn reconcile(
     segments: &[Stored<'_>],
     markers: &[StartMarker],
 ) -> Reconciliation {
+    // A trim may have passed the local start during the listing.
+    let log = &LeaderView { local_start: log.local_start.max(log.start), ..*log };
     let mut found = Reconciliation::default();
     let mut usable = Vec::new();
     for (at, stored) in segments.iter().enumerate() {
@@ -306,6 +308,7 @@ mod tests {
             found.is_epoch_reused && found.foreign_markers.len() == 1 && found.holes.is_empty()
         );
         assert!(run([0, 10, 60], &own, &[FIRST], &[(10, 1)]).is_agreed());
+        assert!(run([20, 10, 60], &own, &[], &[(20, 1)]).is_agreed(), "its own trim");
     }
 
     #[test]

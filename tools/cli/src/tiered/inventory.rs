@@ -205,7 +205,7 @@ impl Inventory {
         });
         let view = LeaderView {
             start: self.log.start,
-            local_start: self.local_start.max(self.log.start),
+            local_start: self.local_start,
             uploaded_end: self.uploaded_end,
             history: self.log.history(),
             epoch: self.log.epoch,

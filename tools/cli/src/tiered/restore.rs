@@ -61,6 +61,9 @@ pub struct Restore {
     /// The replicas of the topics that are created [default: as before, or the number of brokers if that is lower]
     #[arg(short, long, value_name = "COUNT", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
+    /// Confirm that the store's former cluster no longer runs, if the store cannot show that
+    #[arg(long)]
+    owner_is_stopped: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -109,7 +112,7 @@ impl Restore {
         if !self.confirm.ask_after(&table.to_text(), &consequence)? {
             return Ok(table);
         }
-        Box::pin(store.take_over()).await?;
+        Box::pin(store.take_over(self.owner_is_stopped)).await?;
         for plan in &plans {
             let TopicDescription { name, partitions, .. } = &plan.topic.description;
             if (1..*partitions).contains(&plan.present) {
@@ -351,6 +354,9 @@ impl Plan {
             eprintln!(
                 "flowstone: the store has no description of {name}. Its configs are lost, and it may have had more than {partitions} partitions."
             );
+        }
+        for (key, value) in configs.iter().filter(|it| it.0.starts_with("remote.log.")) {
+            eprintln!("flowstone: {name} no longer has {key}={value}. Set it with its retention.");
         }
         let earlier =
             RETENTION.iter().filter_map(|key| Some(format!(" {key}={}", configs.get(*key)?)));

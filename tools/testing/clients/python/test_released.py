@@ -117,7 +117,7 @@ def test_the_tiered_topics_of_0_2_0_open_whole(run_folder: Path, name: str, requ
         host.format(cluster_id="dGllcmVkLW5ldy1jbHVzdA")
     host.start()
     if not has_disk:
-        flowstone(f"tiered restore -c {host.properties} --yes")
+        flowstone(f"tiered restore -c {host.properties} --owner-is-stopped --yes")
     for topic in ("clear", "sealed"):
         # The last record was only on the disk.
         wanted = [f"{topic}/{number}" for number in range(2, 12 if has_disk else 11)]

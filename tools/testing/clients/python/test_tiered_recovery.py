@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 
 import pytest
 from harness import transactions, wire
@@ -153,6 +154,25 @@ def test_a_clone_neither_deletes_nor_adds_an_object(new_broker, store, tmp_path,
     topic.until_no_problem()
 
 
+@pytest.mark.whole
+def test_a_broker_that_starts_with_a_full_store_can_free_it(new_broker, store, request):
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "none", store.root], check=False).returncode:
+        pytest.skip("a tmpfs cannot be mounted")
+    request.addfinalizer(lambda: subprocess.run(["umount", "--lazy", store.root], check=True))
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 4)
+    topic.until_offloaded(broker)
+    broker.stop()
+    with pytest.raises(OSError, match="No space"):
+        (store.root / "ballast").write_bytes(bytes(1 << 20))
+    broker.start()
+    topic.until_problem("No space")
+    topic.flowstone("topics trim t -p 0 --before 3 --yes")
+    until(lambda: not topic.remote(), what="the deletions")
+    topic.until_no_problem()
+
+
 def test_a_new_cluster_serves_what_the_store_has_and_log_dump_needs_no_cluster(new_broker, store, tmp_path):
     settings = store.settings | encrypted(tmp_path, "a")
     lost = new_broker(settings=settings).start()
@@ -174,6 +194,11 @@ def test_a_new_cluster_serves_what_the_store_has_and_log_dump_needs_no_cluster(n
     new = new_broker(settings=settings).start()
     flowstone, config = Command(new.bootstrap, *PATIENT), f"-c {properties_of(new)}"
     assert "still uses" in flowstone.fails(f"tiered restore {config} --yes", 1)
+    lost.pause()
+    shutil.rmtree(store.root / "flowstone-brokers")
+    assert "--owner-is-stopped" in flowstone.fails(f"tiered restore {config} --yes", 1)
+    lost.go_on()
+    until((store.root / "flowstone-brokers/1").exists, what="the broker's object")
     lost.kill()
     for file in topic.folder.glob(f"{8:020}-*"):
         file.unlink()
@@ -226,6 +251,23 @@ def test_a_backup_of_the_metadata_finds_the_remote_records_again(run_folder, nam
     del topic.values[4:]
     topic.write(host.start(), 1)
     topic.check(0)
+
+
+@pytest.mark.whole
+def test_a_broker_without_an_object_leaves_the_store_to_the_original(site, store):
+    first, second, third = site.brokers
+    topic, claims = Topic(first, store, "--replica-assignment 1"), store.root / "flowstone-brokers"
+    until(lambda: all((claims / number).exists() for number in "123"), what="the brokers' objects")
+    for host in (third, second, first):
+        host.stop()
+    # Another copy of the first two brokers has run since.
+    for number in "12":
+        (claims / number).write_text(f"{'A' * 21}Q {'B' * 21}Q 200 held\n")
+    (claims / "3").unlink()
+    site.start([first, second])
+    third.start()
+    until(lambda: topic.problems().count("give it a copy of the store") == 3, what="the problem of all brokers", pause=0.2)
+    assert not (claims / "3").exists()
 
 
 def elect_uncleanly(topic):
