@@ -167,7 +167,7 @@ async fn begin_transaction(leader: SocketAddr, producer: i64, retries: Acks) {
     let mut batch =
         BatchBuilder::new(Offset::ZERO).producer(ProducerId(producer), 0, 0).transactional();
     batch.push(wall_clock(), None, Some(&vec![7; 200_000][..]), &[]);
-    let id = TransactionalId(string(&format!("producer-{producer}")));
+    let id = TransactionalId(string(format!("producer-{producer}")));
     let request = produce_request("alone", 0, batch.build()).with_transactional_id(Some(id));
     let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
     let response = client.ask(PRODUCE_VERSION, &request).await.unwrap();
