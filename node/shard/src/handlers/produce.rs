@@ -34,6 +34,7 @@ use flowstone_wire::messages::produce_response::{
 use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,6 +48,9 @@ const ADDS_PARTITIONS_SINCE_VERSION: i16 = 12;
 /// A commit gets at least this long, whatever timeout the request has. Kafka's timeout limits the wait for
 /// other replicas, not for the broker's own disk. So clients send 0 and still expect an acknowledgement.
 const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// The batches of a request are appended as soon as a change of their codec has added this much. No share of the memory counts it.
+const GROWTH_BYTES_MAX: usize = 256 << 10;
 
 /// A request whose batches were appended or refused.
 struct Begun {
@@ -139,23 +143,11 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
 ///
 /// The next request of the connection is not read before this returns, so batches keep their order.
 async fn begin(call: Call<'_>, request: ProduceRequest) -> Begun {
-    let Call { shard, client, permissions, began, .. } = call;
-    let mut begun = Begun::new(client, &request, began);
-    let refused = refuse_whole(permissions, &request);
-    let mut entries = begun.check_all(call, request.topic_data, refused).await;
-    if shard.new_logs.has_any() {
-        Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
-        begun.until = begun.until.max(now().after(COMMIT_TIMEOUT_MIN));
-    }
-    if entries.iter().any(Entry::is_transactional) {
-        let id = request.transactional_id.as_ref().map_or("", |id| id);
-        let refused = Box::pin(unverified(shard, client, id, &entries)).await;
-        entries.retain(|entry| !refused.contains_key(&entry.position));
-        for (position, refusal) in refused {
-            begun.fill(position, &Err(refusal));
-        }
-    }
-    begun.append_all(shard, client, entries).await;
+    let mut begun = Begun::new(call.client, &request, call.began);
+    let refused = refuse_whole(call.permissions, &request);
+    let transactional_id = request.transactional_id.as_ref().map_or("", |id| id);
+    let entries = begun.check_all(call, transactional_id, request.topic_data, refused).await;
+    begun.submit(call, transactional_id, entries).await;
     begun
 }
 
@@ -235,10 +227,11 @@ impl Begun {
         }
     }
 
-    /// Gives the response a line for each batch, and returns the batches that may be appended. `refused` is the error of all.
+    /// Gives the response a line for each batch, and returns the batches that are still to be appended. `refused` is the error of all.
     async fn check_all(
         &mut self,
         call: Call<'_>,
+        transactional_id: &str,
         topics: Vec<TopicProduceData>,
         refused: Option<Refusal>,
     ) -> Vec<Entry> {
@@ -246,6 +239,7 @@ impl Begun {
         let count = topics.iter().map(|topic| topic.partition_data.len()).sum();
         let mut entries = Vec::with_capacity(count);
         let mut slice = TimeSlice::default();
+        let mut growth = 0;
         self.response.responses.reserve_exact(topics.len());
         for (topic_at, topic) in topics.into_iter().enumerate() {
             self.response.responses.push(unanswered(&topic));
@@ -256,18 +250,41 @@ impl Begun {
                     None => permissions.partition_to_write(&topic.name, topic.topic_id, data.index),
                 };
                 let records = data.records.unwrap_or_default();
+                let received = records.len();
                 match permitted {
                     Ok(id) => match check(shard, client, id, records, &mut slice).await {
                         Ok(batch) => {
+                            growth += batch.header.total_len().saturating_sub(received);
                             entries.push(Entry { position, id, owner: shard.index, batch });
                         }
                         Err(refusal) => self.fill(position, &Err(refusal)),
                     },
                     Err(refusal) => self.fill(position, &Err(refusal)),
                 }
+                if growth >= GROWTH_BYTES_MAX {
+                    growth = 0;
+                    Box::pin(self.submit(call, transactional_id, take(&mut entries))).await;
+                }
             }
         }
         entries
+    }
+
+    /// Appends checked batches, once their logs are open and their transaction is verified.
+    async fn submit(&mut self, call: Call<'_>, transactional_id: &str, mut entries: Vec<Entry>) {
+        let Call { shard, client, .. } = call;
+        if shard.new_logs.has_any() {
+            Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
+            self.until = self.until.max(now().after(COMMIT_TIMEOUT_MIN));
+        }
+        if entries.iter().any(Entry::is_transactional) {
+            let refused = Box::pin(unverified(shard, client, transactional_id, &entries)).await;
+            entries.retain(|entry| !refused.contains_key(&entry.position));
+            for (position, refusal) in refused {
+                self.fill(position, &Err(refusal));
+            }
+        }
+        self.append_all(shard, client, entries).await;
     }
 
     /// Appends the batches, owner by owner. Partitions may move during each wait, so their owners are looked up again after it.
@@ -353,11 +370,11 @@ impl Begun {
 
     /// Waits until all appended batches are committed, or the request's time is over.
     async fn answer(&mut self, shard: &Rc<Shard>, began: Instant) {
-        for (position, appended, waits) in std::mem::take(&mut self.local) {
+        for (position, appended, waits) in take(&mut self.local) {
             let outcome = commit(appended, waits, self.until).await;
             self.fill(position, &outcome);
         }
-        for answer in std::mem::take(&mut self.remote) {
+        for answer in take(&mut self.remote) {
             for (position, outcome) in answer.get().await {
                 self.fill(position, &outcome);
             }

@@ -21,6 +21,7 @@ import pytest
 from harness import wire
 from harness.batch import batch, record
 from harness.broker import Flowstone
+from harness.command import PATIENT, Command
 from harness.places import REPO, free_port
 from harness.requests import create_topic, fetch, produce
 from harness.until import HANG_MS, until
@@ -102,6 +103,20 @@ def test_consumers_that_replay_together_share_their_reads(make_node):
             (records,) = {fetch(client, "t", offset)[2] for _ in range(4)}
             assert len(records) > 1_000_000
     assert of_process(node, "io", "read_bytes") - before < 1.2 * 400 * 100_000
+
+
+def test_batches_that_grow_by_recompression_stay_within_the_limit(make_node):
+    node, partitions = make_node({"flowstone.memory.bytes": str(64 * MIB)}).start(), 150
+    flowstone = Command(node.bootstrap, *PATIENT)
+    flowstone(f"topics create t -p {partitions} -c compression.type=uncompressed")
+    records = batch([b""], attributes=1, payload=gzip.compress(record(0, bytes(1_000_000))))
+    with Connection(node.port) as client:
+        for partition in range(partitions):
+            until(lambda at=partition: fetch(client, "t", 0, partition=at)[0] == 0)
+        client.send(produce_frame("t", [(partition, records) for partition in range(partitions)]))
+        client.reply()
+    assert [it["end"] for it in flowstone("topics describe t")[0]["partitions"]] == [1] * partitions
+    assert of_process(node, "status", "VmHWM") - of_process(node, "status", "RssFile") < (64 + 64) * KIB
 
 
 def test_all_of_many_shards_end_at_a_stop(make_node):
