@@ -12,6 +12,7 @@ mod records;
 mod restore;
 mod status;
 mod store;
+mod takeover;
 mod verify;
 
 use clap::Subcommand;

@@ -24,6 +24,7 @@ use super::contents::Fault;
 use super::inventory::{Depth, Inventory};
 use super::leader::tiered_topics;
 use super::store::{Store, StoreOption};
+use super::takeover::{self, POLL_INTERVAL, RETENTION, UNLIMITED};
 use crate::Common;
 use crate::client::{Cluster, block_on};
 use crate::commands::change::{Confirm, report, timeout_ms};
@@ -37,18 +38,15 @@ Examples:
   flowstone tiered restore -c server.properties
   flowstone tiered restore -c server.properties orders --replication-factor 2
 
-Topics that the cluster lacks are created with their offsets and configs, but keep all records until you set their retention.
-A partition whose log ends before the store does continues behind the store's end. The cluster then owns the store.
-The principal needs Alter and Describe on the cluster, and Create on the topics.";
+Topics that the cluster lacks are created with their offsets and configs. A partition whose log ends before the store does
+continues behind the store's end. The topics keep all records until you set their retention. The cluster then owns the store.
+The principal needs Alter and Describe on the cluster, and Create and AlterConfigs on the topics.";
 
 /// How long the leaders have to read the store, in addition to `--timeout`.
 const CONTINUES_WITHIN: Duration = Duration::from_mins(2);
 /// A leader that still advises this command after so long cannot continue by itself.
 const DISCARD: &str = "flowstone tiered discard";
 const DECIDES_WITHIN: Duration = Duration::from_secs(10);
-/// A broker reads its object every ten seconds, and then waits twice as long for another copy of itself.
-const HOLDS_WITHIN: Duration = Duration::from_secs(45);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `flowstone tiered restore`.
 #[derive(Args, Debug)]
@@ -112,6 +110,12 @@ impl Restore {
         if !self.confirm.ask_after(&table.to_text(), &consequence)? {
             return Ok(table);
         }
+        if store.is_adopted() {
+            Box::pin(takeover::take_from_original(store, cluster)).await?;
+        }
+        let continued = plans.iter().filter(|it| it.present > 0 && it.leader_epoch.is_some());
+        let continued: Vec<_> = continued.map(|it| it.topic.description.name.clone()).collect();
+        takeover::lift_retention(cluster, &continued)?;
         Box::pin(store.take_over(self.owner_is_stopped)).await?;
         for plan in &plans {
             let TopicDescription { name, partitions, .. } = &plan.topic.description;
@@ -138,10 +142,7 @@ impl Restore {
                 );
             }
         }
-        if broker_without_store(cluster)?.is_some() {
-            Box::pin(store.release_brokers()).await?;
-            await_brokers(cluster, &store.name)?;
-        }
+        Box::pin(takeover::let_brokers_claim(store, cluster)).await?;
         if !holes.is_empty() {
             bail!(Failure::Damaged(format!(
                 "the topics are restored, but the store lacks records of {}. `flowstone tiered verify` shows the remedy",
@@ -180,6 +181,11 @@ impl Restore {
                 self.topics.is_empty() || self.topics.contains(&topic.description.name);
             if by_id || (by_its_name && is_current) {
                 by_name.entry(topic.description.name.clone()).or_default().push(topic);
+            } else if by_its_name && topic.description.is_tiered {
+                let name = topic.description.name;
+                eprintln!(
+                    "flowstone: {name} is tiered in the store, but not in this cluster. To restore it, set remote.storage.enable=true and run the command again."
+                );
             } else if self.topics.contains(&topic.description.name) {
                 let StoredTopic { id, description: TopicDescription { name, .. }, .. } = topic;
                 eprintln!(
@@ -358,15 +364,9 @@ impl Plan {
         for (key, value) in configs.iter().filter(|it| it.0.starts_with("remote.log.")) {
             eprintln!("flowstone: {name} no longer has {key}={value}. Set it with its retention.");
         }
-        let earlier =
-            RETENTION.iter().filter_map(|key| Some(format!(" {key}={}", configs.get(*key)?)));
-        let earlier = Some(earlier.collect::<String>()).filter(|it| !it.is_empty());
-        let earlier = earlier.map(|it| format!(" It had{it}.")).unwrap_or_default();
-        eprintln!("flowstone: {name} keeps all records until you set its retention.{earlier}");
+        takeover::tell_retention(name, configs);
     }
 }
-
-const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
 
 /// The former retention could delete the records before anybody has read them. Throttles and mirrors are of the former cluster.
 fn restored_configs(configs: &BTreeMap<String, String>) -> BTreeMap<&str, &str> {
@@ -379,7 +379,8 @@ fn restored_configs(configs: &BTreeMap<String, String>) -> BTreeMap<&str, &str> 
         .iter()
         .filter(|it| is_kept(it.0))
         .map(|(key, value)| (key.as_str(), value.as_str()));
-    let set = RETENTION.map(|key| (key, "-1")).into_iter().chain([(TopicTiering::KEY, "true")]);
+    let set =
+        RETENTION.map(|key| (key, UNLIMITED)).into_iter().chain([(TopicTiering::KEY, "true")]);
     [("cleanup.policy", "delete")].into_iter().chain(kept).chain(set).collect()
 }
 
@@ -391,30 +392,6 @@ fn require_brokers(cluster: &mut Cluster) -> anyhow::Result<()> {
                 "broker {id} has no store, or its release cannot restore topics. Configure or upgrade it"
             );
         }
-    }
-    Ok(())
-}
-
-/// A broker that may not change the store, although it should.
-fn broker_without_store(cluster: &mut Cluster) -> Result<Option<i32>, Failure> {
-    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        if survey::tiered(cluster, id)?.is_some_and(|it| !it.holds_store && !it.is_read_only) {
-            return Ok(Some(id));
-        }
-    }
-    Ok(None)
-}
-
-/// Returns once all brokers hold the store.
-fn await_brokers(cluster: &mut Cluster, store: &str) -> anyhow::Result<()> {
-    let deadline = Instant::now() + cluster.timeout + HOLDS_WITHIN;
-    while let Some(id) = broker_without_store(cluster)? {
-        if Instant::now() >= deadline {
-            bail!(
-                "broker {id} cannot take over {store}: the original of this cluster may still run. `flowstone tiered status` shows why"
-            );
-        }
-        sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use super::inventory::{self, Depth, Inventory};
 use super::leader::{self, TieredTopic, tiered_topics};
 use super::prefixes;
 use super::store::{Store, StoreOption};
+use super::takeover::is_shut_out;
 use crate::Common;
 use crate::client::Cluster;
 use crate::failure::Failure;
@@ -83,6 +84,12 @@ impl Verify {
 
     async fn report(&self, mut store: Store, mut cluster: Cluster) -> anyhow::Result<Report> {
         let topics = tiered_topics(&mut cluster, &self.topics)?;
+        if self.repair && store.is_adopted() && is_shut_out(&mut cluster)? {
+            bail!(
+                "this cluster may not change {}. `flowstone tiered status` shows why",
+                store.name
+            );
+        }
         let mut report = Report {
             partitions: Table::new(&[
                 "topic",

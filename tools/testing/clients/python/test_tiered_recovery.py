@@ -72,6 +72,34 @@ def test_restored_disks_refuse_records_until_they_continue_behind_the_store(new_
     topic.flowstone(f"tiered verify {config}")
 
 
+def test_the_retention_of_restored_disks_deletes_nothing(new_broker, store, tmp_path):
+    broker = new_broker(settings=store.settings).start()
+    topic = roll_back(broker, store, tmp_path)
+    assert is_refused(broker.start())
+    topic.set("retention.ms=86400000")
+    restored = topic.flowstone.run(f"tiered restore -c {properties_of(broker)} --yes")
+    assert (restored.returncode, "It had retention.ms=86400000" in restored.stderr) == (0, True)
+    until(lambda: topic.flowstone("topics describe t")[0]["configs"]["retention.ms"] == "-1", what="unlimited retention")
+
+
+@pytest.mark.whole
+@pytest.mark.parametrize("command", ["discard t --yes", "restore --yes", "verify --repair"])
+def test_a_command_on_a_clone_leaves_the_store_to_the_running_original(new_broker, store, tmp_path, command):
+    original = new_broker(settings=store.settings).start()
+    topic = Topic(original, store)
+    topic.write(original, 3)
+    topic.until_offloaded(original)
+    original.stop()
+    clone = new_broker(settings=store.settings, data=copy_of(original.data, tmp_path / "copy"))
+    topic.write(original.start(), 5)
+    topic.until_offloaded(original)
+    before = objects(topic)
+    refusal = Command(clone.start().bootstrap).fails(f"tiered {command} -c {properties_of(clone)}", 1)
+    assert ("flowstone tiered status" in refusal, objects(topic)) == (True, before)
+    topic.check(0)
+    topic.until_no_problem()
+
+
 @pytest.mark.parametrize("kept", ["log", pytest.param("store", marks=pytest.mark.whole)])
 def test_records_that_reuse_offsets_during_an_outage_stay_until_the_operator_chooses(new_broker, store, tmp_path, kept):
     broker = new_broker(settings=store.settings).start()
