@@ -21,8 +21,8 @@ pub const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
 pub const UNLIMITED: &str = "-1";
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// In the problem of a broker that has left the store to another copy of its disks.
-const OTHER_COPY: &str = "another copy of this cluster";
+/// A broker's problem advises one of these if another copy of its disks has used the store.
+const REMEDIES: [&str; 2] = ["flowstone tiered restore", "flowstone tiered discard"];
 /// A broker reads its object every ten seconds, and then waits twice as long for another copy of itself.
 const HOLDS_WITHIN: Duration = Duration::from_secs(45);
 
@@ -41,7 +41,7 @@ pub async fn take_from_original(store: &Store, cluster: &mut Cluster) -> anyhow:
 pub fn is_shut_out(cluster: &mut Cluster) -> Result<bool, Failure> {
     let deadline = Instant::now() + HOLDS_WITHIN;
     while let Some((_, status)) = broker_without_store(cluster)? {
-        if status.problem.contains(OTHER_COPY) || Instant::now() >= deadline {
+        if REMEDIES.iter().any(|it| status.problem.contains(it)) || Instant::now() >= deadline {
             return Ok(true);
         }
         sleep(POLL_INTERVAL);
