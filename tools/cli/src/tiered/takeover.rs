@@ -28,9 +28,10 @@ const HOLDS_WITHIN: Duration = Duration::from_secs(45);
 
 /// Returns once the brokers of the store's cluster may change the store. Call it before a command changes the store.
 pub async fn take_from_original(store: &Store, cluster: &mut Cluster) -> anyhow::Result<()> {
-    if is_shut_out(cluster)? {
-        let topics: Vec<_> =
-            tiered_topics(cluster, &[])?.into_iter().map(|it| it.layout.name).collect();
+    let topics: Vec<_> =
+        tiered_topics(cluster, &[])?.into_iter().map(|it| it.layout.name).collect();
+    // Brokers claim a store only once their cluster has a tiered topic.
+    if !topics.is_empty() && is_shut_out(cluster)? {
         lift_retention(cluster, &topics)?;
         let_brokers_claim(store, cluster).await?;
     }

@@ -84,7 +84,7 @@ impl Verify {
 
     async fn report(&self, mut store: Store, mut cluster: Cluster) -> anyhow::Result<Report> {
         let topics = tiered_topics(&mut cluster, &self.topics)?;
-        if self.repair && store.is_adopted() && is_shut_out(&mut cluster)? {
+        if self.repair && !topics.is_empty() && store.is_adopted() && is_shut_out(&mut cluster)? {
             bail!(
                 "this cluster may not change {}. `flowstone tiered status` shows why",
                 store.name
