@@ -89,7 +89,7 @@ impl Replies {
         Self {
             queue: RefCell::default(),
             unanswered: RefCell::new(Held::none(unanswered)),
-            window: Cell::new(Window::OPEN),
+            window: Cell::new(Window::NEW),
             open: Cell::new(0),
             changed: Notify::new(),
             sending: Cell::new(None),
@@ -290,9 +290,10 @@ mod tests {
 
     const KIB: usize = 1024;
 
-    /// A connection that sends produces of this size as long as it may. None is answered.
+    /// A connection with the largest window that sends produces of this size as long as it may. None is answered.
     fn filled(budget: &Rc<Budget>, request_bytes: usize) -> Replies {
         let replies = Replies::new(budget);
+        replies.window.set(Window::OPEN);
         while replies.has_capacity(Instant(0)) {
             replies.push(Box::pin(std::future::pending()), request_bytes, Instant(0));
         }

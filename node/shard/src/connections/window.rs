@@ -22,8 +22,11 @@ pub struct Window {
 }
 
 impl Window {
-    /// That of a new connection.
-    pub const OPEN: Self = Self { bytes: BYTES_MAX, late_at: Instant::NEVER };
+    /// That of a new connection. Many producers that start at once would otherwise append for seconds before one reply is late.
+    pub const NEW: Self = Self { bytes: BYTES_MIN, late_at: Instant::NEVER };
+    /// That of a connection whose commits are quick.
+    #[cfg(test)]
+    pub const OPEN: Self = Self { bytes: BYTES_MAX, ..Self::NEW };
 
     /// Whether a connection with so many `unanswered` bytes may read another request.
     #[inline]
@@ -54,6 +57,16 @@ mod tests {
 
     fn at(ms: u64) -> Instant {
         Instant(ms * 1_000_000)
+    }
+
+    #[test]
+    fn a_new_window_doubles_with_each_quick_round_trip() {
+        assert!(Window::NEW.admits(100_000, at(0)) && !Window::NEW.admits(140_000, at(0)));
+        let round = |it: Window, _| it.awaiting(at(0)).after_replies(it.bytes, it.bytes, at(10));
+        assert_eq!(
+            [1, 6].map(|count| (0..count).fold(Window::NEW, round).bytes),
+            [MIB / 4, 8 * MIB]
+        );
     }
 
     #[test]
