@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::counts::Counted;
 use crate::drive::Work;
 use crate::link::Dialer;
-use crate::requests::{batch_of, body, produce_as, produced, record, request};
+use crate::requests::{Origin, TopicKey, batch_of, body, produce_to, produced, record, request};
 use crate::wire::{Reader, Writer};
 use crate::work::Target;
 
@@ -90,8 +90,9 @@ impl Work for Transactions {
                 out.string(name).i32(TIMEOUT_MS).i64(id).i16(epoch).tags();
             }),
             Step::Produce => {
-                let batch = batch_of(&self.record, 1, Some((id, epoch)), self.now_ms);
-                produce_as(Some(name), 1, -1, target.id, &[(target.partition, batch)])
+                let batch =
+                    batch_of(&self.record, 1, Origin::transactional(id, epoch), self.now_ms);
+                produce_to(Some(name), 1, -1, TopicKey::Id(target.id), &[(target.partition, batch)])
             }
             Step::Commit => request(26, 5, 1, |out| {
                 out.string(name).i64(id).i16(epoch).i8(1).tags();

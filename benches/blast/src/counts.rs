@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 /// What one reply was worth.
 #[derive(Clone, Copy, Default, Debug)]
@@ -45,11 +45,11 @@ impl Counts {
         self.latency_us.record(latency.as_micros() as u64).expect("the histogram grows");
     }
 
-    /// Prints the counts so far.
-    pub fn tell(&mut self) -> io::Result<()> {
+    /// Prints the counts so far, and `more`.
+    pub fn tell(&mut self, more: Map<String, Value>) -> io::Result<()> {
         let latency = &self.latency_us;
         let at = |quantile: f64| latency.value_at_quantile(quantile);
-        let line = json!({
+        let mut line = json!({
             "seconds": self.start.elapsed().as_secs_f64(),
             "requests": self.requests,
             "records": self.records,
@@ -61,6 +61,7 @@ impl Counts {
                 "p99.9": at(0.999), "p99.99": at(0.9999), "max": latency.max(),
             },
         });
+        line.as_object_mut().expect("it is an object").extend(more);
         self.latency_us.reset();
         let mut out = io::stdout().lock();
         writeln!(out, "{line}")?;

@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use bytes::{Buf, Bytes};
 use rustix::buffer::spare_capacity;
-use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, OwnedFd};
+use serde_json::{Map, Value};
 
 use crate::counts::{Counted, Counts};
 use crate::link::{Link, frame_bytes};
@@ -30,6 +31,14 @@ pub trait Work {
     /// Whether nothing is left to do.
     fn is_done(&self) -> bool {
         false
+    }
+    /// For work with a schedule of its own: how long until `next` must be called, unless a reply comes first.
+    fn due_in(&self) -> Option<Duration> {
+        None
+    }
+    /// Acts on a line of standard input. Returns what the answer has besides the counts.
+    fn obey(&mut self, _order: &str) -> Result<Map<String, Value>> {
+        Ok(Map::new())
     }
 }
 
@@ -86,6 +95,8 @@ pub struct Drive<W> {
     due: u64,
     turn: usize,
     scratch: Vec<u8>,
+    /// The beginning of a line of standard input.
+    order: Vec<u8>,
     counts: Counts,
 }
 
@@ -117,6 +128,7 @@ impl<W: Work> Drive<W> {
             due: 0,
             turn: 0,
             scratch,
+            order: Vec::new(),
             counts: Counts::new(start),
         })
     }
@@ -125,9 +137,7 @@ impl<W: Work> Drive<W> {
     pub fn run(mut self) -> Result<Self> {
         let mut end = self.plan.run_time.map(|time| self.start + time);
         let mut events = Vec::with_capacity(256);
-        for lane in 0..self.lanes.len() {
-            self.fill(lane)?;
-        }
+        self.fill_all()?;
         loop {
             let now = Instant::now();
             let is_over = end.is_some_and(|end| now >= end) || self.work.is_done();
@@ -140,8 +150,17 @@ impl<W: Work> Drive<W> {
                 self.plan.in_flight = 0;
             }
             self.send_due(now)?;
+            if self.work.due_in() == Some(Duration::ZERO) {
+                self.fill_all()?;
+            }
             events.clear();
-            let sleep = self.sleep(Instant::now());
+            let sleep = match self.work.due_in() {
+                Some(due_in) if !is_over => {
+                    self.await_event(due_in.min(SLEEP_MAX))?;
+                    Duration::ZERO
+                }
+                _ => self.sleep(Instant::now()),
+            };
             let timeout = Timespec { tv_sec: 0, tv_nsec: sleep.subsec_nanos().into() };
             match epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&timeout)) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -181,6 +200,21 @@ impl<W: Work> Drive<W> {
     /// Runs once more on the same connections, by another plan.
     pub fn go_on(self, plan: Plan) -> Result<Self> {
         Self { plan, start: Instant::now(), due: 0, ..self }.run()
+    }
+
+    /// Sleeps until there is an event. Unlike `epoll::wait`, it does not round the time up to milliseconds.
+    fn await_event(&self, timeout: Duration) -> Result<()> {
+        if timeout.is_zero() {
+            return Ok(());
+        }
+        match poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], Some(&timeout.try_into()?)) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn fill_all(&mut self) -> Result<()> {
+        (0..self.lanes.len()).try_for_each(|lane| self.fill(lane))
     }
 
     /// In a closed loop: as many requests as may be in flight.
@@ -331,15 +365,21 @@ impl<W: Work> Drive<W> {
     fn asked(&mut self) -> Result<bool> {
         let mut lines = [0; 64];
         let read = rustix::io::read(io::stdin(), &mut lines)?;
-        for _ in lines[..read].iter().filter(|byte| **byte == b'\n') {
-            self.tell()?;
+        for &byte in &lines[..read] {
+            if byte == b'\n' {
+                let more = self.work.obey(String::from_utf8_lossy(&self.order).trim())?;
+                self.order.clear();
+                self.counts.tell(more)?;
+            } else {
+                self.order.push(byte);
+            }
         }
         Ok(read > 0)
     }
 
     /// Prints the counts so far.
     pub fn tell(&mut self) -> Result<()> {
-        Ok(self.counts.tell()?)
+        Ok(self.counts.tell(Map::new())?)
     }
 }
 

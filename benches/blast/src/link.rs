@@ -27,7 +27,11 @@ impl Dialer {
 
     /// A connection that is ready for requests.
     pub fn connect(&self) -> Result<Link> {
-        let address = &self.address;
+        self.connect_to(&self.address)
+    }
+
+    /// The same to another broker of the cluster.
+    pub fn connect_to(&self, address: &str) -> Result<Link> {
         let stream =
             TcpStream::connect(address).with_context(|| format!("cannot reach {address}"))?;
         stream.set_nodelay(true)?;

@@ -9,6 +9,7 @@ mod link;
 mod login;
 mod requests;
 mod storm;
+mod stream;
 mod wire;
 mod work;
 
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 
 use coordinated::{Members, Transactions, await_coordinator};
 use drive::{Drive, Plan};
@@ -27,6 +28,7 @@ use keyed::Keyed;
 use link::{Dialer, Link};
 use login::Login;
 use requests::{BatchShape, FetchShape};
+use stream::{Clients, Stream};
 use work::{Fetch, FetchMode, Frames, Produce, Target, Touch};
 
 /// Drives a Kafka-compatible broker with frames that were built before, on one thread.
@@ -102,6 +104,25 @@ enum What {
         #[arg(long, default_value_t = 100)]
         value_bytes: usize,
     },
+    /// Produces keyed records of 1 KiB to an empty topic of a cluster, and consumes them. Measures from the time at which a record was due.
+    ///
+    /// It begins idle. The lines `rate N`, `rate max` and `rate 0` on standard input set the records a second of all clients. The
+    /// answer to `latencies` has their histogram since the last such line.
+    Stream {
+        #[command(flatten)]
+        broker: Broker,
+        #[arg(long, default_value = "blast")]
+        topic: String,
+        /// The number of producers, and of consumers, in all processes together.
+        #[arg(long, default_value = "4")]
+        clients: NonZeroUsize,
+        /// The number of processes on this host that share the clients.
+        #[arg(long, default_value = "1")]
+        processes: NonZeroUsize,
+        /// The number of this process, from 0.
+        #[arg(long, default_value_t = 0)]
+        process: usize,
+    },
     /// Makes new connections, each for one ApiVersions after its handshake and login.
     Connect {
         #[command(flatten)]
@@ -141,6 +162,7 @@ enum What {
 }
 
 #[derive(Args)]
+#[command(group(ArgGroup::new("secret").args(["password", "password_file"]).requires("user")))]
 struct Broker {
     #[arg(long, default_value = "127.0.0.1:9092")]
     address: String,
@@ -148,10 +170,13 @@ struct Broker {
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// With a login by SCRAM-SHA-256.
-    #[arg(long, requires = "password")]
+    #[arg(long, requires = "secret")]
     user: Option<String>,
-    #[arg(long, requires = "user")]
+    #[arg(long)]
     password: Option<String>,
+    /// A file with the password, which then is not on the command line.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -262,6 +287,14 @@ fn run() -> Result<()> {
             let work = Keyed::new(topic, keys, records, value_bytes, now_ms()?);
             Drive::new(common.topics.connect(1)?, work, common.plan(None))?.run()?.tell()?;
         }
+        What::Stream { broker, topic, clients, processes, process } => {
+            let own = (process..clients.get()).step_by(processes.get()).collect();
+            let clients = Clients { count: clients.get(), own };
+            let (work, links) = Stream::connect(&broker.dialer()?, &topic, clients)?;
+            let in_flight = stream::IN_FLIGHT_MAX;
+            let plan = Plan { in_flight, rate: None, spin: false, run_time: None };
+            Drive::new(links, work, plan)?.run()?.tell()?;
+        }
         What::Connect { broker, at_once, rate } => storm::run(&broker.dialer()?, at_once, rate)?,
         What::Ends { topics } => {
             let mut records = 0;
@@ -328,7 +361,12 @@ fn touch(common: &Common, batch: &BatchArgs, patience: Duration) -> Result<()> {
 
 impl Broker {
     fn dialer(&self) -> Result<Dialer> {
-        let given = self.user.as_deref().zip(self.password.as_deref());
+        let read = |file: &PathBuf| {
+            std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
+        };
+        let stored = self.password_file.as_ref().map(read).transpose()?;
+        let stored = stored.as_deref().map(|text| text.trim_end_matches('\n'));
+        let given = self.user.as_deref().zip(self.password.as_deref().or(stored));
         let login = given.map(|(user, password)| Login::new(user, password));
         Dialer::new(&self.address, self.ca.as_deref(), login)
     }
@@ -404,4 +442,22 @@ impl BatchArgs {
 
 fn now_ms() -> Result<i64> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_needs_one_password() {
+        let is_valid = |words: &str| {
+            Command::try_parse_from(format!("blast stream {words}").split_whitespace()).is_ok()
+        };
+        assert!(is_valid(""));
+        assert!(is_valid("--user u --password p"));
+        assert!(is_valid("--user u --password-file f"));
+        assert!(!is_valid("--user u"));
+        assert!(!is_valid("--password p"));
+        assert!(!is_valid("--user u --password p --password-file f"));
+    }
 }

@@ -1,14 +1,14 @@
 //! The requests that are sent, and how their replies are read: produce v13 and fetch v13 (topics by id, as Kafka 4.3's own clients
-//! send them), Metadata v12, ListOffsets v7, CreateTopics v7, DeleteTopics v6, ApiVersions v3, SaslHandshake v1,
-//! SaslAuthenticate v2.
+//! send them), produce v9 (topics by name), Metadata v12, ListOffsets v7, CreateTopics v7, DeleteTopics v6, ApiVersions v3,
+//! SaslHandshake v1, SaslAuthenticate v2, InitProducerId v4.
 //!
 //! Pure: bytes in, bytes out. A produce frame is built once and sent as it is, again and again: its correlation id is its own
 //! number, and replies come in order, so nothing in it changes from one sending to the next.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
-use crate::wire::{Reader, Writer};
+use crate::wire::{Reader, Writer, varint_bytes};
 
 pub type TopicId = [u8; 16];
 
@@ -55,7 +55,7 @@ pub fn batch(shape: BatchShape, stamp: &str, now_ms: i64) -> Vec<u8> {
         value.resize_with(shape.value_bytes, || b' ' + (next_noise(&mut noise) >> 57) as u8 % 95);
         record(&mut records, at, None, &value);
     }
-    batch_of(&records, shape.records, None, now_ms)
+    batch_of(&records, shape.records, Origin::NONE, now_ms)
 }
 
 /// The next number of a fixed sequence. Only its high bits look random.
@@ -66,24 +66,41 @@ pub const fn next_noise(noise: &mut u64) -> u64 {
 
 /// Appends the record with this offset delta.
 pub fn record(records: &mut Writer, at: i32, key: Option<&[u8]>, value: &[u8]) {
-    let mut record = Writer(Vec::with_capacity(value.len() + 64));
-    record.i8(0).varint(0).varint(i64::from(at));
-    record.varint(key.map_or(-1, |key| key.len() as i64)).raw(key.unwrap_or_default());
-    record.varint(value.len() as i64).raw(value).varint(0);
-    records.varint(record.0.len() as i64).raw(&record.0);
+    let key_length = key.map_or(-1, |key| key.len() as i64);
+    let key = key.unwrap_or_default();
+    let varints = [i64::from(at), key_length, value.len() as i64];
+    // The attributes, the timestamp delta and the number of headers have one byte each.
+    let length = 3 + varints.map(varint_bytes).iter().sum::<usize>() + key.len() + value.len();
+    records.varint(length as i64).i8(0).varint(0).varint(i64::from(at));
+    records.varint(key_length).raw(key).varint(value.len() as i64).raw(value).varint(0);
 }
 
-/// An uncompressed batch of `count` records. With a producer id and epoch, it is the first batch of a transaction.
-pub fn batch_of(
-    records: &Writer,
-    count: i32,
-    producer: Option<(i64, i16)>,
-    now_ms: i64,
-) -> Vec<u8> {
-    const TRANSACTIONAL: i16 = 0x10;
-    let (attributes, sequence) = if producer.is_some() { (TRANSACTIONAL, 0) } else { (0, -1) };
-    let (id, epoch) = producer.unwrap_or((-1, -1));
-    let mut out = Writer::default();
+/// What a batch says about its producer.
+#[derive(Clone, Copy)]
+pub struct Origin {
+    attributes: i16,
+    id: i64,
+    epoch: i16,
+    sequence: i32,
+}
+
+impl Origin {
+    pub const NONE: Self = Self::idempotent(-1, -1, -1);
+
+    pub const fn idempotent(id: i64, epoch: i16, sequence: i32) -> Self {
+        Self { attributes: 0, id, epoch, sequence }
+    }
+
+    /// The first batch of a transaction.
+    pub const fn transactional(id: i64, epoch: i16) -> Self {
+        Self { attributes: 0x10, id, epoch, sequence: 0 }
+    }
+}
+
+/// An uncompressed batch of `count` records.
+pub fn batch_of(records: &Writer, count: i32, origin: Origin, now_ms: i64) -> Vec<u8> {
+    let Origin { attributes, id, epoch, sequence } = origin;
+    let mut out = Writer(Vec::with_capacity(BATCH_HEADER_BYTES + records.0.len()));
     out.i64(0).i32((BATCH_HEADER_BYTES - 12 + records.0.len()) as i32).i32(-1).i8(2).i32(0);
     out.i16(attributes).i32(count - 1).i64(now_ms).i64(now_ms);
     out.i64(id).i16(epoch).i32(sequence).i32(count).raw(&records.0);
@@ -95,24 +112,40 @@ pub fn batch_of(
 
 /// A produce of one batch to one partition.
 pub fn produce(correlation: i32, acks: i16, topic: TopicId, partition: i32, batch: &[u8]) -> Bytes {
-    produce_as(None, correlation, acks, topic, &[(partition, batch)])
+    produce_to(None, correlation, acks, TopicKey::Id(topic), &[(partition, batch)])
+}
+
+/// How a produce names its topic. Older brokers take only the name.
+#[derive(Clone, Copy)]
+pub enum TopicKey<'a> {
+    Id(TopicId),
+    Name(&'a str),
 }
 
 /// The same with a batch for each of several partitions, with or without a transactional id.
-pub fn produce_as(
+pub fn produce_to(
     transactional_id: Option<&str>,
     correlation: i32,
     acks: i16,
-    topic: TopicId,
+    topic: TopicKey<'_>,
     batches: &[(i32, impl AsRef<[u8]>)],
 ) -> Bytes {
     const TIMEOUT_MS: i32 = 30_000;
-    request(0, 13, correlation, |out| {
+    /// More than the fields around a batch, or around all batches, usually take.
+    const FIELDS_BYTES: usize = 64;
+    let version = if matches!(topic, TopicKey::Id(_)) { 13 } else { 9 };
+    request(0, version, correlation, |out| {
+        let bytes: usize = batches.iter().map(|(_, it)| it.as_ref().len() + FIELDS_BYTES).sum();
+        out.0.reserve(bytes + FIELDS_BYTES);
         match transactional_id {
             Some(id) => out.string(id),
             None => out.uvarint(0),
         };
-        out.i16(acks).i32(TIMEOUT_MS).uvarint(2).raw(&topic);
+        out.i16(acks).i32(TIMEOUT_MS).uvarint(2);
+        match topic {
+            TopicKey::Id(id) => out.raw(&id),
+            TopicKey::Name(name) => out.string(name),
+        };
         out.uvarint(batches.len() as u64 + 1);
         for (partition, batch) in batches {
             let batch = batch.as_ref();
@@ -133,11 +166,19 @@ pub fn body(reply: &[u8]) -> Result<Reader<'_>> {
 
 /// The correlation id of a reply (without its length prefix), and its first error code if it is to a produce of one topic.
 pub fn produced(reply: &[u8]) -> Result<(i32, i16)> {
+    produced_to(TopicKey::Id(TopicId::default()), reply)
+}
+
+/// The same for a produce that has named its topic in this way.
+pub fn produced_to(topic: TopicKey<'_>, reply: &[u8]) -> Result<(i32, i16)> {
     let mut reader = Reader(reply);
     let correlation = reader.i32()?;
     reader.tags()?;
     one(reader.length()?)?;
-    reader.raw(16)?;
+    match topic {
+        TopicKey::Id(id) => reader.raw(id.len())?,
+        TopicKey::Name(_) => reader.bytes()?,
+    };
     for _ in 0..reader.length()?.filter(|count| *count > 0).context("a reply about no partition")? {
         reader.i32()?;
         let error = reader.i16()?;
@@ -173,11 +214,40 @@ pub struct FetchShape {
     pub partition_bytes: i32,
 }
 
-/// A fetch without a session.
-pub fn fetch(correlation: i32, topic: TopicId, from: &[Position], shape: FetchShape) -> Bytes {
+/// The fetch session of a request (KIP-227).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Session {
+    pub id: i32,
+    pub epoch: i32,
+}
+
+impl Session {
+    pub const NONE: Self = Self { id: 0, epoch: -1 };
+    /// Asks for a session.
+    pub const NEW: Self = Self { id: 0, epoch: 0 };
+
+    /// The session of the next request, after a response with this id. A broker that has no session to give answers 0.
+    pub fn next(self, id: i32) -> Self {
+        if id == 0 { Self::NEW } else { Self { id, epoch: self.epoch.checked_add(1).unwrap_or(1) } }
+    }
+}
+
+/// A fetch of one topic.
+pub fn fetch(
+    correlation: i32,
+    session: Session,
+    topic: TopicId,
+    from: &[Position],
+    shape: FetchShape,
+) -> Bytes {
     const FETCH_BYTES_MAX: i32 = 50 << 20; // As consumers have it.
     request(1, 13, correlation, |out| {
-        out.i32(-1).i32(shape.max_wait_ms).i32(1).i32(FETCH_BYTES_MAX).i8(0).i32(0).i32(-1);
+        out.i32(-1).i32(shape.max_wait_ms).i32(1).i32(FETCH_BYTES_MAX).i8(0);
+        out.i32(session.id).i32(session.epoch);
+        if from.is_empty() {
+            out.uvarint(1).uvarint(1).string("").tags();
+            return;
+        }
         out.uvarint(2).raw(&topic).uvarint(from.len() as u64 + 1);
         for Position { partition, offset } in from {
             out.i32(*partition)
@@ -201,14 +271,14 @@ pub struct Fetched<'a> {
     pub records: &'a [u8],
 }
 
-/// Reads a reply to [`fetch`] and tells each partition; an error of the whole request fails it.
-pub fn fetched(reply: &[u8], mut each: impl FnMut(Fetched<'_>) -> Result<()>) -> Result<()> {
+/// Reads a reply to [`fetch`] and tells each partition; an error of the whole request fails it. Returns the session's id.
+pub fn fetched(reply: &[u8], mut each: impl FnMut(Fetched<'_>) -> Result<()>) -> Result<i32> {
     let mut reader = body(reply)?;
     let error = reader.i16()?;
     if error != 0 {
         bail!("fetch: error code {error}");
     }
-    reader.i32()?;
+    let session_id = reader.i32()?;
     for _ in 0..reader.length()?.unwrap_or(0) {
         reader.raw(16)?;
         for _ in 0..reader.length()?.unwrap_or(0) {
@@ -225,7 +295,7 @@ pub fn fetched(reply: &[u8], mut each: impl FnMut(Fetched<'_>) -> Result<()>) ->
         }
         reader.tags()?;
     }
-    Ok(())
+    Ok(session_id)
 }
 
 /// One whole batch among what was fetched.
@@ -242,31 +312,33 @@ impl Batch<'_> {
         self.base_offset + i64::from(self.records)
     }
 
-    /// Whether its checksum is right and every record's value begins with `stamp`.
-    pub fn is_sound(&self, stamp: &str) -> Result<bool> {
+    /// Fails unless its checksum is right and every record's value begins with `stamp`.
+    pub fn check(&self, stamp: &str) -> Result<()> {
+        self.each_record(|_, value| {
+            let stamp = &stamp.as_bytes()[..stamp.len().min(value.len())];
+            ensure!(value.starts_with(stamp), "a record of another partition");
+            Ok(())
+        })
+    }
+
+    /// Checks the checksum, and passes on the key and the value of each record. A null key is empty.
+    pub fn each_record(&self, mut each: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
+        let mut reader = Reader(self.bytes);
+        let header = reader.raw(BATCH_HEADER_BYTES)?;
         let crc = crc_fast::checksum(
             crc_fast::CrcAlgorithm::Crc32Iscsi,
             &self.bytes[BATCH_UNSUMMED_BYTES..],
         );
-        if (crc as u32).to_be_bytes() != self.bytes[17..21] {
-            return Ok(false);
-        }
-        let mut reader = Reader(&self.bytes[BATCH_HEADER_BYTES..]);
-        let unzigzag = |value: u64| (value >> 1) as i64 ^ -((value & 1) as i64);
+        ensure!((crc as u32).to_be_bytes() == header[17..21], "a batch has a wrong checksum");
         for _ in 0..self.records {
-            let len = usize::try_from(unzigzag(reader.uvarint()?))?;
-            let mut record = Reader(reader.raw(len)?);
+            let mut record = Reader(reader.varint_prefixed()?);
             record.raw(1)?;
-            for _ in 0..3 {
-                record.uvarint()?; // Timestamp and offset deltas; no key.
-            }
-            let len = usize::try_from(unzigzag(record.uvarint()?))?;
-            let value = record.raw(len)?;
-            if !value.starts_with(&stamp.as_bytes()[..stamp.len().min(len)]) {
-                return Ok(false);
-            }
+            record.uvarint()?; // The timestamp delta.
+            record.uvarint()?; // The offset delta.
+            each(record.varint_prefixed()?, record.varint_prefixed()?)?;
         }
-        Ok(reader.0.is_empty())
+        ensure!(reader.0.is_empty(), "a batch has bytes after its last record");
+        Ok(())
     }
 }
 
@@ -326,6 +398,22 @@ pub fn sasl_answer(reply: &[u8]) -> Result<String> {
     Ok(String::from_utf8(reader.bytes()?.to_vec())?)
 }
 
+/// Asks for the id of an idempotent producer.
+pub fn init_producer() -> Bytes {
+    request(22, 4, 1, |out| {
+        out.uvarint(0).i32(i32::MAX).i64(-1).i16(-1).tags();
+    })
+}
+
+/// The id and the epoch in a reply to [`init_producer`].
+pub fn producer_id(reply: &[u8]) -> Result<(i64, i16)> {
+    let mut reader = body(reply)?;
+    match reader.i16()? {
+        0 => Ok((reader.i64()?, reader.i16()?)),
+        error => bail!("InitProducerId: error code {error}"),
+    }
+}
+
 /// Asks for one topic.
 pub fn metadata(topic: &str) -> Bytes {
     request(3, 12, 1, |out| {
@@ -336,6 +424,8 @@ pub fn metadata(topic: &str) -> Bytes {
 /// What Metadata says of one topic.
 #[derive(Debug)]
 pub struct Topic {
+    /// The id and the address of each broker.
+    pub brokers: Vec<(i32, String)>,
     pub id: TopicId,
     pub partitions: i32,
     /// Each partition with its leader, in order.
@@ -347,10 +437,11 @@ pub struct Topic {
 /// Reads a reply to [`metadata`].
 pub fn topic(reply: &[u8]) -> Result<Topic> {
     let mut reader = body(reply)?;
+    let mut brokers = Vec::new();
     for _ in 0..reader.length()?.unwrap_or(0) {
-        reader.i32()?;
-        reader.bytes()?;
-        reader.i32()?;
+        let broker = reader.i32()?;
+        let host = String::from_utf8_lossy(reader.bytes()?);
+        brokers.push((broker, format!("{host}:{}", reader.i32()?)));
         reader.bytes()?;
         reader.tags()?;
     }
@@ -375,7 +466,7 @@ pub fn topic(reply: &[u8]) -> Result<Topic> {
         reader.tags()?;
     }
     leaders.sort_unstable();
-    Ok(Topic { id, partitions: partitions as i32, leaders, error })
+    Ok(Topic { brokers, id, partitions: partitions as i32, leaders, error })
 }
 
 /// Asks for the end offset of each of a topic's partitions.
@@ -489,11 +580,11 @@ mod tests {
         let found: Vec<_> = batches(&bytes).collect();
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].base_offset, found[0].next_offset()), (0, 3));
-        assert!(found[0].is_sound("t-7 ").unwrap());
-        assert!(!found[0].is_sound("t-8 ").unwrap());
+        assert!(found[0].check("t-7 ").is_ok());
+        assert!(found[0].check("t-8 ").is_err());
         let mut torn = bytes.clone();
         torn[70] ^= 1;
-        assert!(!batches(&torn).next().unwrap().is_sound("t-7 ").unwrap());
+        assert!(batches(&torn).next().unwrap().check("t-7 ").is_err());
         assert_eq!(batches(&bytes[..bytes.len() - 1]).count(), 0);
     }
 

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use serde_json::Map;
 
 use crate::counts::{Counted, Counts};
 use crate::link::Dialer;
@@ -28,7 +29,7 @@ struct Storm<'a> {
 pub fn run(dialer: &Dialer, at_once: usize, rate: Option<f64>) -> Result<()> {
     let (start, begun, is_over) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
     let storm = Storm { dialer, rate, start, begun, is_over, counts: Counts::new(start).into() };
-    let tell = || storm.counts.lock().expect(UNPOISONED).tell();
+    let tell = || storm.counts.lock().expect(UNPOISONED).tell(Map::new());
     thread::scope(|scope| {
         let threads: Vec<_> = (0..at_once).map(|_| scope.spawn(|| storm.work())).collect();
         let has_failed = || threads.iter().any(thread::ScopedJoinHandle::is_finished);

@@ -41,7 +41,7 @@ impl Writer {
 
     /// Zigzag, as records have it.
     pub fn varint(&mut self, value: i64) -> &mut Self {
-        self.uvarint(((value << 1) ^ (value >> 63)) as u64)
+        self.uvarint(zigzag(value))
     }
 
     /// A compact string, or the length of a compact array: one more than there is.
@@ -53,6 +53,15 @@ impl Writer {
     pub fn tags(&mut self) -> &mut Self {
         self.uvarint(0)
     }
+}
+
+/// The number of bytes that [`Writer::varint`] appends.
+pub const fn varint_bytes(value: i64) -> usize {
+    (zigzag(value) | 1).ilog2() as usize / 7 + 1
+}
+
+const fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)) as u64
 }
 
 /// Takes values from the front of a reply.
@@ -104,6 +113,13 @@ impl<'a> Reader<'a> {
     pub fn bytes(&mut self) -> Result<&'a [u8]> {
         let len = self.length()?.unwrap_or(0);
         self.raw(len)
+    }
+
+    /// A record, or its key or value; empty where it is null.
+    pub fn varint_prefixed(&mut self) -> Result<&'a [u8]> {
+        let zigzag = self.uvarint()?;
+        let is_null = zigzag & 1 == 1;
+        self.raw(if is_null { 0 } else { usize::try_from(zigzag >> 1)? })
     }
 
     /// Passes over tagged fields.

@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
 use crate::counts::Counted;
 use crate::drive::Work;
 use crate::requests::{
-    BatchShape, FetchShape, Position, TopicId, batch, batches, fetch, fetched, produce_as, produced,
+    BatchShape, FetchShape, Position, Session, TopicId, TopicKey, batch, batches, fetch, fetched,
+    produce_to, produced,
 };
 
 /// A partition that is written to or read from.
@@ -47,7 +48,7 @@ impl Frames {
             let all: Vec<_> = targets.iter().map(of).collect();
             let bytes: u64 = all.iter().map(|(_, batch)| batch.len() as u64).sum();
             let records = all.len() as u64 * shape.records as u64;
-            (produce_as(None, at as i32, acks, targets[0].id, &all), (records, bytes))
+            (produce_to(None, at as i32, acks, TopicKey::Id(targets[0].id), &all), (records, bytes))
         };
         let requests = targets.chunk_by(|a, b| a.id == b.id).flat_map(|topic| topic.chunks(width));
         let (prebuilt, sizes) = requests.enumerate().map(frame).unzip();
@@ -221,7 +222,7 @@ impl Work for Fetch {
             .filter(|pair| self.mode == FetchMode::Tail || !is_at_end((pair.0, pair.1)))
             .map(|pair| *pair.0)
             .collect();
-        (!asked.is_empty()).then(|| fetch(lane as i32, self.id, &asked, self.shape))
+        (!asked.is_empty()).then(|| fetch(lane as i32, Session::NONE, self.id, &asked, self.shape))
     }
 
     fn reply(&mut self, lane: usize, reply: &[u8]) -> Result<Counted> {
@@ -246,9 +247,9 @@ impl Work for Fetch {
                 }
                 if mode == FetchMode::Verify {
                     let stamp = format!("{topic}-{} ", part.partition);
-                    if batch.base_offset != position.offset || !batch.is_sound(&stamp)? {
-                        bail!("{stamp}: a wrong batch at offset {}", position.offset);
-                    }
+                    let wrong = || format!("{stamp}: a wrong batch at offset {}", position.offset);
+                    ensure!(batch.base_offset == position.offset, wrong());
+                    batch.check(&stamp).with_context(wrong)?;
                 }
                 position.offset = batch.next_offset();
                 counted.records += batch.records as u64;
