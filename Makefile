@@ -102,14 +102,14 @@ idle: build ## What the daemon costs when nobody asks anything: time to the firs
 dist: cargo
 	@$(SETUP) base
 	cargo build --profile dist --locked -p flowstone-blast
-ifndef FLOWSTONED
+ifeq ($(FLOWSTONED)$(MEASURE_CLUSTER),)
 	@$(SETUP) base $(TRAINING)
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@$(VERSIONED) python3 packaging/profile_guided.py
 endif
 
-bench: dist ## Flowstone beside Apache Kafka: CPU per GB and request, throughput, latency. ROWS=, BROKERS=, ROUNDS=, OMB= choose (benches/README.md).
-	@$(SETUP) base jars python rdkafka-perf charts $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
+bench: dist ## Flowstone beside Apache Kafka. ROWS=keyed finds the highest rate within a p99 bound on 1, 2, 4 and more cores; without ROWS=, all other rows follow (benches/README.md).
+	@$(SETUP) base python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars rdkafka-perf charts) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
 	@$(COMPARE) $(BENCH)
 
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.

@@ -5,11 +5,12 @@ import shutil
 import subprocess
 import time
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 import measure
 from harness import broker as harness
 from harness.places import KAFKA_4_4_LIBS
-from places import BROKER_CPU, CPUS, DATA, on_cpus
+from places import BROKER_CPU, CPUS, DATA, FLOWSTONED, on_cpus
 
 # What bin/kafka-server-start.sh and bin/kafka-run-class.sh give the JVM.
 JVM = ["-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent", "-Djava.awt.headless=true"]
@@ -29,10 +30,26 @@ class Kind:
     cpus: int = 1
     heap: str = "1G"
     settings: dict = field(default_factory=dict)
+    pinned: tuple = ()  # The CPUs, if they are not the first ones.
+    daemon: Path = FLOWSTONED
 
     @property
     def cpu_list(self):
-        return CPUS[: self.cpus] if self.cpus > 1 else [BROKER_CPU]
+        return list(self.pinned) or (CPUS[: self.cpus] if self.cpus > 1 else [BROKER_CPU])
+
+    def command(self, of_harness):
+        """The harness's command on these CPUs, with this program, or with the JVM's flags of Kafka's start script."""
+        if self.name == "flowstone":
+            return [*on_cpus(*self.cpu_list), str(self.daemon), *of_harness[1:]]
+        rest = of_harness[of_harness.index("-Djava.awt.headless=true") + 1 :]
+        return [*on_cpus(*self.cpu_list), "java", f"-Xmx{self.heap}", f"-Xms{self.heap}", *JVM, *rest]
+
+    def await_memory(self, pids):
+        """Returns once the broker has touched its memory, if it does that."""
+        before = 0
+        while PRETOUCH.items() <= self.settings.items() and (resident := measure.resident(pids)[0]) > before + (1 << 20):
+            before = resident
+            time.sleep(0.5)
 
 
 FLOWSTONE = Kind("flowstone")
@@ -65,6 +82,9 @@ SIDES = {
         Side("flowstone-epoll", "Flowstone, epoll", Kind("flowstone", settings={"flowstone.io": "epoll"}), FLUSHED),
         Side("flowstone-2", "Flowstone, two shards", FLOWSTONE_2, FLUSHED),
         Side("flowstone-16", "Flowstone, 16 shards", FLOWSTONE_16, FLUSHED),
+        # The options say which program and which cluster these are.
+        Side("baseline", "Flowstone (baseline)", FLOWSTONE, FLUSHED),
+        Side("cluster", "the cluster", Kind("cluster"), "acknowledged as the cluster is configured"),
     ]
 }
 
@@ -79,15 +99,12 @@ class Flowstone(harness.Flowstone):
         super().__init__(folder, memory | kind.settings)
 
     def command(self):
-        return on_cpus(*self.kind.cpu_list) + super().command()
+        return self.kind.command(super().command())
 
     def start(self):
-        """Returns once the broker has touched its memory, if it does that."""
-        started, before = super().start(), 0
-        while PRETOUCH.items() <= self.kind.settings.items() and (resident := measure.resident(self.pids)[0]) > before + (1 << 20):
-            before = resident
-            time.sleep(0.5)
-        return started
+        super().start()
+        self.kind.await_memory(self.pids)
+        return self
 
 
 # The tests shorten these, so that they wait less after a SIGKILL; here they are as Kafka is shipped.
@@ -104,9 +121,7 @@ class Kafka(harness.Kafka):
         super().__init__(folder, SHIPPED | kind.settings)
 
     def command(self):
-        command = super().command()
-        rest = command[command.index("-Djava.awt.headless=true") + 1 :]
-        return [*on_cpus(*self.kind.cpu_list), "java", f"-Xmx{self.kind.heap}", f"-Xms{self.kind.heap}", *JVM, *rest]
+        return self.kind.command(super().command())
 
 
 def memory_share():

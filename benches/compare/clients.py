@@ -22,6 +22,10 @@ class ClientFailed(Exception):
     """A client ended with an error, or counted one."""
 
 
+class Refused(ClientFailed):
+    """A broker has answered with an error code."""
+
+
 def words_of(options):
     """{'in_flight': 2, 'spin': True} as --in-flight 2 --spin."""
     words = []
@@ -31,21 +35,25 @@ def words_of(options):
     return words
 
 
-class Blast:
-    """flowstone-blast beside us: asked by a line, it tells its counts; it ends with its standard input."""
+class Client:
+    """A client beside us: asked by a line, it tells its counts; it ends with its standard input. Its errors go to `log`, if there is one."""
 
-    def __init__(self, what, broker, /, cpus=(CLIENT_CPU,), nice=False, **options):
-        command = [*(NICE if nice else []), *on_cpus(*cpus), str(BLAST), what, "--address", broker.bootstrap, *words_of(options)]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    def __init__(self, command, log=None, cwd=None):
+        with log.open("w") if log else contextlib.nullcontext(subprocess.PIPE) as errors:
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True, cwd=cwd)
         self.pid = self.process.pid
+        self.log = log
 
-    def ask(self):
+    def ask(self, order=""):
         try:
-            self.process.stdin.write("\n")
+            self.process.stdin.write(order + "\n")
             self.process.stdin.flush()
         except BrokenPipeError:
-            raise ClientFailed(self.process.stderr.read()) from None
+            raise self.failure() from None
         return self.next_counts()
+
+    def failure(self):
+        return ClientFailed(f"the client has ended: see {self.log}" if self.log else self.process.stderr.read())
 
     def next_counts(self):
         return self.told(self.process.stdout.readline())
@@ -59,16 +67,23 @@ class Blast:
 
     def told(self, line):
         if not line:
-            raise ClientFailed(self.process.stderr.read())
+            raise self.failure()
         counts = json.loads(line)
         if counts["errors"]:
-            raise ClientFailed(f"{counts['errors']} requests were refused, the first with error code {counts['first_error']}")
+            raise Refused(f"{counts['errors']} requests were refused, the first with error code {counts['first_error']}")
         return counts
 
     def close(self):
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait()
+
+
+class Blast(Client):
+    """flowstone-blast as such a client."""
+
+    def __init__(self, what, broker, /, cpus=(CLIENT_CPU,), nice=False, **options):
+        super().__init__([*(NICE if nice else []), *on_cpus(*cpus), str(BLAST), what, "--address", broker.bootstrap, *words_of(options)])
 
 
 def blast(what, broker, /, nice=False, **options):

@@ -101,14 +101,15 @@ def spent_by_others(before, after):
 
 
 def disk(folder):
-    """Bytes read and written and flushes of the block device that holds a folder, since boot."""
+    """Bytes read and written, flushes and times of the block device that holds a folder, since boot."""
     device = os.stat(folder).st_dev
     for line in Path("/proc/diskstats").read_text().splitlines():
         fields = line.split()
         if (int(fields[0]), int(fields[1])) == (os.major(device), os.minor(device)):
             flushes = int(fields[18]) if len(fields) > 18 else 0
-            return {"read": int(fields[5]) * SECTOR, "written": int(fields[9]) * SECTOR, "writes": int(fields[7]), "flushes": flushes}
-    return {"read": 0, "written": 0, "writes": 0, "flushes": 0}  # No block device of its own (overlay, network).
+            times = {"write_ms": int(fields[10]), "busy_ms": int(fields[12])}
+            return {"read": int(fields[5]) * SECTOR, "written": int(fields[9]) * SECTOR, "writes": int(fields[7]), "flushes": flushes} | times
+    return dict.fromkeys(("read", "written", "writes", "flushes", "write_ms", "busy_ms"), 0)  # No block device of its own (overlay, network).
 
 
 @dataclass

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -17,7 +17,8 @@ import brokers
 import measure
 import replicated
 import secured
-from clients import PATIENCE_SECONDS, ClientFailed
+import stepper
+from clients import PATIENCE_SECONDS, Client, ClientFailed
 from harness.places import CLIENTS, KAFKA_4_4_LIBS
 from jit import Compilers
 from places import BENCH, CLIENT_CPU, DATA, on_cpus
@@ -27,6 +28,8 @@ MODULES = ("driver-api", "driver-kafka", "benchmark-framework")
 FOLDER = BENCH / "omb"
 LOG = FOLDER / "omb.log"
 RECORD_BYTES = 1024
+PAYLOAD = f"{CHECKOUT}/payload/payload-1Kb.data"
+JAVA = ["java", "-Xmx2G", "-XX:+UseG1GC"]
 WARM_UP_MINUTES = {"flowstone": 2, "kafka": 3}
 LOOK_SECONDS = 0.1
 # Lines of its log. The warm-up also ends with the second one.
@@ -44,13 +47,13 @@ class Workload:
 
     def run(self, bench: secured.Untyped, _row: object, side: brokers.Side) -> dict[str, Any]:
         """Measures one minute on fresh brokers. A quick run has no warm-up."""
-        java = ["java", "-Xmx2G", "-XX:+UseG1GC", "-cp", class_path(), "io.openmessaging.benchmark.Benchmark"]
+        java = [*JAVA, "-cp", class_path(), "io.openmessaging.benchmark.Benchmark"]
         warm_up = 0 if bench.is_quick else WARM_UP_MINUTES[side.kind.name]
         result = FOLDER / "result.json"
         result.unlink(missing_ok=True)
         with self.brokers_of(side) as (pids, bootstrap), LOG.open("w") as log:
             # JSON is valid YAML.
-            (FOLDER / "driver.yaml").write_text(json.dumps(self.driver(bootstrap)))
+            (FOLDER / "driver.yaml").write_text(json.dumps(driver(bootstrap, self.replicas, secured.TLS["ca"] if self.has_tls else None)))
             (FOLDER / "workload.yaml").write_text(json.dumps(self.workload(warm_up)))
             command = [*on_cpus(CLIENT_CPU), *java, "--drivers", "driver.yaml", "--output", str(result), "workload.yaml"]
             bench.feeder.fill()
@@ -81,18 +84,6 @@ class Workload:
             with brokers.running((secured.new if self.has_tls else brokers.new)(brokers.as_packaged(side.kind))) as broker:
                 yield broker.pids, (broker.tls if self.has_tls else broker).bootstrap
 
-    def driver(self, bootstrap: str) -> dict[str, object]:
-        tls = f"security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location={secured.TLS['ca']}\n"
-        return {
-            "name": "Kafka",
-            "driverClass": "io.openmessaging.benchmark.driver.kafka.KafkaBenchmarkDriver",
-            "replicationFactor": self.replicas,
-            "topicConfig": f"min.insync.replicas={min(self.replicas, 2)}\n",
-            "commonConfig": f"bootstrap.servers={bootstrap}\n" + (tls if self.has_tls else ""),
-            "producerConfig": "acks=all\nlinger.ms=1\nbatch.size=131072\n",
-            "consumerConfig": "auto.offset.reset=earliest\nenable.auto.commit=false\nmax.partition.fetch.bytes=10485760\n",
-        }
-
     def workload(self, warm_up_minutes: int) -> dict[str, object]:
         return {
             "name": "compare",
@@ -100,7 +91,7 @@ class Workload:
             "partitionsPerTopic": 100,
             "keyDistributor": "RANDOM_NANO" if self.has_keys else "NO_KEY",
             "messageSize": RECORD_BYTES,
-            "payloadFile": f"{CHECKOUT}/payload/payload-1Kb.data",
+            "payloadFile": PAYLOAD,
             "subscriptionsPerTopic": 1,
             "consumerPerSubscription": 4,
             "producersPerTopic": 4,
@@ -108,6 +99,44 @@ class Workload:
             "warmupDurationMinutes": warm_up_minutes,
             "testDurationMinutes": 1,
         }
+
+
+class Clients(stepper.Clients):
+    """The benchmark's Java producers and consumers, for the search. Their JVM stays warm from one topic to the next."""
+
+    name = "the OpenMessaging Benchmark"
+    can_saturate = False
+    has_jvm = True
+
+    def groups_of(self, cpus: Sequence[int]) -> list[Sequence[int]]:
+        # A producer has two threads, and a consumer has one.
+        return [cpus[: 3 * self.count]]
+
+    def open(self, address: str, topic: str) -> None:
+        if self.access.user:
+            raise ClientFailed("the rows of the OpenMessaging Benchmark need a listener without SASL")
+        libraries = class_path()
+        (FOLDER / "driver.yaml").write_text(json.dumps(driver(address, 1, self.access.ca)))
+        if not self.processes:
+            command = [*on_cpus(*self.cpus[0]), *JAVA, "-cp", libraries, Path(__file__).with_name("OmbClients.java"), "driver.yaml", PAYLOAD, str(self.count)]
+            self.processes.append(Client(command, LOG, FOLDER))
+        self.order(f"open {topic}")
+
+    def leave(self) -> None:
+        self.order("leave")
+
+
+def driver(bootstrap: str, replicas: int, ca: Path | str | None) -> dict[str, object]:
+    tls = f"security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location={ca}\n"
+    return {
+        "name": "Kafka",
+        "driverClass": "io.openmessaging.benchmark.driver.kafka.KafkaBenchmarkDriver",
+        "replicationFactor": replicas,
+        "topicConfig": f"min.insync.replicas={min(replicas, 2)}\n",
+        "commonConfig": f"bootstrap.servers={bootstrap}\n" + (tls if ca else ""),
+        "producerConfig": "acks=all\nlinger.ms=1\nbatch.size=131072\n",
+        "consumerConfig": "auto.offset.reset=earliest\nenable.auto.commit=false\nmax.partition.fetch.bytes=10485760\n",
+    }
 
 
 @cache

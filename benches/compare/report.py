@@ -80,6 +80,8 @@ def short(row, sample):
         parts.append("windows did not agree")
     if not sample.get("is_cold", True):
         parts.append("not root, so caches stayed warm")
+    if sample.get("limit"):
+        parts.append(f"the limit: {sample['limit']}")
     if sample["is_spoiled"]:
         why = f"other processes used {sample['foreign_cpu']:.1f} CPU-s"
         parts.append(f"{why}: thrown away" if not sample["is_kept"] else f"{why}: kept, with this remark")
@@ -152,6 +154,7 @@ def table(results, rows):
         for side in sides:
             told = [f"{metric.title} {ranged(results, row, side, metric)}" for metric in (row.metric, *row.extra)]
             lines.append(f"  {SIDES[side].title}: {'; '.join(told)}")
+            lines += [f"    the limit in round {number}: {limit}" for number, limit in enumerate(results.values(row, side, "limit"), 1)]
         lines += [f"  {goal['verdict']}: {goal['what']} {goal['text']}" for goal in goals(results, row)]
         lines += [f"  FAILED in a round: {SIDES[failure['side']].title}: {failure['failure']}" for failure in failures]
     return "\n".join(lines) + "\n"
@@ -175,8 +178,9 @@ def markdown(results, rows):
         told = "; ".join([f"{goal['text']}: {goal['verdict']}" for goal in goals(results, row)] + failures)
         for metric in (row.metric, *row.extra):
             cells = [ranged(results, row, side, metric) for side in ("flowstone", "kafka", "kafka-flush")]
-            if results.kept(row, "flowstone-epoll"):
-                cells[0] += f"; with epoll: {ranged(results, row, 'flowstone-epoll', metric)}"
+            for side, name in ("flowstone-epoll", "with epoll"), ("baseline", "baseline"), ("cluster", SIDES["cluster"].title):
+                if results.kept(row, side):
+                    cells[0] += f"; {name}: {ranged(results, row, side, metric)}"
             if "flowstone-2" in row.sides:
                 cells[1] = f"two shards: {ranged(results, row, 'flowstone-2', metric)}"
             if "flowstone-16" in row.sides:

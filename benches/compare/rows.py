@@ -6,6 +6,7 @@ import brokers
 import clients
 import compacted
 import coordinated
+import keyed
 import latency
 import mirroring
 import omb
@@ -90,7 +91,41 @@ class Row:
 
 RECORD = 16, 5  # Connections and requests in flight on each.
 
+RATE = Metric("rate", "records/s within the bound", 0, more_is_better=True)
+SATURATED = (Metric("saturated_rate", "records/s at saturation", 0, more_is_better=True), Metric("saturated_us", "broker us/record at saturation"))
+
 ROWS = [
+    *(
+        Row(
+            name,
+            search.title,
+            ("flowstone", "kafka", "baseline", "cluster"),
+            RATE,
+            run=search,
+            goals=(Goal("kafka", 1, 2), Goal("baseline", 1, 2), *([Goal("kafka", 3.5, 5, metric="saturated_us")] if search.clients.can_saturate else [])),
+            extra=(P99, *(SATURATED if search.clients.can_saturate else ())),
+        )
+        for name, search in (
+            ("keyed", keyed.Search("keyed records, one replica", 1)),
+            ("keyed-rf3", keyed.Search("keyed records, three replicas", 3)),
+            ("omb-keyed", keyed.Search("the OpenMessaging Benchmark with keys, one replica", 1, omb.Clients)),
+            ("omb-keyed-rf3", keyed.Search("the OpenMessaging Benchmark with keys, three replicas", 3, omb.Clients)),
+        )
+    ),
+    Row(
+        "keyed-shards",
+        f"{keyed.SHARDS_RATE:,} keyed records/s on one core: 16 shards by 1 shard",
+        ("flowstone", "baseline"),
+        Metric("commits_factor", "x group commits"),
+        run=keyed.shards,
+        extra=(
+            Metric("wake_ups_factor", "x wake-ups"),
+            Metric("us_per_record_factor", "x CPU time"),
+            Metric("p50_one_ms", "p50 ms with 1 shard", 1),
+            Metric("p50_sixteen_ms", "p50 ms with 16", 1),
+        ),
+        limits=(Limit("commits_factor", 1.5, 1.1), Limit("wake_ups_factor", 2, 1.2)),
+    ),
     Row(
         "produce-16k",
         "produce, 16 KiB batches of 1000-byte records, 16 partitions, 16 connections x 2 in flight",

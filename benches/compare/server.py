@@ -3,7 +3,7 @@
 import contextlib
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import mean
@@ -16,6 +16,7 @@ import replicated
 import starts
 import steady
 from clients import MEGABYTES, Blast, blast, fill
+from harness.broker import Broker
 from harness.cluster import Cluster
 from jit import Compilers
 from places import CPUS, DATA
@@ -28,6 +29,7 @@ REQUESTS_S = 30  # For each broker.
 WARM_UP_SECONDS = 15
 GROUPS = 4
 SHARD_THREADS = "shard-"
+METRICS = {"flowstone.metrics.listener": "127.0.0.1:0"}
 
 # The most for each request with 16 shards, over all three brokers. budget.py checks them, and prints the counts.
 BUDGETS = {"commits": 3.6, "wake_ups": 24.0, "fetches": 6.0}
@@ -36,7 +38,7 @@ BUDGETS = {"commits": 3.6, "wake_ups": 24.0, "fetches": 6.0}
 @contextlib.contextmanager
 def cluster_of(side: brokers.Side) -> Iterator[Cluster]:
     """Three brokers on all CPUs, with the topic."""
-    with replicated.started(side, CPUS, {"flowstone.memory.bytes": str(1 << 30), "flowstone.metrics.listener": "127.0.0.1:0"}) as cluster:
+    with replicated.started(side, CPUS, {"flowstone.memory.bytes": str(1 << 30)} | METRICS) as cluster:
         cluster.create_topic(TOPIC, PARTITIONS)
         cluster.wait_until_whole()
         for node in cluster.brokers:
@@ -58,17 +60,17 @@ def producers(cluster: Cluster, **options: float) -> Iterator[list[Blast]]:
             client.stop()
 
 
-def counts(cluster: Cluster) -> dict[str, float]:
+def counts(nodes: Sequence[Broker]) -> dict[str, float]:
     """What Flowstone's brokers have done so far, by the keys of BUDGETS."""
     metrics = ""
-    for node in cluster.brokers:
+    for node in nodes:
         with urlopen(re.findall(r'"metrics":"(http[^"]+)"', node.log.read_text())[-1]) as page:
             metrics += page.read().decode()
 
     def total(prefix: str) -> float:
         return sum(float(line.split()[-1]) for line in metrics.splitlines() if line.startswith(prefix))
 
-    threads = measure.scheduled([node.pids[0] for node in cluster.brokers], SHARD_THREADS)
+    threads = measure.scheduled([node.pids[0] for node in nodes], SHARD_THREADS)
     status = "".join(Path(f"/proc/{thread}/status").read_text() for thread in threads)
     return {
         "commits": total("flowstone_commit_groups_total"),
@@ -83,12 +85,12 @@ def light_load(cluster: Cluster, seconds: float) -> dict[str, Any]:
     with producers(cluster, rate=REQUESTS_S) as clients:
         time.sleep(WARM_UP_SECONDS)
         ours = [client.pid for client in clients] + [node.pids[0] for node in cluster.controllers]
-        counted, compilers = counts(cluster) if has_counts else {}, Compilers(pids, 1, 0)
+        counted, compilers = counts(cluster.brokers) if has_counts else {}, Compilers(pids, 1, 0)
         first, before = [client.ask() for client in clients], measure.look(pids, ours, DATA)
         time.sleep(seconds)
         last, after = [client.ask() for client in clients], measure.look(pids, ours, DATA)
         compilers.look()
-        counted = {key: count - counted[key] for key, count in counts(cluster).items()} if has_counts else {}
+        counted = {key: count - counted[key] for key, count in counts(cluster.brokers).items()} if has_counts else {}
     spent = measure.between(before, after)
     sent = {key: sum(it[key] for it in last) - sum(it[key] for it in first) for key in ("requests", "bytes")}
     spent |= {"counts": sent | {"seconds": spent["seconds"]}, "latency_us": max((it["latency_us"] for it in last), key=lambda it: it["p50"])}
