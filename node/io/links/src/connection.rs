@@ -2,12 +2,13 @@
 //!
 //! Two tasks do the I/O: callers only wait for local queues, so they may give up at any time.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use flowstone_client::Socket;
 use flowstone_runtime::local::{self, Notify, Queue};
 use flowstone_runtime::{Buffer, now, spawn, turn_began};
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
+use flowstone_wire::frame::PREFIX_LEN;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::ready;
@@ -23,7 +24,9 @@ const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 const FIRST_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// A larger request is sent in parts of this size, so that its progress is known.
 const SEND_BYTES: usize = 64 << 10;
-/// The first buffer of a response has at most this size. It grows as the bytes arrive.
+/// A receive that waits for a response has this size: a page. Most responses fit, with their length.
+const STAGED_BYTES: usize = 4 << 10;
+/// The first buffer of a larger response has at most this size. It grows as the bytes arrive.
 const RECEIVE_BYTES: usize = 1 << 20;
 /// A buffer that was filled is replaced by one that is larger by this factor.
 const GROWTH: usize = 4;
@@ -208,9 +211,10 @@ async fn receive(
     progress: Rc<Progress>,
 ) {
     let mut bytes_max = FIRST_RESPONSE_BYTES_MAX;
+    let mut staged = Bytes::new();
     let why = loop {
-        match frame(&socket, std::mem::replace(&mut bytes_max, RESPONSE_BYTES_MAX), &progress).await
-        {
+        let limit = std::mem::replace(&mut bytes_max, RESPONSE_BYTES_MAX);
+        match frame(&socket, &mut staged, limit, &progress).await {
             Ok(frame) => match waiting.borrow_mut().pop_front() {
                 // The caller may have given up.
                 Some(answer) => drop(answer.send(frame)),
@@ -226,17 +230,32 @@ async fn receive(
     waiting.borrow_mut().clear();
 }
 
-/// Receives one frame, without its length prefix.
-async fn frame(socket: &Stream, bytes_max: usize, progress: &Progress) -> io::Result<Bytes> {
-    const PREFIX: usize = 4;
-    let (received, prefix) = socket.recv_exact(Buffer::with_capacity(PREFIX), PREFIX).await;
-    received?;
+/// Receives one frame, without its length prefix. `staged` has the bytes that were received and not yet used.
+async fn frame(
+    socket: &Stream,
+    staged: &mut Bytes,
+    bytes_max: usize,
+    progress: &Progress,
+) -> io::Result<Bytes> {
+    while staged.len() < PREFIX_LEN {
+        let mut buffer = Buffer::with_capacity(STAGED_BYTES);
+        buffer.extend_from_slice(&std::mem::take(staged));
+        let (received, buffer) = socket.recv(buffer).await;
+        if received? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        *staged = buffer.freeze();
+    }
     progress.at.set(turn_began());
-    let length = i32::from_be_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]);
+    let length = staged.get_i32();
     let wanted = usize::try_from(length).ok().filter(|bytes| *bytes <= bytes_max);
     let wanted = wanted.ok_or_else(|| io::Error::other(NOT_KAFKA))?;
+    if wanted <= staged.len() {
+        return Ok(staged.split_to(wanted));
+    }
     let mut room = wanted.min(RECEIVE_BYTES);
     let mut buffer = Buffer::with_capacity(room);
+    buffer.extend_from_slice(&std::mem::take(staged));
     loop {
         let received;
         (received, buffer) = socket.recv_exact(buffer, room).await;
@@ -248,5 +267,48 @@ async fn frame(socket: &Stream, bytes_max: usize, progress: &Progress) -> io::Re
         let mut larger = Buffer::with_capacity(room);
         larger.extend_from_slice(&buffer);
         buffer = larger;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_runtime::sim::World;
+    use flowstone_runtime::{Listener, connect, sleep};
+    use std::time::Duration;
+
+    #[test]
+    fn frames_are_whole_wherever_their_bytes_are_cut() {
+        let body = |bytes: usize| (0..bytes).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
+        let bodies = [5, 0, 4082, 4092, 4093, 9, 10_000, 1].map(body);
+        let framed = |body: &Vec<u8>| [&(body.len() as i32).to_be_bytes()[..], body].concat();
+        let all = Bytes::from(bodies.iter().flat_map(framed).collect::<Vec<u8>>());
+        for step in [7, 1000, 4097, all.len()] {
+            let world = World::new(7);
+            let (server, client) = (world.machine("server"), world.machine("client"));
+            let address = SocketAddr::new(world.address(server), 9093);
+            let mut rest = all.clone();
+            world.spawn_on(server, async move {
+                let listener = Listener::bind(address).await.unwrap();
+                let socket = listener.accept().await.unwrap();
+                while !rest.is_empty() {
+                    socket.send(vec![rest.split_to(step.min(rest.len()))]).await.unwrap();
+                    sleep(Duration::from_millis(10)).await;
+                }
+                sleep(Duration::from_secs(10)).await;
+            });
+            let (done, outcome) = local::oneshot();
+            world.spawn_on(client, async move {
+                sleep(Duration::from_millis(1)).await;
+                let socket = Stream::plain(connect(address).await.unwrap());
+                let (mut staged, mut frames) = (Bytes::new(), Vec::new());
+                let progress = Progress::default();
+                while let Ok(frame) = frame(&socket, &mut staged, 10_000, &progress).await {
+                    frames.push(frame);
+                }
+                drop(done.send(frames));
+            });
+            assert_eq!(world.run(outcome).unwrap(), bodies, "sent in steps of {step}");
+        }
     }
 }
