@@ -95,7 +95,12 @@ pub(crate) const fn response_header_version<M: Message>(version: i16) -> i16 {
 pub(crate) fn begin() -> Writer {
     /// Most frames are smaller, and need one allocation.
     const USUAL_BYTES: usize = 256;
-    let mut frame = Writer::new(Vec::with_capacity(USUAL_BYTES));
+    begin_with(USUAL_BYTES)
+}
+
+/// The same for a frame of about this size.
+pub(crate) fn begin_with(bytes: usize) -> Writer {
+    let mut frame = Writer::new(Vec::with_capacity(bytes));
     frame.put(&[0; PREFIX_LEN]);
     frame
 }

@@ -12,6 +12,7 @@ mod api_versions;
 pub mod client;
 mod convert;
 mod error_code;
+pub mod fetch;
 pub mod frame;
 pub mod mirror;
 pub mod nodes;

@@ -33,10 +33,11 @@ pub struct Pipelining {
 impl Pipelining {
     /// Adds the field to the tags of a response.
     pub fn add_to(self, tags: &mut UnknownTags) {
-        tags.insert(
-            FETCH_PIPELINING,
-            Bytes::from_static(if self.has_waited { &[1] } else { &[0] }),
-        );
+        tags.insert(FETCH_PIPELINING, Bytes::from_static(self.value()));
+    }
+
+    pub(crate) const fn value(self) -> &'static [u8] {
+        if self.has_waited { &[1] } else { &[0] }
     }
 
     /// `None` if the field is missing.

@@ -52,10 +52,14 @@ impl PartitionRead {
         self.has_more && self.bytes == 0
     }
 
-    /// What a response would say of a partition at rest. `None` if it is not at rest.
+    /// What a response would say of the partition.
+    pub const fn said(&self) -> Said {
+        Said { high_watermark: self.high_watermark.0, log_start: self.log_start.0 }
+    }
+
+    /// The same for a partition at rest. `None` if it is not at rest.
     pub fn resting(&self) -> Option<Said> {
-        let said = Said { high_watermark: self.high_watermark.0, log_start: self.log_start.0 };
-        self.is_at_rest.then_some(said)
+        self.is_at_rest.then_some(self.said())
     }
 
     /// Whether the reader must be told something at once, even without records.

@@ -204,13 +204,16 @@ impl<K> Places<K> {
     pub fn unanswered(&mut self, is_session: bool) {
         let outcome =
             |place: &Place<K>| place.found().map_or(Outcome::Refused, |_| Outcome::GoesOn);
-        self.answered(&self.due().map(outcome).collect::<Vec<_>>(), is_session);
+        let outcomes: Vec<_> = self.due().map(outcome).collect();
+        self.answered(outcomes, is_session);
     }
 
     /// A response was made, with these outcomes for the partitions that are due. In a session, the next response begins with the
     /// partitions that await the store, and then the first one that had no room.
-    pub fn answered(&mut self, outcomes: &[Outcome], is_session: bool) {
-        let (mut outcomes, mut kept, mut first) = (outcomes.iter(), 0, None);
+    pub fn answered(&mut self, outcomes: impl IntoIterator<Item = Outcome>, is_session: bool) {
+        let mut outcomes = outcomes.into_iter();
+        let mut kept = 0;
+        let mut first = None;
         let mut awaiting = Vec::new();
         self.due.retain(|slot| {
             let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
@@ -347,7 +350,7 @@ pub(super) mod tests {
         });
         assert_eq!((due(places), places.count()), (keys.to_owned(), keys.len()));
         let outcome = |key| if key == '?' { Outcome::Refused } else { Outcome::Rests };
-        places.answered(&keys.chars().map(outcome).collect::<Vec<_>>(), false);
+        places.answered(keys.chars().map(outcome), false);
         looked_up.take()
     }
 
@@ -381,7 +384,7 @@ pub(super) mod tests {
     fn a_partition_rests_until_it_changes() {
         let (mut places, mut partition) = (session("abc"), Watches::default());
         partition.add_for_high_watermark(places.at(1).watch());
-        places.answered(&[Outcome::Rests, Outcome::Rests, Outcome::GoesOn], true);
+        places.answered([Outcome::Rests, Outcome::Rests, Outcome::GoesOn], true);
         places.refresh(Standpoint { metadata: (1, 5), ..CONSUMER });
         assert_eq!(due(&places), "c", "new metadata tells the partitions that it concerns");
         partition.high_watermark_changed(|_| {});
@@ -392,7 +395,7 @@ pub(super) mod tests {
     #[test]
     fn other_permissions_concern_all_partitions() {
         let mut places = session("abc");
-        places.answered(&[Outcome::Rests; 3], true);
+        places.answered([Outcome::Rests; 3], true);
         places.refresh(Standpoint { access: [Some(1), None, None], ..CONSUMER });
         assert_eq!(due(&places), "abc");
     }
@@ -401,11 +404,11 @@ pub(super) mod tests {
     fn who_found_no_room_comes_first() {
         use Outcome::{GoesOn, LeftOut, Rests};
         let mut places = session("abcde");
-        places.answered(&[Rests, GoesOn, LeftOut, Rests, LeftOut], true);
+        places.answered([Rests, GoesOn, LeftOut, Rests, LeftOut], true);
         assert_eq!(due(&places), "ceb");
-        places.answered(&[GoesOn; 3], true);
+        places.answered([GoesOn; 3], true);
         assert_eq!(due(&places), "ceb", "there was room for all");
-        places.answered(&[GoesOn, Outcome::AwaitsStore, LeftOut], true);
+        places.answered([GoesOn, Outcome::AwaitsStore, LeftOut], true);
         assert_eq!(due(&places), "ebc");
     }
 

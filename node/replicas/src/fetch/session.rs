@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn a_partition_that_rests_is_due_once_it_is_named() {
         let mut sessions = opened(SessionRoom::new(3));
-        sessions.open.as_mut().unwrap().places.answered(&[Outcome::Rests; 2], true);
+        sessions.open.as_mut().unwrap().places.answered([Outcome::Rests; 2], true);
         assert_eq!(ask(&mut sessions, (7, 1), "", &[]), Ok((7, String::new())));
         assert_eq!(ask(&mut sessions, (7, 2), "b", &[]), Ok((7, "b".into())));
         sessions.outdate();
@@ -309,7 +309,7 @@ mod tests {
         let mut all = [(); 2].map(|()| Sessions::new(room.clone()));
         for (sessions, kept) in all.iter_mut().zip(["aa", ""]) {
             let plan = sessions.plan(of_consumer(0, -1), vec![want('a', 0); 2], &[], 8).unwrap();
-            plan.places.answered(&[Outcome::Rests; 2], false);
+            plan.places.answered([Outcome::Rests; 2], false);
             assert_eq!(due(plan.places), kept);
         }
         opened(room);
@@ -325,7 +325,7 @@ mod tests {
         for (asked, kept) in [(long(0, 0), ""), (long(0, -1), ""), (of_consumer(0, -1), "x")] {
             let plan = sessions.plan(asked, vec![want('x', 0)], &[], 8).unwrap();
             assert_eq!(plan.session_id, 0);
-            plan.places.answered(&[Outcome::Rests], false);
+            plan.places.answered([Outcome::Rests], false);
             assert_eq!(due(plan.places), kept);
         }
     }

@@ -5,6 +5,7 @@
 pub mod call;
 pub(crate) mod dispatch;
 pub mod fetch;
+mod fetch_response;
 pub mod produce;
 mod produce_checks;
 pub mod produce_errors;

@@ -1,0 +1,34 @@
+//! The Fetch messages that each record passes, written and read field by field.
+//!
+//! The structs of `messages` have a field for every case. To build, encode and drop them costs more than the rest of a small fetch.
+//!
+//! Invariant: the bytes are those of these structs. The tests of each file compare both, in all versions.
+
+mod plain_response;
+
+pub use plain_response::{PlainPartition, PlainResponse};
+
+use flowstone_schema::Writer;
+
+/// The count of tagged fields, if there are none.
+const NO_TAGS: [u8; 1] = [0];
+
+fn put_varint(mut value: usize, out: &mut Writer) {
+    while value >= 0x80 {
+        out.put(&[value as u8 | 0x80]);
+        value >>= 7;
+    }
+    out.put(&[value as u8]);
+}
+
+/// Appends the length of an array or of a byte field, in a flexible version.
+fn put_compact_length(length: usize, out: &mut Writer) {
+    put_varint(length + 1, out);
+}
+
+/// Appends a tagged field.
+fn put_tag(tag: u32, value: &[u8], out: &mut Writer) {
+    put_varint(tag as usize, out);
+    put_varint(value.len(), out);
+    out.put(value);
+}
