@@ -10,6 +10,8 @@ use flowstone_schema::Request;
 use flowstone_tls::credentials::Credentials;
 use flowstone_types::Instant;
 use flowstone_wire::client;
+use flowstone_wire::fetch::{FollowerRequest, LeaderResponse};
+use flowstone_wire::messages::FetchRequest;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::ops::RangeInclusive;
@@ -98,6 +100,27 @@ impl Link {
         timeout: Duration,
     ) -> Result<R::Response, CallError> {
         self.in_time(timeout, async move |open: &Connection| open.call(build).await).await
+    }
+
+    /// The same for a follower's fetch.
+    pub async fn fetch(
+        &self,
+        request: &FollowerRequest<'_>,
+        timeout: Duration,
+    ) -> Result<LeaderResponse, CallError> {
+        let call = async |open: &Connection| {
+            let version = open.version_in::<FetchRequest>(FollowerRequest::VERSIONS)?;
+            let encode = |id| {
+                let frame = request.encode(version, id, &self.0.client_id);
+                frame.map_err(|error| Error::Invalid(error.to_string()))
+            };
+            let frame = open.exchange(encode).await?;
+            LeaderResponse::decode(version, frame).map_err(|error| Error::Malformed {
+                address: open.address().to_owned(),
+                cause: error.to_string(),
+            })
+        };
+        self.in_time(timeout, call).await
     }
 
     /// Opens the connection, if it is not open.

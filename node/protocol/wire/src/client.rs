@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, Bytes};
-use flowstone_schema::{DecodeError, Limits, Problem, Reader, read_tags};
+use flowstone_schema::{self as schema, DecodeError, Limits, Problem, Reader, Writer, read_tags};
 pub use flowstone_schema::{Message, Request};
 
 use crate::request::write_header;
@@ -42,11 +42,21 @@ pub fn encode<R: Request>(
     correlation_id: i32,
     client_id: Option<&str>,
 ) -> Result<Bytes, EncodeError> {
+    encode_with::<R>(version, correlation_id, client_id, |out| request.encode_to(version, out))
+}
+
+/// The same for an `R` whose body `write` appends.
+pub(crate) fn encode_with<R: Request>(
+    version: i16,
+    correlation_id: i32,
+    client_id: Option<&str>,
+    write: impl FnOnce(&mut Writer) -> Result<(), schema::EncodeError>,
+) -> Result<Bytes, EncodeError> {
     let failed = |reason| EncodeError { what: R::NAME, version, reason };
     let (mut out, header_version) = (frame::begin(), frame::request_header_version::<R>(version));
     write_header((R::KEY, version, correlation_id), client_id, header_version, &mut out)
         .map_err(failed)?;
-    request.encode_to(version, &mut out).map_err(failed)?;
+    write(&mut out).map_err(failed)?;
     frame::finish(&mut out).map_err(failed)?;
     Ok(out.into_vec().into())
 }
@@ -70,7 +80,16 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
 }
 
 /// Decodes the response to an `R` that was sent in `version`. `frame` has no length prefix.
-pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response, ResponseError> {
+pub fn decode<R: Request>(version: i16, frame: Bytes) -> Result<R::Response, ResponseError> {
+    decode_with::<R, _>(version, frame, |reader| R::Response::decode_from(version, reader))
+}
+
+/// The same, where `read` reads the body.
+pub(crate) fn decode_with<R: Request, T>(
+    version: i16,
+    mut frame: Bytes,
+    read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
+) -> Result<T, ResponseError> {
     let failed = |reason: DecodeError| ResponseError {
         what: R::NAME,
         version,
@@ -82,7 +101,7 @@ pub fn decode<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response,
     if frame::response_header_version::<R>(version) >= 1 {
         read_tags(&mut reader, &mut |_, _| Ok(false)).map_err(failed)?;
     }
-    R::Response::decode_from(version, &mut reader).map_err(failed)
+    read(&mut reader).map_err(failed)
 }
 
 #[cfg(test)]

@@ -42,7 +42,11 @@ impl Pipelining {
 
     /// `None` if the field is missing.
     pub fn of(tags: &UnknownTags) -> Option<Self> {
-        tags.get(FETCH_PIPELINING)?.first().map(|flags| Self { has_waited: flags & 1 != 0 })
+        Self::of_value(tags.get(FETCH_PIPELINING)?)
+    }
+
+    pub(crate) fn of_value(value: &[u8]) -> Option<Self> {
+        value.first().map(|flags| Self { has_waited: flags & 1 != 0 })
     }
 }
 

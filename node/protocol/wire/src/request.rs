@@ -80,7 +80,11 @@ pub(crate) fn write_header(
     out.put(&key.to_be_bytes());
     out.put(&version.to_be_bytes());
     out.put(&correlation_id.to_be_bytes());
-    client_id.map(str::to_owned).write(CLIENT_ID, out)?;
+    let too_long = |id: &str| schema::EncodeError::TooLong { len: id.len() };
+    let length =
+        client_id.map_or(Ok(-1), |id| i16::try_from(id.len()).map_err(|_| too_long(id)))?;
+    out.put(&length.to_be_bytes());
+    out.put(client_id.unwrap_or_default().as_bytes());
     if header_version >= 2 {
         out.put(&[0]);
     }

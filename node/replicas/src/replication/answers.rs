@@ -5,13 +5,12 @@ use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader};
 use flowstone_partition::{EpochEnd, Expired, FetchError, FetchPosition, Fetched, FetchedBatches};
-use flowstone_raft::messages::FetchedPartition;
-use flowstone_types::{LeaderEpoch, Offset};
 use flowstone_wire::ErrorCode;
+use flowstone_wire::fetch::LeaderAnswer;
 use flowstone_wire::tombstones::ExpiredBelow;
 
 /// Gives an answer to its replica. Returns the number of bytes of records.
-pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartition) -> usize {
+pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) -> usize {
     let fail = |error| {
         partition.fetch_failed(asked, error);
         0
@@ -38,7 +37,7 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartiti
             return 0;
         }
     }
-    let records = answer.records.unwrap_or_default();
+    let records = answer.records;
     let (batches, count) = match range(&records) {
         Ok(range) => range,
         Err(why) => {
@@ -46,31 +45,22 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: FetchedPartiti
             return 0;
         }
     };
-    let diverging = &answer.diverging_epoch;
-    let diverging = (diverging.epoch >= 0).then_some(EpochEnd {
-        epoch: LeaderEpoch(diverging.epoch),
-        end: Offset(diverging.end_offset),
-    });
+    let diverging = answer.diverging.map(|(epoch, end)| EpochEnd { epoch, end });
     let has_gaps = batches.is_some_and(|it| asked.offset.plus(count) < it.end);
-    let expired = match ExpiredBelow::of(&answer.unknown_tags) {
+    let expired = match answer.expired {
         Some(ExpiredBelow(offset)) => Expired::Below(offset),
         None => {
             Expired::Untold { has_old_gaps: has_gaps && partition.log.is_older_than_tombstones() }
         }
     };
-    let mut log_start = Offset(answer.log_start_offset);
+    let mut log_start = answer.log_start;
     if log_start > asked.log_start && partition.leader_hides_remote_records() {
         log_start = asked.log_start;
     }
-    let fetched = Fetched {
-        diverging,
-        high_watermark: Offset(answer.high_watermark),
-        log_start,
-        expired,
-        batches,
-    };
+    let fetched =
+        Fetched { diverging, high_watermark: answer.high_watermark, log_start, expired, batches };
     let bytes = records.len();
-    partition.fetched(asked, &fetched, Offset(answer.last_stable_offset), records);
+    partition.fetched(asked, &fetched, answer.last_stable_offset, records);
     add(&partition.traffic.replicated_in, bytes as u64);
     partition.has_received(bytes);
     bytes
@@ -97,7 +87,7 @@ fn range(records: &Bytes) -> Result<(Option<FetchedBatches>, i64), BatchError> {
 mod tests {
     use super::*;
     use flowstone_batch::BatchBuilder;
-    use flowstone_types::Timestamp;
+    use flowstone_types::{Offset, Timestamp};
 
     fn batch(base: i64, records: usize) -> Bytes {
         let mut builder = BatchBuilder::new(Offset(base));

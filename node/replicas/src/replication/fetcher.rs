@@ -19,16 +19,13 @@ use flowstone_base::node::Node;
 use flowstone_config::Settings;
 use flowstone_links::{Link, Links};
 use flowstone_partition::{FetchError, FetchPosition};
-use flowstone_raft::messages::{
-    BrokerId, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition,
-    FetchedTopic, ForgottenTopic, ReplicaEpoch, fetch_in,
-};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, spawn, yield_now};
 use flowstone_store::Log;
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
-use flowstone_wire::pipelining::{LogEnd, Pipelining, Unanswered};
+use flowstone_wire::fetch::{FollowerPartition, FollowerRequest, LeaderAnswer, LeaderResponse};
+use flowstone_wire::pipelining::{LogEnd, Unanswered};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -187,7 +184,7 @@ impl Fetcher {
         true
     }
 
-    async fn call(&self, asking: &Asking) -> Result<FetchResponse, String> {
+    async fn call(&self, asking: &Asking) -> Result<LeaderResponse, String> {
         let (link, config) = (self.link()?, self.context.base.view.config());
         let settings = &config.settings;
         let timeout = millis(settings.replica_socket_timeout_ms);
@@ -196,12 +193,10 @@ impl Fetcher {
         // With `replica.fetch.min.bytes`, records wait for this time too.
         let limit = if settings.replica_fetch_bytes_min > 1 { usual } else { lag.min(timeout) / 2 };
         let wait = self.session.borrow().wait(usual, limit);
-        let mut request = request(&self.context.base.node, settings, wait, asking);
-        request.max_bytes =
+        let max_bytes =
             self.size.borrow_mut().for_request(settings.replica_fetch_response_bytes_max);
-        link.call_with(|version| fetch_in(version, request), timeout)
-            .await
-            .map_err(|why| why.to_string())
+        let request = request(&self.context.base.node, settings, wait, max_bytes, asking);
+        link.fetch(&request, timeout).await.map_err(|why| why.to_string())
     }
 
     /// The link to the leader. There is a new one if the leader has moved.
@@ -221,7 +216,7 @@ impl Fetcher {
     }
 
     /// Gives a response to its replicas, after the responses before it.
-    async fn handle(&self, asking: &Asking, response: FetchResponse) {
+    async fn handle(&self, asking: &Asking, response: LeaderResponse) {
         loop {
             match self.responses_before(asking) {
                 None => return,
@@ -232,10 +227,10 @@ impl Fetcher {
         if self.is_failing.replace(false) {
             info!(leader = self.source.leader.0, "fetching from this broker has resumed");
         }
-        let leader = Pipelining::of(&response.unknown_tags);
-        let had_records = response.responses.iter().flat_map(|it| &it.partitions).any(has_records);
-        let (before, answers) = (self.session.borrow().counts(), by_partition(response.responses));
-        let answers = self.session.borrow_mut().answered(asking, response.session_id, answers);
+        let LeaderResponse { session_id, pipelining: leader, partitions, .. } = response;
+        let had_records = partitions.iter().any(|(_, answer)| has_records(answer));
+        let before = self.session.borrow().counts();
+        let answers = self.session.borrow_mut().answered(asking, session_id, partitions);
         let mut copied = 0;
         let mut yields_at = COPIED_AT_ONCE;
         for answer in answers {
@@ -307,8 +302,8 @@ impl Fetcher {
     }
 }
 
-fn has_records(answer: &FetchedPartition) -> bool {
-    answer.records.as_ref().is_some_and(|records| !records.is_empty())
+fn has_records(answer: &LeaderAnswer) -> bool {
+    !answer.records.is_empty()
 }
 
 /// A setting that is never negative in practice.
@@ -316,56 +311,33 @@ fn millis(setting: i32) -> Duration {
     Duration::from_millis(setting.max(0).unsigned_abs().into())
 }
 
-fn wanted(settings: &Settings, id: PartitionId, position: &FetchPosition) -> FetchPartition {
-    let mut wanted = FetchPartition::default()
-        .with_partition(id.index)
-        .with_current_leader_epoch(position.leader_epoch.0)
-        .with_fetch_offset(position.durable.0)
-        .with_last_fetched_epoch(position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE).0)
-        .with_log_start_offset(position.log_start.0)
-        .with_partition_max_bytes(settings.replica_fetch_bytes_max)
-        .with_high_watermark(position.high_watermark.0);
-    if position.is_flushing() {
-        LogEnd(position.offset.0).add_to(&mut wanted.unknown_tags);
+fn request<'a>(
+    node: &Node,
+    settings: &Settings,
+    wait: Duration,
+    max_bytes: i32,
+    asking: &'a Asking,
+) -> FollowerRequest<'a> {
+    let partition = |(id, position): &(PartitionId, FetchPosition)| FollowerPartition {
+        id: *id,
+        current_leader_epoch: position.leader_epoch,
+        fetch_offset: position.durable,
+        log_end: position.is_flushing().then_some(LogEnd(position.offset.0)),
+        last_fetched_epoch: position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE),
+        log_start: position.log_start,
+        high_watermark: position.high_watermark,
+    };
+    FollowerRequest {
+        replica: node.id,
+        broker_epoch: node.broker_epoch(),
+        max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
+        min_bytes: settings.replica_fetch_bytes_min,
+        max_bytes,
+        partition_max_bytes: settings.replica_fetch_bytes_max,
+        session_id: asking.id,
+        session_epoch: asking.epoch,
+        unanswered: Unanswered(asking.unanswered),
+        partitions: asking.named.iter().map(partition).collect(),
+        forgotten: &asking.forgotten,
     }
-    wanted
-}
-
-fn request(node: &Node, settings: &Settings, wait: Duration, asking: &Asking) -> FetchRequest {
-    let topics = asking.named.chunk_by(|a, b| a.0.topic == b.0.topic).map(|named| {
-        FetchTopic::default().with_topic_id(named[0].0.topic).with_partitions(
-            named.iter().map(|(id, position)| wanted(settings, *id, position)).collect(),
-        )
-    });
-    let forgotten = asking.forgotten.chunk_by(|a, b| a.topic == b.topic).map(|ids| {
-        ForgottenTopic::default()
-            .with_topic_id(ids[0].topic)
-            .with_partitions(ids.iter().map(|id| id.index).collect())
-    });
-    let mut request = FetchRequest::default()
-        .with_replica_id(BrokerId(node.id.0))
-        .with_replica_state(
-            ReplicaEpoch::default()
-                .with_replica_id(BrokerId(node.id.0))
-                .with_replica_epoch(node.broker_epoch()),
-        )
-        .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX))
-        .with_min_bytes(settings.replica_fetch_bytes_min)
-        .with_session_id(asking.id)
-        .with_session_epoch(asking.epoch)
-        .with_topics(topics.collect())
-        .with_forgotten_topics_data(forgotten.collect());
-    Unanswered(asking.unanswered).add_to(&mut request.unknown_tags);
-    request
-}
-
-fn by_partition(
-    topics: Vec<FetchedTopic>,
-) -> impl Iterator<Item = (PartitionId, FetchedPartition)> {
-    topics.into_iter().flat_map(|topic| {
-        let of_topic = move |partition: FetchedPartition| {
-            (PartitionId { topic: topic.topic_id, index: partition.partition_index }, partition)
-        };
-        topic.partitions.into_iter().map(of_topic)
-    })
 }

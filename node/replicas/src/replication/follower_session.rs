@@ -10,8 +10,8 @@
 
 use super::pacing::{Counts, Pacing};
 use flowstone_partition::FetchPosition;
-use flowstone_raft::messages::FetchedPartition;
-use flowstone_types::{Instant, PartitionId};
+use flowstone_types::{Instant, Offset, PartitionId};
+use flowstone_wire::fetch::LeaderAnswer;
 use flowstone_wire::pipelining::Pipelining;
 use flowstone_wire::tombstones::ExpiredBelow;
 use foldhash::fast::FixedState;
@@ -47,7 +47,7 @@ struct Member {
     /// `None` once it was removed.
     position: Option<FetchPosition>,
     /// The high watermark and the log start offset of the last answer. `None` if that was an error, or has not come.
-    told: Option<(i64, i64)>,
+    told: Option<(Offset, Offset)>,
     /// The removed tombstones of the last answer.
     expired: Option<ExpiredBelow>,
     /// The first request that reads at this position. A full request begins with the replicas that have waited longest.
@@ -76,7 +76,7 @@ pub struct Asking {
 }
 
 /// The answer for a replica. `None` if the leader owes one.
-pub type Answer = (PartitionId, Option<FetchedPartition>);
+pub type Answer = (PartitionId, Option<LeaderAnswer>);
 
 impl Asking {
     /// Whether it builds on earlier requests.
@@ -192,18 +192,18 @@ impl Session {
         &mut self,
         asking: &Asking,
         session_id: i32,
-        answers: impl Iterator<Item = (PartitionId, FetchedPartition)>,
+        answers: Vec<(PartitionId, LeaderAnswer)>,
     ) -> Vec<Answer> {
         self.id = session_id;
         if session_id == NO_SESSION {
             self.epoch = OPENS;
         }
-        let mut all = Vec::new();
+        let mut all = Vec::with_capacity(answers.len().max(asking.named.len()));
         for (id, answer) in answers {
             let Some(member) = self.replicas.get_mut(&id) else { continue };
-            member.told = (answer.error_code == 0)
-                .then_some((answer.high_watermark, answer.log_start_offset));
-            member.expired = ExpiredBelow::of(&answer.unknown_tags);
+            member.told =
+                (answer.error_code == 0).then_some((answer.high_watermark, answer.log_start));
+            member.expired = answer.expired;
             member.is_awaited &= member.since > asking.number;
             all.push((id, Some(answer)));
         }
@@ -245,22 +245,17 @@ impl Session {
 
 impl Member {
     /// What a response says by leaving it out.
-    fn unchanged(&self) -> Option<FetchedPartition> {
-        let (high_watermark, log_start_offset) = self.told?;
-        let mut answer = FetchedPartition::default()
-            .with_high_watermark(high_watermark)
-            .with_log_start_offset(log_start_offset);
-        if let Some(expired) = self.expired {
-            expired.add_to(&mut answer.unknown_tags);
-        }
-        Some(answer)
+    fn unchanged(&self) -> Option<LeaderAnswer> {
+        let (high_watermark, log_start) = self.told?;
+        let answer = LeaderAnswer::without_records(high_watermark, log_start);
+        Some(LeaderAnswer { expired: self.expired, ..answer })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flowstone_types::{LeaderEpoch, NodeId, Offset, Uuid};
+    use flowstone_types::{LeaderEpoch, NodeId, Uuid};
     use std::ops::Range;
 
     fn id(index: i32) -> PartitionId {
@@ -291,10 +286,10 @@ mod tests {
         replicas: Range<i32>,
         error_code: i16,
     ) -> (Asking, Vec<Answer>) {
-        let mut answer = FetchedPartition::default();
-        (answer.high_watermark, answer.log_start_offset, answer.error_code) = (3, 1, error_code);
+        let answer =
+            LeaderAnswer { error_code, ..LeaderAnswer::without_records(Offset(3), Offset(1)) };
         let asking = session.ask();
-        let answers = replicas.map(|index| (id(index), answer.clone()));
+        let answers = replicas.map(|index| (id(index), answer.clone())).collect();
         let answers = session.answered(&asking, session_id, answers);
         session.handled(None, false, session.counts(), Instant(0));
         (asking, answers)
@@ -335,8 +330,8 @@ mod tests {
         put(&mut session, 10..11, 0);
         let (_, mut answers) = exchange(&mut session, 77, 0..0, 0);
         let same = answers.remove(1).1.unwrap();
-        assert_eq!((same.high_watermark, same.log_start_offset, same.error_code), (3, 1, 0));
-        assert_eq!((same.diverging_epoch.epoch, same.records.unwrap_or_default().len()), (-1, 0));
+        assert_eq!((same.high_watermark.0, same.log_start.0, same.error_code), (3, 1, 0));
+        assert_eq!((same.diverging, same.records.len()), (None, 0));
         assert_eq!(answers, [(id(0), None), (id(10), None)]);
     }
 

@@ -13,11 +13,11 @@ use flowstone_batch::{BatchBuilder, Checked, Origin, check};
 use flowstone_metadata::records::{PartitionChangeRecord, RegisterBrokerRecord, TopicRecord};
 use flowstone_metadata::{Delta, Image, MetadataRecord, MetadataVersion};
 use flowstone_partition::{Acks, FetchPosition, LeaderRange, NotCommitted, Refused, Rules};
-use flowstone_raft::messages::{EpochEndOffset, FetchedPartition};
 use flowstone_runtime::{Plan, deadline, launch, now, sleep, wall_clock};
 use flowstone_store::{LogConfig, LogDir, LogSpec, Store, StoreConfig, Whereabouts};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, Uuid};
 use flowstone_wire::ErrorCode;
+use flowstone_wire::fetch::LeaderAnswer;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Broker {
         }
     }
 
-    async fn answer(&self, follower: NodeId, asked: &FetchPosition) -> FetchedPartition {
+    async fn answer(&self, follower: NodeId, asked: &FetchPosition) -> LeaderAnswer {
         let wanted = Wanted {
             key: (),
             offset: asked.offset.0,
@@ -94,19 +94,12 @@ impl Broker {
         let mut memory = Allowance(1 << 30);
         let read = read_partition(&self.partition, &wanted, &reader, room, &mut memory).await;
         match read.result {
-            Err(refusal) => FetchedPartition::default().with_error_code(refusal.code as i16),
-            Ok(read) => FetchedPartition::default()
-                .with_high_watermark(read.high_watermark.0)
-                .with_log_start_offset(read.log_start.0)
-                .with_diverging_epoch(read.diverging.map_or_else(
-                    EpochEndOffset::default,
-                    |parted| {
-                        EpochEndOffset::default()
-                            .with_epoch(parted.epoch.0)
-                            .with_end_offset(parted.end.0)
-                    },
-                ))
-                .with_records(Some(read.parts.concat().into())),
+            Err(refusal) => refused(refusal.code),
+            Ok(read) => LeaderAnswer {
+                diverging: read.diverging.map(|parted| (parted.epoch, parted.end)),
+                records: read.parts.concat().into(),
+                ..LeaderAnswer::without_records(read.high_watermark, read.log_start)
+            },
         }
     }
 
@@ -126,6 +119,13 @@ impl Broker {
     async fn records(&self) -> Bytes {
         let log = &self.partition.log;
         log.read(log.log_start(), log.log_end(), 1 << 20, true).await.unwrap().joined()
+    }
+}
+
+fn refused(code: ErrorCode) -> LeaderAnswer {
+    LeaderAnswer {
+        error_code: code as i16,
+        ..LeaderAnswer::without_records(Offset(-1), Offset(-1))
     }
 }
 
@@ -325,10 +325,9 @@ fn a_follower_that_cannot_copy_logs_why() {
             flowstone_batch::stamp(&mut batch, Offset(1), LeaderEpoch(99));
             Bytes::from(batch)
         };
-        let with = |records| copied.clone().with_records(Some(records));
-        let error_code = ErrorCode::CorruptMessage as i16;
+        let with = |records| LeaderAnswer { records, ..copied.clone() };
         for (case, answer) in [
-            ("an error", FetchedPartition::default().with_error_code(error_code)),
+            ("an error", refused(ErrorCode::CorruptMessage)),
             ("no batch", with(vec![7; 100].into())),
             ("a batch below the log end", copied.clone()),
             ("a later epoch", with(of_later_epoch)),

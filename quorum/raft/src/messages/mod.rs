@@ -30,7 +30,7 @@ pub use flowstone_messages::describe_quorum_response::{
     ReplicaState as QuorumReplica, TopicData as DescribedTopic,
 };
 pub use flowstone_messages::fetch_request::{
-    FetchPartition, FetchTopic, ForgottenTopic, ReplicaState as ReplicaEpoch,
+    FetchPartition, FetchTopic, ReplicaState as ReplicaEpoch,
 };
 pub use flowstone_messages::fetch_response::{
     EpochEndOffset, FetchableTopicResponse as FetchedTopic, LeaderIdAndEpoch as CurrentLeader,

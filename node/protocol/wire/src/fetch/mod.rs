@@ -4,8 +4,10 @@
 //!
 //! Invariant: the bytes are those of these structs. The tests of each file compare both, in all versions.
 
+mod follower;
 mod plain_response;
 
+pub use follower::{FollowerPartition, FollowerRequest, LeaderAnswer, LeaderResponse};
 pub use plain_response::{PlainPartition, PlainResponse};
 
 use flowstone_schema::Writer;
