@@ -27,7 +27,7 @@ use flowstone_wire::ErrorCode;
 use flowstone_wire::fetch::{FollowerPartition, FollowerRequest, LeaderAnswer, LeaderResponse};
 use flowstone_wire::pipelining::{LogEnd, Unanswered};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -39,23 +39,21 @@ const UNTOLD: Offset = Offset(i64::MAX);
 /// Replicas in other log directories wait at most this long for a directory that finishes no write.
 const HANGS_AFTER: Duration = Duration::from_secs(1);
 
-/// Fetches from all leaders until the node stops. `links` are for requests that do not wait.
+/// Starts a fetcher for each source, until the node stops. `links` are for requests that do not wait.
 pub async fn run(context: Rc<Context>, links: Rc<Links>) {
     let work = &context.replicas.work;
-    let mut fetchers: BTreeMap<Source, Rc<Fetcher>> = BTreeMap::new();
+    let mut started = BTreeSet::new();
     while context.base.life.stage() < Stage::Stopping {
         let more = work.fetches_wait.notified();
         ranges::ask(&context, &links);
         ranges::ask_peers(&context, &links);
-        for source in work.sources() {
-            fetchers
-                .entry(source)
-                .or_insert_with(|| Fetcher::start(&context, source))
-                .changed
-                .notify_all();
+        for (source, changed) in work.sources() {
+            if started.insert(source) {
+                Fetcher::start(&context, source, changed);
+            }
         }
         more.await;
-        yield_now().await; // One commit makes many logs durable: their replicas go into one request.
+        yield_now().await; // The questions of many replicas go into one request.
     }
 }
 
@@ -67,7 +65,7 @@ struct Fetcher {
     session: RefCell<Session>,
     size: RefCell<ResponseSize>,
     /// A replica has changed, or a request has ended.
-    changed: Notify,
+    changed: Rc<Notify>,
     /// The replicas whose throttle must be asked again after the next response.
     throttled: RefCell<Vec<PartitionId>>,
     /// Whether the last request failed.
@@ -75,14 +73,19 @@ struct Fetcher {
 }
 
 impl Fetcher {
-    fn start(context: &Rc<Context>, source: Source) -> Rc<Self> {
-        let (link, session, changed, throttled, is_failing) = Default::default();
-        let size = RefCell::new(ResponseSize::new(&context.responses));
-        let context = Rc::clone(context);
-        let fetcher =
-            Rc::new(Self { context, source, link, session, size, changed, throttled, is_failing });
-        Rc::clone(&fetcher).spawn_request();
-        fetcher
+    /// Its tasks hold it until the node stops.
+    fn start(context: &Rc<Context>, source: Source, changed: Rc<Notify>) {
+        let fetcher = Self {
+            context: Rc::clone(context),
+            source,
+            link: RefCell::default(),
+            session: RefCell::default(),
+            size: RefCell::new(ResponseSize::new(&context.responses)),
+            changed,
+            throttled: RefCell::default(),
+            is_failing: Cell::new(false),
+        };
+        Rc::new(fetcher).spawn_request();
     }
 
     fn spawn_request(self: Rc<Self>) {

@@ -14,6 +14,7 @@ use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,13 +42,13 @@ pub enum Class {
 /// leader epochs add.
 #[derive(Default)]
 pub struct Work {
-    /// Replicas whose next fetch may be sent, or that no longer fetch from this source, in the order in which that happened.
-    fetches: RefCell<BTreeMap<Source, Vec<PartitionId>>>,
+    /// Each source that a replica has ever fetched from.
+    fetches: RefCell<BTreeMap<Source, Fetches>>,
     /// Replicas that must know where the leader's log starts and ends.
     ranges: RefCell<Vec<(PartitionId, LeaderEpoch)>>,
     /// The questions of tiered storage to other replicas.
     questions: RefCell<BTreeMap<(PartitionId, Peers, Question), Sender<Answers>>>,
-    /// There is something to fetch or to ask.
+    /// There is a new source, or something to ask.
     pub fetches_wait: Notify,
     isr_changes: RefCell<BTreeMap<PartitionId, AlterPartition>>,
     /// There is an ISR to change.
@@ -83,6 +84,15 @@ pub struct Work {
     pub lines: PeerLog,
 }
 
+/// What the fetcher of one source must look at.
+#[derive(Default)]
+struct Fetches {
+    /// Replicas whose next fetch may be sent, or that no longer fetch from this source, in the order in which that happened.
+    ids: Vec<PartitionId>,
+    /// Wakes the fetcher.
+    changed: Rc<Notify>,
+}
+
 /// What happened to the ISRs of the partitions that this shard leads.
 #[derive(Default)]
 pub struct IsrCounts {
@@ -102,8 +112,13 @@ impl Work {
 
     /// The next fetch from `source` may include this replica, or must no longer include it.
     pub fn fetch(&self, source: Source, id: PartitionId) {
-        self.fetches.borrow_mut().entry(source).or_default().push(id);
-        self.fetches_wait.notify_all();
+        let mut all = self.fetches.borrow_mut();
+        let fetches = all.entry(source).or_insert_with(|| {
+            self.fetches_wait.notify_all();
+            Fetches::default()
+        });
+        fetches.ids.push(id);
+        fetches.changed.notify_all();
     }
 
     /// This partition has got its first batch before a follower has fetched.
@@ -117,14 +132,15 @@ impl Work {
         self.first_writes.take()
     }
 
-    /// Where something can be fetched.
-    pub fn sources(&self) -> Vec<Source> {
-        self.fetches.borrow().keys().copied().collect()
+    /// All sources. Each has what [`Work::fetch`] notifies.
+    pub fn sources(&self) -> Vec<(Source, Rc<Notify>)> {
+        self.fetches.borrow().iter().map(|(source, it)| (*source, Rc::clone(&it.changed))).collect()
     }
 
     /// Takes all replicas that can fetch from `source`.
     pub fn take_fetches(&self, source: Source) -> Vec<PartitionId> {
-        self.fetches.borrow_mut().remove(&source).unwrap_or_default()
+        let mut all = self.fetches.borrow_mut();
+        all.get_mut(&source).map(|it| std::mem::take(&mut it.ids)).unwrap_or_default()
     }
 
     /// This replica must know where the leader's log starts and ends.
