@@ -1,58 +1,50 @@
 //! OffsetCommit (key 8): stores a group's offsets. The answer comes once they are on stable storage.
+//!
+//! The next commit of the connection does not wait for that answer. The coordinator gets them in order.
 
-use super::group_words::{committed_topic, existing_offsets, optional, partition_codes, text};
-use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::coordinator::group_calls::ask_group_as;
+use super::group_words::{code, committed_topic, existing_offsets, optional, text};
+use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve, response_to};
+use crate::coordinator::group_calls::begin_commit;
 use flowstone_base::refusal::Refusal;
-use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, Request, TopicResult};
+use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, TopicResult};
 use flowstone_metadata::{Image, Topic};
+use flowstone_quotas::Kind;
+use flowstone_shard::connections::replies::Pending;
+use flowstone_shard::quotas::enforce;
 use flowstone_types::{AclOperation, AclResource};
-use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::offset_commit_request::OffsetCommitRequestTopic;
 use flowstone_wire::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use flowstone_wire::messages::{OffsetCommitRequest, OffsetCommitResponse};
+use flowstone_wire::{ErrorCode, topic_name};
+use std::future::ready;
+use std::rc::Rc;
 
-impl Respond for OffsetCommitRequest {
+/// No request overlaps a larger one, which so keeps its share of the memory until it is answered.
+const OVERLAPPED_BYTES_MAX: usize = 16 << 10;
+
+impl Serve for OffsetCommitRequest {
     /// Answers for every partition, once the offsets are stored. Partitions that do not exist get an error.
-    async fn respond(
-        request: Self,
-        Call { broker, client, permissions, .. }: Call<'_>,
-    ) -> OffsetCommitResponse {
-        let image = broker.view.image();
-        let of_group = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
-        let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
-        let meant: Vec<Result<&Topic, ErrorCode>> = match of_group {
-            Ok(()) => {
-                request.topics.iter().map(|t| meant(client.version, &image, &may, t)).collect()
-            }
-            Err(refusal) => vec![Err(refusal.code); request.topics.len()],
-        };
-        let topics: Vec<CommitTopic> = meant
-            .iter()
-            .zip(&request.topics)
-            .filter_map(|(topic, asked)| existing((*topic).ok()?, asked))
-            .collect();
-        let mut results = Vec::new();
-        if !topics.is_empty() {
-            let commit = OffsetCommit {
-                version: client.version,
-                group: text(&request.group_id),
-                generation: request.generation_id_or_member_epoch,
-                member: text(&request.member_id),
-                instance: optional(request.group_instance_id.as_ref()),
-                // In versions without this field, it is -1.
-                retention_ms: request.retention_time_ms,
-                topics,
-            };
-            let answer =
-                ask_group_as(broker, client.as_owner(), &request.group_id, Request::Commit(commit))
-                    .await;
-            let Answer::Commit(committed) = answer else { unreachable!("a commit's answer") };
-            results = committed;
+    async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
+        let Call { broker, shard, client, reply_to, began, .. } = call;
+        let (commit, mut response) = check(&request, call);
+        drop(request); // It holds its frame.
+        if commit.topics.is_empty() {
+            return call.reply(response_to::<Self>(response));
         }
-        respond(&meant, request, results)
+        let answer = begin_commit(broker, client.as_owner(), commit).await;
+        response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
+        let shard = Rc::clone(shard);
+        let reply: Pending = Box::pin(async move {
+            let Answer::Commit(results) = answer.await else { unreachable!("a commit's answer") };
+            fill(&mut response, results);
+            response_to::<Self>(response).encode(&shard, reply_to, began)
+        });
+        if client.limits.request_bytes > OVERLAPPED_BYTES_MAX {
+            return Box::pin(ready(reply.await));
+        }
+        reply
     }
 }
 
@@ -76,6 +68,32 @@ impl Handler for OffsetCommitRequest {
 /// From this version on, topics have ids and no names (KIP-848).
 const IDS_SINCE: i16 = 10;
 
+/// What the coordinator is asked for, and a response with the errors of all other partitions.
+fn check(
+    request: &OffsetCommitRequest,
+    Call { broker, client, permissions, .. }: Call<'_>,
+) -> (OffsetCommit, OffsetCommitResponse) {
+    let image = broker.view.image();
+    let of_group = permissions.check(AclOperation::Read, AclResource::Group, &request.group_id);
+    let may = |topic: &str| permissions.check(AclOperation::Read, AclResource::Topic, topic);
+    let meant: Vec<Result<&Topic, ErrorCode>> = match of_group {
+        Ok(()) => request.topics.iter().map(|t| meant(client.version, &image, &may, t)).collect(),
+        Err(refusal) => vec![Err(refusal.code); request.topics.len()],
+    };
+    let topics = meant.iter().zip(&request.topics);
+    let commit = OffsetCommit {
+        version: client.version,
+        group: text(&request.group_id),
+        generation: request.generation_id_or_member_epoch,
+        member: text(&request.member_id),
+        instance: optional(request.group_instance_id.as_ref()),
+        // In versions without this field, it is -1.
+        retention_ms: request.retention_time_ms,
+        topics: topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect(),
+    };
+    (commit, unanswered(&meant, request))
+}
+
 /// The topic that a request names, or the error for all its partitions.
 fn meant<'a>(
     version: i16,
@@ -96,29 +114,37 @@ fn existing(topic: &Topic, asked: &OffsetCommitRequestTopic) -> Option<CommitTop
     existing_offsets(topic, offsets)
 }
 
-/// Merges the coordinator's results with the errors of partitions that do not exist. The coordinator was not
-/// asked for those.
-fn respond(
+/// A response in which only the partitions that exist have no error.
+fn unanswered(
     topics: &[Result<&Topic, ErrorCode>],
-    request: OffsetCommitRequest,
-    results: Vec<TopicResult>,
+    request: &OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let mut results = results.into_iter().flat_map(|topic| topic.partitions);
-    let topics = request.topics.into_iter().zip(topics).map(|(asked, topic)| {
-        let indexes = asked.partitions.iter().map(|one| one.partition_index);
-        let codes = partition_codes(*topic, indexes, &mut results).into_iter();
-        let partitions = codes.map(|(index, code)| {
+    let topics = request.topics.iter().zip(topics).map(|(asked, topic)| {
+        let partitions = asked.partitions.iter().map(|one| {
+            let code = match topic.map(|topic| topic.partition(one.partition_index)) {
+                Ok(Some(_)) => ErrorCode::None,
+                Ok(None) => ErrorCode::UnknownTopicOrPartition,
+                Err(unknown) => unknown,
+            };
             OffsetCommitResponsePartition::default()
-                .with_partition_index(index)
-                .with_error_code(code)
+                .with_partition_index(one.partition_index)
+                .with_error_code(code as i16)
         });
-        let partitions = partitions.collect();
         OffsetCommitResponseTopic::default()
-            .with_name(asked.name)
+            .with_name(topic_name(&asked.name)) // A copy: a slice would keep the request's frame.
             .with_topic_id(asked.topic_id)
-            .with_partitions(partitions)
+            .with_partitions(partitions.collect())
     });
     OffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+/// Gives those partitions the coordinator's results.
+fn fill(response: &mut OffsetCommitResponse, results: Vec<TopicResult>) {
+    let mut results = results.into_iter().flat_map(|topic| topic.partitions);
+    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    for partition in partitions.filter(|partition| partition.error_code == 0) {
+        partition.error_code = code(results.next().expect("one result for each that exists").error);
+    }
 }
 
 #[cfg(test)]
@@ -128,7 +154,7 @@ mod tests {
     use flowstone_coordinators::{Error, PartitionResult};
     use flowstone_types::Uuid;
     use flowstone_wire::messages::offset_commit_request::OffsetCommitRequestPartition;
-    use flowstone_wire::{Api, ReplyTo, topic_name};
+    use flowstone_wire::{Api, ReplyTo};
 
     /// Each topic that a request means, and what the coordinator is asked for.
     fn read<'a>(
@@ -164,7 +190,8 @@ mod tests {
         let results =
             vec![TopicResult { name: asked[0].name.clone(), id: asked[0].id, partitions }];
         let request = OffsetCommitRequest::default().with_topics(topics);
-        let response = respond(&meant, request, results);
+        let mut response = unanswered(&meant, &request);
+        fill(&mut response, results);
         let codes = response.topics.iter().flat_map(|topic| &topic.partitions);
         let codes: Vec<_> = codes.map(|one| (one.partition_index, one.error_code)).collect();
         assert_eq!(codes, [(0, 3), (1, 0), (9, 3), (0, 12), (5, 3), (7, 29)]);
@@ -190,7 +217,8 @@ mod tests {
         let results =
             vec![TopicResult { name: asked[0].name.clone(), id: asked[0].id, partitions }];
         let request = OffsetCommitRequest::default().with_topics(topics);
-        let response = respond(&meant, request, results);
+        let mut response = unanswered(&meant, &request);
+        fill(&mut response, results);
         let told: Vec<_> = response
             .topics
             .iter()

@@ -3,11 +3,13 @@
 use super::runtime::Coordinators;
 use crate::broker::Broker;
 use crate::cluster::quorum_task::wait_for_metadata;
-use flowstone_coordinators::{Answer, Error, Groups, OffsetFetch, Request};
+use flowstone_coordinators::{Answer, Error, Groups, OffsetCommit, OffsetFetch, Request};
 use flowstone_metadata::Image;
 use flowstone_runtime::{local, now, sleep, spawn};
 use flowstone_state_memory::Sender;
 use flowstone_types::{CONSUMER_OFFSETS, Instant, PartitionId};
+use std::future::ready;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,6 +32,28 @@ pub async fn ask_group_as(
         Some(id) => ask_partition(broker, id, request, sender).await,
         None => request.refused(Error::NotCoordinator),
     }
+}
+
+/// Passes a commit to the coordinator of its group, and returns the future of the answer. The commits of one caller arrive there in
+/// the order of the calls.
+#[allow(
+    clippy::async_yields_async,
+    reason = "the caller's next commit does not wait for the answer"
+)]
+pub async fn begin_commit(
+    broker: &Rc<Broker>,
+    sender: Sender,
+    commit: OffsetCommit,
+) -> Pin<Box<dyn Future<Output = Answer>>> {
+    let id = partition_of(&broker.view.image(), &commit.group);
+    let request = Request::Commit(commit);
+    let Some(id) = id else { return Box::pin(ready(request.refused(Error::NotCoordinator))) };
+    let ask = move |broker: &Rc<Broker>| broker.coordinators().groups.ask(id, request, sender);
+    let owner = broker.owners.of(id);
+    if owner == broker.index {
+        return Box::pin(ask(broker));
+    }
+    Box::pin(broker.post(owner, ask).await.get())
 }
 
 /// Asks the coordinator of one partition of `__consumer_offsets`.

@@ -29,7 +29,8 @@ pub struct Row {
     pub runs_on: RunsOn,
     /// Whether it is allowed before authentication. It is then limited to [`UNAUTHENTICATED_BYTES_MAX`].
     pub before_authentication: bool,
-    /// Whether a request may be handled before the responses to earlier requests of its connection are sent.
+    /// Whether a request may be handled before the responses to earlier requests of its connection are sent. It still waits for
+    /// those of another API that overlaps.
     pub overlaps: bool,
     /// What a request mainly waits for.
     pub wait: Wait,
@@ -255,7 +256,7 @@ mod tests {
                     assert!(exists || only_by_all, "{name}: {operation:?} {on:?}");
                 }
             }
-            assert_eq!(row.overlaps, row.api == Api::Produce, "{name}");
+            assert_eq!(row.overlaps, matches!(row.api, Api::Produce | Api::OffsetCommit), "{name}");
             if row.before_authentication {
                 assert!(row.needs.is_empty(), "{name}: nobody is known yet");
                 assert!(row.request_bytes_max <= UNAUTHENTICATED_BYTES_MAX, "{name}");

@@ -213,7 +213,7 @@ apis! {
     3 Metadata 0..=13, Broker, Broker, at most LISTS,
         needs { Describe Topic; "a missing topic that is created": Create Cluster | Create Topic; },
         "Brokers, topics and their leaders; creates topics where that is on";
-    8 OffsetCommit 2..=10, Broker, Broker, at most LISTS,
+    8 OffsetCommit 2..=10, Broker, Broker, overlaps others, at most LISTS,
         needs { Read Group; Read Topic; },
         "Keep a group's position; topic ids since 10";
     9 OffsetFetch 1..=10, Broker, Broker, at most LISTS,

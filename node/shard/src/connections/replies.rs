@@ -1,7 +1,7 @@
 //! The replies of one connection, in the order of its requests.
 //!
 //! Separate from reading, so that a produce that waits for the disk does not hold up the next one. This queue
-//! keeps the order. Replies that are ready together leave in one send.
+//! keeps the order. Replies that are ready together leave in one send. Offset commits count as produces here.
 //!
 //! Invariant: a connection with many unanswered produces waits for its own replies, never for those of others. So a partition
 //! that waits for a follower holds up only its own producers.
@@ -146,6 +146,11 @@ impl Replies {
     /// Whether replies wait behind the current send.
     pub fn has_queued(&self) -> bool {
         !self.queue.borrow().is_empty()
+    }
+
+    /// How many replies are queued or being sent.
+    pub fn count(&self) -> usize {
+        self.open.get()
     }
 
     /// Whether every reply has been sent.

@@ -1,7 +1,8 @@
 //! The request loop of one connection. Each request is admitted, dispatched and finished.
 //!
-//! As in Kafka, the requests of a connection are handled one after the other. Only produce requests overlap: each is appended
-//! before the next is read, but the next does not wait for its commit. A follower's next request may end the wait of its fetch.
+//! As in Kafka, the requests of a connection are handled one after the other. Only produces overlap each other, and so do
+//! offset commits: each is on its way to its log before the next is read, but the next does not wait for its outcome. A follower's
+//! next request may end the wait of its fetch.
 //!
 //! Invariant: a request that waits for the earlier responses of its connection holds no memory that others wait for.
 
@@ -30,6 +31,8 @@ use std::rc::Rc;
 /// How many overlapping requests of one connection are handled before other tasks run. One receive may bring thousands of small
 /// ones.
 const REQUESTS_IN_A_ROW_MAX: usize = 64;
+/// How many offset commits of one connection overlap. Their records can be much larger than their frames.
+const OFFSET_COMMITS_MAX: usize = 64;
 
 /// The requests of one connection.
 pub struct Requests<'a> {
@@ -39,6 +42,8 @@ pub struct Requests<'a> {
     state: &'a mut ConnectionState,
     /// Overlapping requests since other tasks last ran for certain.
     in_a_row: usize,
+    /// The API of the last request, if that API overlaps.
+    overlapping: Option<Api>,
 }
 
 /// A request that may be handled now.
@@ -66,7 +71,7 @@ impl<'a> Requests<'a> {
         frames: &'a mut Frames,
         state: &'a mut ConnectionState,
     ) -> Self {
-        Self { shard, handle, frames, state, in_a_row: 0 }
+        Self { shard, handle, frames, state, in_a_row: 0, overlapping: None }
     }
 
     /// Reads requests and has them answered. Returns the shard that the connection should move to.
@@ -112,11 +117,12 @@ impl<'a> Requests<'a> {
         handle.backlog.received(&handle.socket, frame.len());
         let api = api_of(&frame);
         let is_login = self.renews_login(api)?;
-        if !overlaps(api) {
+        if !self.may_overlap(api) {
             handle.replies.drained().await?;
         } else if self.has_had_its_time_slice()? {
             yield_now().await;
         }
+        self.overlapping = api.filter(|api| api.row().overlaps);
         if is_login {
             return Ok(Admitted::Login(frame));
         }
@@ -192,7 +198,7 @@ impl<'a> Requests<'a> {
     async fn receive_large(&mut self) -> Result<Frame, End> {
         let client = &self.state.client;
         let head = self.frames.head();
-        if !overlaps(api_of(&head)) {
+        if !self.may_overlap(api_of(&head)) {
             self.handle.replies.drained().await?;
         }
         let peer = if client.on_controller_listener { Peer::OfController } else { Peer::Permitted };
@@ -210,6 +216,16 @@ impl<'a> Requests<'a> {
             frame.memory = None;
         }
         Ok(frame)
+    }
+
+    /// Whether a request may be handled before the earlier responses of its connection are sent. An offset commit must not take
+    /// effect before an earlier produce is acknowledged, nor the other way round.
+    fn may_overlap(&self, api: Option<Api>) -> bool {
+        api.is_some_and(|api| {
+            api.row().overlaps
+                && self.overlapping.is_none_or(|last| last == api)
+                && (api != Api::OffsetCommit || self.handle.replies.count() < OFFSET_COMMITS_MAX)
+        })
     }
 
     /// Whether the request begins another login. Any other request ends a connection whose SASL session has expired.
@@ -255,11 +271,6 @@ impl<'a> Requests<'a> {
             client.transfers(bytes);
         }
     }
-}
-
-/// Whether a request may be handled before the earlier responses of its connection are sent.
-fn overlaps(api: Option<Api>) -> bool {
-    api.is_some_and(|api| api.row().overlaps)
 }
 
 fn partition_memory(request: &Request) -> u64 {

@@ -30,6 +30,16 @@ pub const PATIENCE: Duration = Duration::from_secs(3);
 /// Nothing here takes as long.
 const AT_LAST: Duration = Duration::from_secs(30);
 
+/// Commits an offset of the group "g" for the topic.
+pub fn commit_request(offset: i64) -> OffsetCommitRequest {
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let topic = OffsetCommitRequestTopic::default().with_name(topic_name("t"));
+    OffsetCommitRequest::default()
+        .with_group_id(GroupId(string("g")))
+        .with_generation_id_or_member_epoch(-1)
+        .with_topics(vec![topic.with_partitions(vec![partition])])
+}
+
 pub struct Cluster {
     pub control: Control,
     pub members: Vec<Member>,
@@ -198,13 +208,8 @@ impl Cluster {
 
     /// Commits an offset of a group at this broker.
     pub async fn commit(&self, address: SocketAddr, offset: i64) -> Option<ErrorCode> {
-        let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
-        let topic = OffsetCommitRequestTopic::default().with_name(topic_name("t"));
-        let mut request = OffsetCommitRequest::default();
-        (request.group_id, request.generation_id_or_member_epoch) = (GroupId(string("g")), -1);
-        request.topics = vec![topic.with_partitions(vec![partition])];
         let mut client = Client::connect(address, Duration::from_secs(10)).await.ok()?;
-        let response = client.ask(8, &request).await.ok()?;
+        let response = client.ask(8, &commit_request(offset)).await.ok()?;
         ErrorCode::from_number(response.topics[0].partitions[0].error_code)
     }
 

@@ -7,6 +7,7 @@ mod control_plane;
 mod data_path;
 mod health;
 mod membership;
+mod offset_commits;
 mod old_metadata;
 mod overload;
 mod pending_offsets;

@@ -1,0 +1,96 @@
+//! The offset commits of a consumer that does not wait for each answer.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use flowstone_links::{Address, Link, Security};
+use flowstone_runtime::local::{Receiver, oneshot};
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{now, sleep, spawn};
+use flowstone_simulator::client::{CLIENT_ID, one_record, produce_request};
+use flowstone_wire::client::Request;
+use flowstone_wire::messages::{GroupId, OffsetFetchRequest};
+use flowstone_wire::{ErrorCode, string};
+
+use super::cluster::{Cluster, PATIENCE, commit_request};
+
+async fn connect(address: SocketAddr) -> Link {
+    let to = Address { host: address.ip().to_string(), port: address.port() };
+    let link = Link::new(to, CLIENT_ID, &Security::default());
+    link.connect(PATIENCE).await.unwrap();
+    link
+}
+
+/// Sends a request behind the earlier ones. The result has its response, and how long that took.
+async fn send<R: Request + 'static>(
+    link: &Link,
+    version: i16,
+    request: R,
+) -> Receiver<(R::Response, Duration)> {
+    let (done, outcome) = oneshot();
+    let link = link.clone();
+    spawn(async move {
+        let sent = now();
+        let response = link.call_in(version..=version, &request, PATIENCE).await.unwrap();
+        drop(done.send((response, now().since(sent))));
+    });
+    sleep(Duration::from_micros(1)).await;
+    outcome
+}
+
+/// Lets each write and flush take this long. Returns the member that coordinates the group, which has the offset 0.
+async fn coordinator(cluster: &Cluster, disk: Duration) -> usize {
+    cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
+    let at = cluster.coordinator().await.unwrap();
+    let is_stored =
+        async |it: &Cluster| it.commit(it.addresses[at], 0).await == Some(ErrorCode::None);
+    cluster.until("it is stored", is_stored).await;
+    for member in &cluster.members {
+        let latency = (disk, disk);
+        let faults = DiskFaults { latency, sync_latency: latency, ..DiskFaults::default() };
+        cluster.control.set_disk_faults(member.machine, faults);
+    }
+    at
+}
+
+#[test]
+fn the_commits_of_a_connection_overlap_and_keep_their_order() {
+    Cluster::with(|cluster, _| async move {
+        const DISK: Duration = Duration::from_millis(5);
+        const COMMITS: u32 = 60;
+        let link = connect(cluster.addresses[coordinator(&cluster, DISK).await]).await;
+        let mut commits = Vec::new();
+        for offset in 1..=COMMITS {
+            commits.push(send(&link, 8, commit_request(offset.into())).await);
+        }
+        let fetch = OffsetFetchRequest::default().with_group_id(GroupId(string("g")));
+        let fetched = send(&link, 5, fetch.with_topics(None)).await;
+        for commit in commits {
+            let (response, took) = commit.await.unwrap();
+            assert_eq!(response.topics[0].partitions[0].error_code, 0);
+            assert!(took >= DISK, "it is answered once it is durable");
+            assert!(took < DISK * COMMITS / 3, "it has waited for the others: {took:?}");
+        }
+        let (response, _) = fetched.await.unwrap();
+        assert_eq!(response.topics[0].partitions[0].committed_offset, i64::from(COMMITS));
+    });
+}
+
+/// A client may commit an offset behind the produce of its result, and rely on Kafka's order.
+#[test]
+fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
+    Cluster::with(|cluster, _| async move {
+        const DISK: Duration = Duration::from_millis(20);
+        let at = coordinator(&cluster, DISK).await;
+        let id = cluster.members[at].id;
+        cluster.until("it has the only replica", async |it| it.assign(&[id]).await).await;
+        cluster.until("it leads", async |it| it.led().await == (id, vec![id])).await;
+        let link = connect(cluster.addresses[at]).await;
+        let produced = send(&link, 8, produce_request("t", 0, one_record(b"result"))).await;
+        let committed = send(&link, 8, commit_request(1)).await;
+        let (response, of_produce) = produced.await.unwrap();
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        let (_, of_commit) = committed.await.unwrap();
+        assert!(of_commit > of_produce + DISK * 3 / 4, "{of_produce:?}, {of_commit:?}");
+    });
+}
