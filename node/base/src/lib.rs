@@ -12,6 +12,7 @@ pub mod own_rights;
 pub mod owners;
 pub mod peer_log;
 pub mod per_minute;
+pub mod record_flow;
 pub mod references;
 pub mod refusal;
 pub mod remote_counters;

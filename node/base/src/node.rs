@@ -2,6 +2,7 @@
 
 use crate::memory_balance::MemoryBalance;
 use crate::memory_plan::MemoryPlan;
+use crate::record_flow::RecordFlow;
 use crate::session_room::SessionRoom;
 use crate::throttles::Throttles;
 use crate::usage::Users;
@@ -111,6 +112,8 @@ pub struct Status {
     pub references: std::sync::Mutex<flowstone_config::References>,
     /// Who uses which topic.
     pub users: Users,
+    /// Whether records flow through this broker.
+    pub record_flow: RecordFlow,
 }
 
 impl Default for Status {
@@ -127,6 +130,7 @@ impl Default for Status {
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),
             users: Users::default(),
+            record_flow: RecordFlow::default(),
         }
     }
 }

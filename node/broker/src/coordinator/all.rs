@@ -1,5 +1,6 @@
 //! The coordinators of all kinds on one shard. They begin and end with the leadership of a partition of an internal topic.
 
+use super::commit_rounds::CommitRounds;
 use super::memory::CoordinatorMemory;
 use super::runtime::{Coordinators, keep_time};
 use flowstone_base::Base;
@@ -15,6 +16,8 @@ use std::rc::Rc;
 pub struct AllCoordinators {
     /// Of `__consumer_offsets`.
     pub groups: Rc<Coordinators<Groups>>,
+    /// The way of offset commits to `groups`.
+    pub(super) commit_rounds: Rc<CommitRounds>,
     /// Of `__transaction_state`.
     pub transactions: Rc<Coordinators<Transactions>>,
     /// Of `__share_group_state`.
@@ -26,8 +29,10 @@ pub struct AllCoordinators {
 impl AllCoordinators {
     /// None yet.
     pub fn new(base: &Base, memory: CoordinatorMemory) -> Self {
+        let groups = Rc::new(Coordinators::new(Rc::clone(&base.view), memory.groups.clone()));
         Self {
-            groups: Rc::new(Coordinators::new(Rc::clone(&base.view), memory.groups.clone())),
+            commit_rounds: Rc::new(CommitRounds::new(Rc::clone(&groups))),
+            groups,
             transactions: Rc::new(Coordinators::new(
                 Rc::clone(&base.view),
                 memory.transactions.clone(),

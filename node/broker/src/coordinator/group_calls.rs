@@ -1,5 +1,6 @@
 //! Sends requests to group coordinators on any shard.
 
+use super::commit_rounds::{Coming, Commit};
 use super::runtime::Coordinators;
 use crate::broker::Broker;
 use crate::cluster::quorum_task::wait_for_metadata;
@@ -9,7 +10,6 @@ use flowstone_runtime::{local, now, sleep, spawn};
 use flowstone_state_memory::Sender;
 use flowstone_types::{CONSUMER_OFFSETS, Instant, PartitionId};
 use std::future::ready;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub async fn ask_group_as(
 }
 
 /// Passes a commit to the coordinator of its group, and returns the future of the answer. The commits of one caller arrive there in
-/// the order of the calls.
+/// the order of the calls. `is_asynchronous` says that the client does not wait for the answer.
 #[allow(
     clippy::async_yields_async,
     reason = "the caller's next commit does not wait for the answer"
@@ -44,14 +44,17 @@ pub async fn begin_commit(
     broker: &Rc<Broker>,
     sender: Sender,
     commit: OffsetCommit,
-) -> Pin<Box<dyn Future<Output = Answer>>> {
+    is_asynchronous: bool,
+) -> Coming {
     let id = partition_of(&broker.view.image(), &commit.group);
     let request = Request::Commit(commit);
     let Some(id) = id else { return Box::pin(ready(request.refused(Error::NotCoordinator))) };
-    let ask = move |broker: &Rc<Broker>| broker.coordinators().groups.ask(id, request, sender);
+    let may_wait = is_asynchronous && broker.node.status.record_flow.is_flowing(now());
+    let commit = Commit { id, request, sender, may_wait };
+    let ask = move |broker: &Rc<Broker>| broker.coordinators().commit_rounds.commit(commit);
     let owner = broker.owners.of(id);
     if owner == broker.index {
-        return Box::pin(ask(broker));
+        return ask(broker);
     }
     Box::pin(broker.post(owner, ask).await.get())
 }

@@ -5,9 +5,11 @@
 //! | `runtime`, `log`, `all`, `memory` | load, append and keep time for every kind of coordinator |
 //! | `groups`, `transactions`, `share_states` | connect one pure core each |
 //! | `group_calls` | asks a group coordinator on any shard |
+//! | `commit_rounds` | gathers offset commits while records flow |
 //! | `markers` | sends and appends the markers that end transactions |
 
 pub mod all;
+mod commit_rounds;
 pub mod group_calls;
 mod group_cluster;
 mod group_log;

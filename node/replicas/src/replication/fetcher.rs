@@ -12,7 +12,7 @@ use super::context::Context;
 use super::follower_session::{Answer, Asking, Session};
 use super::ranges;
 use super::response_size::ResponseSize;
-use super::work::Source;
+use super::work::{Class, Source};
 use crate::partition::Partition;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
@@ -20,7 +20,7 @@ use flowstone_config::Settings;
 use flowstone_links::{Link, Links};
 use flowstone_partition::{FetchError, FetchPosition};
 use flowstone_runtime::local::Notify;
-use flowstone_runtime::{deadline, now, spawn, yield_now};
+use flowstone_runtime::{deadline, now, spawn, turn_began, yield_now};
 use flowstone_store::Log;
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
@@ -232,6 +232,9 @@ impl Fetcher {
         }
         let LeaderResponse { session_id, pipelining: leader, partitions, .. } = response;
         let had_records = partitions.iter().any(|(_, answer)| has_records(answer));
+        if had_records && self.source.class == Class::Current {
+            self.context.base.node.status.record_flow.note(turn_began());
+        }
         let before = self.session.borrow().counts();
         let answers = self.session.borrow_mut().answered(asking, session_id, partitions);
         let mut copied = 0;

@@ -43,6 +43,8 @@ pub struct Client {
     pub last_refusal: LastRefusal,
     /// When it last sent a Produce.
     pub produced_at: Cell<Option<Instant>>,
+    /// When it last sent an OffsetCommit before the one before was answered.
+    pub commit_overlapped_at: Option<Instant>,
     /// The connection is closed after this response, so that the client asks another broker for metadata.
     pub is_sent_away: Cell<bool>,
     /// Its quotas.
@@ -123,6 +125,7 @@ impl Client {
             has_joined_group: Cell::new(false),
             last_refusal: LastRefusal::default(),
             produced_at: Cell::new(None),
+            commit_overlapped_at: None,
             is_sent_away: Cell::new(false),
             limits: Limits::default(),
             previous_key: -1,

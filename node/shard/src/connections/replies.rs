@@ -148,6 +148,11 @@ impl Replies {
         !self.queue.borrow().is_empty()
     }
 
+    /// Whether there is a reply that the client cannot have yet. It may have those of the current send.
+    pub fn has_unsent(&self) -> bool {
+        self.has_queued() || (self.open.get() > 0 && self.sending.get().is_none())
+    }
+
     /// How many replies are queued or being sent.
     pub fn count(&self) -> usize {
         self.open.get()

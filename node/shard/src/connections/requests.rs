@@ -122,7 +122,7 @@ impl<'a> Requests<'a> {
         } else if self.has_had_its_time_slice()? {
             yield_now().await;
         }
-        self.overlapping = api.filter(|api| api.row().overlaps);
+        self.note_overlap(api);
         if is_login {
             return Ok(Admitted::Login(frame));
         }
@@ -226,6 +226,17 @@ impl<'a> Requests<'a> {
                 && self.overlapping.is_none_or(|last| last == api)
                 && (api != Api::OffsetCommit || self.handle.replies.count() < OFFSET_COMMITS_MAX)
         })
+    }
+
+    /// Notes a request of this API that is handled now.
+    fn note_overlap(&mut self, api: Option<Api>) {
+        if api == Some(Api::OffsetCommit)
+            && api == self.overlapping
+            && self.handle.replies.has_unsent()
+        {
+            self.state.client.commit_overlapped_at = Some(turn_began());
+        }
+        self.overlapping = api.filter(|api| api.row().overlaps);
     }
 
     /// Whether the request begins another login. Any other request ends a connection whose SASL session has expired.

@@ -132,6 +132,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
     let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
     client.produced_at.set(Some(began));
+    shard.node.status.record_flow.note(began);
     shard.connections.produced.update(|it| it + client.limits.request_bytes as u64);
     let last_refusal = client.last_refusal.clone();
     let shard = Rc::clone(shard);

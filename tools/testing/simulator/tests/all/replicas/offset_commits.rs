@@ -94,3 +94,50 @@ fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
         assert!(of_commit > of_produce + DISK * 3 / 4, "{of_produce:?}, {of_commit:?}");
     });
 }
+
+/// The median time of 200 commits on a new connection. One is sent after each `pause`, or without one after each answer.
+async fn median_time(coordinator: SocketAddr, pause: Option<Duration>) -> Duration {
+    let link = connect(coordinator).await;
+    let mut outcomes = Vec::new();
+    let mut unanswered = Vec::new();
+    for offset in 0..200 {
+        let commit = send(&link, 8, commit_request(offset)).await;
+        if let Some(pause) = pause {
+            unanswered.push(commit);
+            sleep(pause).await;
+        } else {
+            outcomes.push(commit.await.unwrap());
+        }
+    }
+    for commit in unanswered {
+        outcomes.push(commit.await.unwrap());
+    }
+    assert!(outcomes.iter().all(|(it, _)| it.topics[0].partitions[0].error_code == 0));
+    outcomes.sort_by_key(|(_, took)| *took);
+    outcomes[outcomes.len() / 2].1
+}
+
+/// A round is 10 ms after the one before. A commit that does not wait for it takes about 1 ms here.
+#[test]
+fn only_asynchronous_commits_wait_for_a_round_and_only_while_records_flow() {
+    Cluster::with(|cluster, _| async move {
+        const PAUSE: Option<Duration> = Some(Duration::from_micros(400));
+        const QUICK: Duration = Duration::from_millis(4);
+        let address = cluster.addresses[coordinator(&cluster, Duration::from_micros(100)).await];
+        sleep(Duration::from_millis(100)).await;
+        let took = median_time(address, PAUSE).await;
+        assert!(took < QUICK, "no records flow: {took:?}");
+
+        let producer = connect(cluster.broker(cluster.led().await.0).unwrap().1).await;
+        spawn(async move {
+            for _ in 0..2_000 {
+                send(&producer, 8, produce_request("t", 0, one_record(b"v"))).await.await;
+            }
+        });
+        let took = median_time(address, None).await;
+        assert!(took < QUICK, "the client waits for each answer: {took:?}");
+        let took = median_time(address, PAUSE).await;
+        assert!((QUICK..QUICK * 3).contains(&took), "they share their rounds: {took:?}");
+        assert_eq!(cluster.committed(address).await, Some(199));
+    });
+}

@@ -1,0 +1,87 @@
+//! Gathers offset commits, so that they share their writes and the fetches of the followers.
+//!
+//! A consumer that commits after each poll causes as many replicated writes as the records do. So while records flow, its commits
+//! wait for the shard's next round. A client that waits for each answer is not delayed.
+//!
+//! Invariant: the coordinators get the commits in the order of their arrival. A commit that may not wait begins a round at once,
+//! and takes the waiting ones along.
+
+use super::runtime::Coordinators;
+use flowstone_coordinators::{Answer, Groups, Request};
+use flowstone_runtime::local::{self, oneshot};
+use flowstone_runtime::{now, sleep_until, spawn};
+use flowstone_state_memory::Sender;
+use flowstone_types::{Instant, PartitionId};
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The time from one round to the next. From 1,000 produces a second on, the rounds add at most a tenth to the followers' fetches.
+const INTERVAL: Duration = Duration::from_millis(10);
+/// A round begins early behind so many commits. That is half of what one connection may overlap, so the rounds limit no rate.
+const WAITING_MAX: usize = 32;
+
+/// The future of a coordinator's answer.
+pub type Coming = Pin<Box<dyn Future<Output = Answer>>>;
+
+/// A commit on its way to the coordinator of a partition.
+pub struct Commit {
+    pub id: PartitionId,
+    pub request: Request,
+    pub sender: Sender,
+    /// Whether it may wait for the next round.
+    pub may_wait: bool,
+}
+
+/// The rounds of one shard.
+pub struct CommitRounds {
+    groups: Rc<Coordinators<Groups>>,
+    /// The commits of the next round.
+    waiting: RefCell<Vec<(Commit, local::Sender<Coming>)>>,
+    /// When the last round began.
+    began: Cell<Instant>,
+}
+
+impl CommitRounds {
+    /// The rounds for these coordinators.
+    pub fn new(groups: Rc<Coordinators<Groups>>) -> Self {
+        Self { groups, waiting: RefCell::default(), began: Cell::default() }
+    }
+
+    /// Gives a commit to its coordinator, now or with the next round.
+    pub fn commit(self: &Rc<Self>, commit: Commit) -> Coming {
+        let began = self.began.get();
+        let due = began.after(INTERVAL);
+        let waiting = self.waiting.borrow().len();
+        if !commit.may_wait || waiting >= WAITING_MAX || now() >= due {
+            self.begin_round();
+            return self.ask(commit);
+        }
+        if waiting == 0 {
+            let rounds = Rc::clone(self);
+            spawn(async move {
+                sleep_until(due).await;
+                // Otherwise another round has taken the commits along.
+                if rounds.began.get() == began {
+                    rounds.begin_round();
+                }
+            });
+        }
+        let (asked, coming) = oneshot();
+        self.waiting.borrow_mut().push((commit, asked));
+        Box::pin(async { coming.await.expect("each commit is in a round").await })
+    }
+
+    fn begin_round(&self) {
+        self.began.set(now());
+        for (commit, asked) in self.waiting.take() {
+            // The connection may be gone. The commit is carried out all the same.
+            drop(asked.send(self.ask(commit)));
+        }
+    }
+
+    fn ask(&self, Commit { id, request, sender, .. }: Commit) -> Coming {
+        Box::pin(self.groups.ask(id, request, sender))
+    }
+}
