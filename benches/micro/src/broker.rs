@@ -1,20 +1,25 @@
-//! A connection to a broker, with one request at a time.
+//! A connection to a broker.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use flowstone_wire::client::{self, Request};
 use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest};
-use flowstone_wire::{Uuid, topic_name};
+use flowstone_wire::messages::{
+    BrokerId, CreateTopicsRequest, FindCoordinatorRequest, ProduceRequest,
+};
+use flowstone_wire::{Uuid, string, topic_name};
 
 /// The versions that Kafka 4.3's own clients send.
 const CREATE_TOPICS_VERSION: i16 = 7;
 const PRODUCE_VERSION: i16 = 13;
 pub const FETCH_VERSION: i16 = 17;
+pub const OFFSET_COMMIT_VERSION: i16 = 10;
+/// The last version that asks for one group.
+const FIND_COORDINATOR_VERSION: i16 = 3;
 /// A guard against a daemon that hangs. Under callgrind its threads take turns slowly, so a start takes many seconds.
 pub const PATIENCE: Duration = Duration::from_mins(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,6 +49,17 @@ impl Broker {
     pub fn ask<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response> {
         self.send(request, version)?;
         self.receive::<R>(version)
+    }
+
+    /// Waits until a group has a coordinator, and connects to it.
+    pub fn coordinator(&mut self, group: &str) -> Result<Self> {
+        let request = FindCoordinatorRequest::default().with_key(string(group));
+        let found = until("the group has a coordinator", || {
+            let found = self.ask(&request, FIND_COORDINATOR_VERSION)?;
+            Ok((found.error_code == 0).then_some(found))
+        })?;
+        let mut addresses = (&*found.host, u16::try_from(found.port)?).to_socket_addrs()?;
+        addresses.find_map(|it| Self::connect(it).ok()).context("the coordinator does not listen")
     }
 
     /// Creates a new topic on the first `replicas` brokers. Broker 1 leads all partitions.

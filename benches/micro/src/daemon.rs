@@ -1,7 +1,8 @@
-//! Runs one `flowstoned` or a cluster under callgrind, and reads their counts.
+//! Runs one `flowstoned` or a cluster, and reads their counts: those of callgrind, and their metrics.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,6 +13,17 @@ use rustix::process::Signal;
 use crate::broker::{Broker, PATIENCE, until};
 use crate::{NO_VALGRIND, callgrind};
 
+/// The functions through which Rust gets memory from its allocator.
+const ALLOCATORS: [&str; 3] = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"];
+
+/// How the nodes run.
+#[derive(Clone, Copy)]
+pub enum Run {
+    UnderCallgrind,
+    /// At their own speed, for a count that depends on the rate.
+    Natively,
+}
+
 /// The running nodes. Dropping this ends them, and removes their data.
 pub struct Daemon {
     process: Process,
@@ -20,28 +32,36 @@ pub struct Daemon {
     nodes: Vec<String>,
     /// The client address of the first node.
     address: Option<SocketAddr>,
+    /// Where the nodes of a cluster have their metrics.
+    metrics: Vec<SocketAddr>,
     dumps: u32,
 }
 
 impl Daemon {
     /// Starts one node of the `flowstoned` beside this program.
     pub fn single() -> Result<Self> {
-        let mut daemon = Self::start("single", &[])?;
+        let mut daemon =
+            Self::start("single", Run::UnderCallgrind, &["--set=flowstone.metrics.listener="])?;
         daemon.address = daemon.process.ready(PATIENCE)?.listener("PLAINTEXT");
         daemon.nodes.push(daemon.process.pid().as_raw_nonzero().to_string());
         Ok(daemon)
     }
 
     /// Starts a cluster of three nodes. They are slow under callgrind, so none takes another for failed.
-    pub fn cluster() -> Result<Self> {
+    pub fn cluster(run: Run) -> Result<Self> {
         let keys = [
             "--nodes=3",
             "--set=flowstone.silence.ms=0",
             "--set=broker.session.timeout.ms=120000",
             "--set=controller.quorum.fetch.timeout.ms=20000",
             "--set=controller.quorum.election.timeout.ms=5000",
+            "--set=offsets.topic.num.partitions=1",
         ];
-        let mut daemon = Self::start("cluster", &keys)?;
+        let name = match run {
+            Run::UnderCallgrind => "cluster",
+            Run::Natively => "native-cluster",
+        };
+        let mut daemon = Self::start(name, run, &keys)?;
         for node in ["node1", "node2", "node3"] {
             let pid = until("the node runs", || {
                 daemon.process.must_run()?;
@@ -49,26 +69,41 @@ impl Daemon {
                 Ok(pid.ok().and_then(|pid| Some(pid.strip_suffix('\n')?.to_owned())))
             })?;
             daemon.nodes.push(pid);
+            daemon.metrics.push(daemon.configured_address(node, "flowstone.metrics.listener=")?);
         }
-        let config = fs::read_to_string(daemon.directory.join("data/node1/server.properties"))?;
-        let config = config.replace('\\', "");
-        let listeners = config.lines().find_map(|it| it.strip_prefix("listeners=PLAINTEXT://"));
-        daemon.address = listeners.and_then(|it| it.split(',').next()?.parse().ok());
+        daemon.address = Some(daemon.configured_address("node1", "listeners=PLAINTEXT://")?);
         Ok(daemon)
     }
 
-    fn start(name: &str, arguments: &[&str]) -> Result<Self> {
+    /// The address behind `prefix` in the `server.properties` of a node of the cluster.
+    fn configured_address(&self, node: &str, prefix: &str) -> Result<SocketAddr> {
+        let file = self.directory.join("data").join(node).join("server.properties");
+        let config = fs::read_to_string(file)?.replace('\\', "");
+        let value = config.lines().find_map(|line| line.strip_prefix(prefix)?.split(',').next());
+        Ok(value.with_context(|| format!("{node} has no {prefix}"))?.parse()?)
+    }
+
+    fn start(name: &str, run: Run, arguments: &[&str]) -> Result<Self> {
         let program = std::env::current_exe()?.with_file_name("flowstoned");
         ensure!(program.exists(), "{} is missing: `make micro` builds it", program.display());
         let directory =
             program.with_file_name(format!("instructions-{}-{name}", std::process::id()));
         fs::create_dir(&directory)?;
-        let command = callgrind(&program, "counts.%p");
-        let keys = ["flowstone.metrics.listener="];
-        let mut command = flowstone_launcher::dev(command, &directory.join("data"), &keys);
+        let command = match run {
+            Run::UnderCallgrind => callgrind(&program, "counts.%p"),
+            Run::Natively => Command::new(&program),
+        };
+        let mut command = flowstone_launcher::dev(command, &directory.join("data"), &[]);
         command.args(arguments).current_dir(&directory).env("TMPDIR", &directory);
         let process = Process::spawn(command).context(NO_VALGRIND)?;
-        Ok(Self { process, directory, nodes: Vec::new(), address: None, dumps: 0 })
+        Ok(Self {
+            process,
+            directory,
+            nodes: Vec::new(),
+            address: None,
+            metrics: Vec::new(),
+            dumps: 0,
+        })
     }
 
     /// A connection to the first node.
@@ -85,6 +120,37 @@ impl Daemon {
         self.dump()?;
         work()?;
         self.dump()
+    }
+
+    /// The allocations of all nodes during the last count.
+    pub fn allocations(&self) -> Result<u64> {
+        let mut sum = 0;
+        for pid in &self.nodes {
+            sum += calls_of_allocators(&fs::read_to_string(self.profile(pid))?)?;
+        }
+        ensure!(
+            sum > 0,
+            "the profiles name no allocator: count a build without link-time optimisation"
+        );
+        Ok(sum)
+    }
+
+    /// The sum over all nodes of the series of a metric whose names and labels have all these `words`.
+    pub fn metric(&self, words: &[&str]) -> Result<f64> {
+        let mut sum = 0.0;
+        for address in &self.metrics {
+            let mut socket = TcpStream::connect(address)?;
+            socket.set_read_timeout(Some(PATIENCE))?;
+            socket
+                .write_all(b"GET /metrics HTTP/1.1\r\nHost: micro\r\nConnection: close\r\n\r\n")?;
+            let mut text = String::new();
+            socket.read_to_string(&mut text)?;
+            let series = text.lines().filter(|line| !line.starts_with('#'));
+            for line in series.filter(|line| words.iter().all(|word| line.contains(word))) {
+                sum += line.rsplit(' ').next().unwrap_or_default().parse::<f64>()?;
+            }
+        }
+        Ok(sum)
     }
 
     /// Copies the profiles of the last count, for `callgrind_annotate`.
@@ -123,6 +189,27 @@ impl Daemon {
         }
         Ok(fs::remove_dir_all(&self.directory)?)
     }
+}
+
+/// Reads a profile of callgrind. It names a function once, as `fn=(7) name` or `cfn=(7) name`, and by `(7)` from then on. The line
+/// `calls=` follows the line `cfn=` of the function that is called.
+fn calls_of_allocators(profile: &str) -> Result<u64> {
+    let mut allocators = Vec::new();
+    let mut function = "";
+    let mut sum = 0;
+    for line in profile.lines() {
+        if let Some(named) = line.strip_prefix("fn=").or_else(|| line.strip_prefix("cfn=")) {
+            function = named.split(' ').next().unwrap_or_default();
+            if ALLOCATORS.iter().any(|name| named.ends_with(name)) {
+                allocators.push(function);
+            }
+        } else if let Some(calls) = line.strip_prefix("calls=")
+            && allocators.contains(&function)
+        {
+            sum += calls.split(' ').next().unwrap_or_default().parse::<u64>()?;
+        }
+    }
+    Ok(sum)
 }
 
 impl Drop for Daemon {

@@ -1,6 +1,7 @@
 //! `flowstone-instructions`: how many instructions a request takes, held against a budget. It counts the pure part of a produce,
 //! a whole produce and a whole fetch through `flowstoned` (`single.rs`), and a record through three brokers (`replicated.rs`).
-//! The kernel's instructions are not counted.
+//! The kernel's instructions are not counted. For that record, it also counts the allocations, the reads of a partition, and the
+//! followers' fetches with offset commits.
 //!
 //! A count is repeatable where a time is not. The pure part runs twice under callgrind, with few and with many requests, and the
 //! difference divided by the requests between is what one of them takes: start and inputs cancel out. More than the budget and
@@ -14,6 +15,7 @@ mod daemon;
 mod replicated;
 mod single;
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
@@ -21,12 +23,15 @@ use anyhow::{Context, Result, bail};
 use flowstone_batch::Rules;
 use flowstone_micro::{batch, log, produce_frame, produce_path};
 
-use daemon::Daemon;
+use daemon::{Daemon, Run};
+use replicated::Counts;
 
-/// Lines of `path records value_bytes instructions`.
+/// Lines of `path records value_bytes count`.
 const BUDGET: &str = include_str!("../budget.txt");
 /// What compilers of other days and processors with other instructions may differ by.
 const MARGIN_PERCENT: u64 = 8;
+/// The counts of a cluster also depend on how its nodes take turns, and on its disk.
+const CLUSTER_MARGIN_PERCENT: u64 = 25;
 /// Requests of the two runs.
 const FEW: u64 = 100;
 const MANY: u64 = 1_100;
@@ -63,27 +68,28 @@ fn guard() -> Result<()> {
         let budget: u64 = budget.parse().context("budget.txt")?;
         let each = daemons.count(path, records, value_bytes)?;
         println!("{path} {records} {value_bytes} {each}");
-        if each.abs_diff(budget) * 100 > budget * MARGIN_PERCENT {
+        let margin =
+            if path.starts_with("replicated") { CLUSTER_MARGIN_PERCENT } else { MARGIN_PERCENT };
+        if each.abs_diff(budget) * 100 > budget * margin {
             misses.push(format!(
-                "{path}, {records} records of {value_bytes} bytes: {each}, the budget is {budget}"
+                "{path}, {records} records of {value_bytes} bytes: {each}, more than {margin} % from the budget of {budget}"
             ));
         }
     }
     if !misses.is_empty() {
-        bail!(
-            "instructions of a request left their budget by more than {MARGIN_PERCENT} %:\n  {}",
-            misses.join("\n  ")
-        );
+        bail!("counts left their budget:\n  {}", misses.join("\n  "));
     }
     Ok(())
 }
 
-/// Counts one shape, and saves its profiles.
+/// Counts one shape, and saves the profiles of its daemons.
 fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
     let mut daemons = Daemons::default();
     println!("{path} {records} {value_bytes} {}", daemons.count(path, records, value_bytes)?);
-    let daemon = daemons.single.or(daemons.cluster).context("only daemons have profiles")?;
-    daemon.save_profiles(Path::new("."))
+    if let Some(Counts { allocations, reads, .. }) = daemons.replicated.values().next() {
+        println!("# {allocations} allocations and {reads} reads of a partition for a record");
+    }
+    daemons.single.or(daemons.cluster).map_or(Ok(()), |it| it.save_profiles(Path::new(".")))
 }
 
 /// Each is started when a count needs it.
@@ -91,10 +97,12 @@ fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
 struct Daemons {
     single: Option<Daemon>,
     cluster: Option<Daemon>,
+    /// By records and bytes. One run gives the counts of several lines.
+    replicated: BTreeMap<(usize, usize), Counts>,
 }
 
 impl Daemons {
-    /// The instructions of one request, or for "replicated" of one record.
+    /// The instructions of one request, or for the "replicated" paths a count of one record.
     fn count(&mut self, path: &str, records: &str, value_bytes: &str) -> Result<u64> {
         let requests = MANY - FEW;
         let (count, bytes) = (records.parse::<u16>()?, value_bytes.parse()?);
@@ -107,13 +115,29 @@ impl Daemons {
             "pure-produce" => pure(MANY)? - pure(FEW)?,
             "produce" => on_single(single::produce)?,
             "fetch" => on_single(single::fetch)?,
-            "replicated" => {
-                let daemon = started(&mut self.cluster, Daemon::cluster)?;
-                return replicated::count(daemon, count.into(), bytes);
+            "replicated" => return Ok(self.replicated(count.into(), bytes)?.instructions),
+            "replicated-allocations" => {
+                return Ok(self.replicated(count.into(), bytes)?.allocations);
+            }
+            "replicated-reads" => return Ok(self.replicated(count.into(), bytes)?.reads),
+            "replicated-commits" => {
+                self.cluster = None; // It would take the cores.
+                let mut daemon = Daemon::cluster(Run::Natively)?;
+                return replicated::fetches_with_commits(&mut daemon, count.into(), bytes);
             }
             _ => bail!("no path is named {path:?}"),
         };
         Ok(all / requests)
+    }
+
+    fn replicated(&mut self, records: usize, value_bytes: usize) -> Result<Counts> {
+        Ok(match self.replicated.entry((records, value_bytes)) {
+            Entry::Occupied(counts) => *counts.get(),
+            Entry::Vacant(entry) => {
+                let daemon = started(&mut self.cluster, || Daemon::cluster(Run::UnderCallgrind))?;
+                *entry.insert(replicated::count(daemon, records, value_bytes)?)
+            }
+        })
     }
 }
 
