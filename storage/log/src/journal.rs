@@ -16,12 +16,14 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use flowstone_types::{Offset, Uuid};
 
+mod derived;
 mod first;
 pub mod size;
 #[cfg(test)]
 mod tests;
 mod walk;
 
+pub use derived::checksum_of_batches;
 pub use walk::{Contents, Next, Walk};
 
 /// What a frame begins with: name and version of the format.

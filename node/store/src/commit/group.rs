@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use flowstone_log::Activity;
-use flowstone_log::journal::checksum;
+use flowstone_log::journal::checksum_of_batches;
 use flowstone_log::routing::Route;
 use flowstone_runtime::spawn;
 
@@ -46,7 +46,7 @@ impl Member {
         }
         // Now, while the processor's cache still has the batches.
         let for_journal = run.as_ref().filter(|_| route == Route::Journal);
-        Self { log, checksum: for_journal.map(|run| checksum(run.batches())), run }
+        Self { log, checksum: for_journal.map(|run| checksum_of_batches(run.batches())), run }
     }
 }
 
