@@ -42,7 +42,7 @@ use crate::keep::keep_of;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
 use erase::Erasure;
-use frames::{frame, framed_bytes, split};
+use frames::{FrameBuffer, empty_frame, frame, framed_bytes, split};
 
 pub(crate) use growth::JournalSizes;
 
@@ -76,6 +76,7 @@ pub(crate) struct Journal {
     /// Held while the last frame of a use is written. The next use must not begin before that write has ended.
     ending: Semaphore,
     prepared_bytes: Cell<u64>,
+    frame_buffer: RefCell<FrameBuffer>,
     books: RefCell<Books>,
     changed: Notify,
 }
@@ -137,6 +138,7 @@ impl Journal {
             settling: Semaphore::new(1),
             ending: Semaphore::new(1),
             prepared_bytes: Cell::new(0),
+            frame_buffer: RefCell::default(),
             books: RefCell::default(),
             changed: Notify::new(),
         })
@@ -197,7 +199,8 @@ impl Journal {
             let file = &mut books.files[current];
             let (generation, settled) = (file.generation, file.frames);
             for pieces in split(pieces) {
-                frame(pieces, Stamp { generation, number: file.frames, settled }, &mut parts);
+                let stamp = Stamp { generation, number: file.frames, settled };
+                frame(pieces, stamp, &mut self.frame_buffer.borrow_mut(), &mut parts);
                 file.frames += 1;
             }
             // Of all logs: a topic can become a compacted one at any time.
@@ -346,20 +349,15 @@ impl Journal {
     /// Adds an empty frame to a file that the commits have left. Without it, damage to its last append would look like a torn write.
     async fn end_use(self: Rc<Self>, at: usize, generation: u64) {
         let _ending = self.ending.acquire().await;
-        let mut parts = Vec::new();
-        let (file, position) = match self.books.borrow_mut().files.get_mut(at) {
+        let (file, position, frames) = match self.books.borrow_mut().files.get_mut(at) {
             Some(file) if file.generation == generation && !file.emptying => {
-                frame(
-                    &[],
-                    Stamp { generation, number: file.frames, settled: file.frames },
-                    &mut parts,
-                );
                 file.used = file.used.max(file.position + PAGE_BYTES as u64);
-                (file.file.clone(), file.position)
+                (file.file.clone(), file.position, file.frames)
             }
             Some(_) | None => return,
         };
-        if let Err(error) = file.write_at(parts, position).await {
+        let last = empty_frame(Stamp { generation, number: frames, settled: frames });
+        if let Err(error) = file.write_at(vec![last], position).await {
             self.give_way(error);
         }
     }
@@ -522,9 +520,8 @@ fn passes(error: &io::Error) -> bool {
 /// Begins a use of a file; returns its generation. Behind a frame that is torn, nothing of an earlier use can be
 /// taken for the rest of this one.
 async fn begin(file: &File) -> io::Result<u64> {
-    let (generation, mut parts) = (random_u64(), Vec::new());
-    frame(&[], Stamp { generation, number: 0, settled: 0 }, &mut parts);
-    file.write_at(parts, 0).await?;
+    let generation = random_u64();
+    file.write_at(vec![empty_frame(Stamp { generation, number: 0, settled: 0 })], 0).await?;
     Ok(generation)
 }
 

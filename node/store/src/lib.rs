@@ -38,6 +38,7 @@ mod lru;
 mod mirrored;
 mod moving;
 mod opening;
+mod pages;
 mod producers;
 mod progress;
 mod read;

@@ -7,6 +7,7 @@ use flowstone_log::journal::{
 use flowstone_runtime::{Buffer, PAGE_BYTES};
 
 use super::Piece;
+use crate::pages::Pages;
 use crate::tail::Run;
 
 const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
@@ -16,6 +17,8 @@ const FRAME_BYTES: usize = 1 << 20;
 /// A run of that many bytes goes into a frame with its own pages, uncopied; copying a shorter one costs
 /// less than writing the rest of its pages.
 const PAGED_BYTES_MIN: usize = 8 << 10;
+/// The size of a [`FrameBuffer`]. In a larger frame, the padding costs little beside the copies.
+const KEPT_BYTES: usize = 16 << 10;
 
 /// The size of the frames of these pieces.
 pub(super) fn framed_bytes(pieces: &[Piece]) -> u64 {
@@ -67,10 +70,69 @@ impl Layout {
     }
 }
 
+/// The memory of one small frame after the other. Such a frame is mostly padding, and finds the zeros of the one before.
+#[derive(Default)]
+pub(super) struct FrameBuffer {
+    pages: Option<Pages>,
+    /// From here to the end of its capacity, the buffer has only zeros.
+    zeros_from: usize,
+}
+
+impl FrameBuffer {
+    /// What `write` appends to an empty buffer, and zeros up to `padded` bytes.
+    fn padded(&mut self, padded: usize, write: impl Fn(&mut Buffer)) -> Bytes {
+        if padded <= KEPT_BYTES {
+            let pages = self.pages.get_or_insert_with(|| {
+                self.zeros_from = KEPT_BYTES;
+                Pages::new(Buffer::with_capacity(KEPT_BYTES))
+            });
+            let written = pages.change(|buffer| {
+                buffer.clear();
+                write(buffer);
+                let len = buffer.len();
+                buffer.extend_with_zeros(self.zeros_from);
+                buffer.set_len(padded);
+                len
+            });
+            if let Some(len) = written {
+                self.zeros_from = len;
+                return Bytes::clone(pages);
+            }
+        }
+        in_new_pages(padded, write)
+    }
+}
+
+/// The same as [`FrameBuffer::padded`], in memory of its own.
+fn in_new_pages(padded: usize, write: impl Fn(&mut Buffer)) -> Bytes {
+    let mut buffer = Buffer::with_capacity(padded);
+    write(&mut buffer);
+    buffer.extend_with_zeros(padded);
+    buffer.freeze()
+}
+
+/// A frame without entries: one page.
+pub(super) fn empty_frame(stamp: Stamp) -> Bytes {
+    let layout = Layout::of(&[]);
+    in_new_pages(layout.padded, |head| write_head(&[], &layout, stamp, head))
+}
+
 /// Adds a frame of these pieces, whole pages, to `parts`.
-pub(super) fn frame(pieces: &[Piece], stamp: Stamp, parts: &mut Vec<Bytes>) {
-    let Layout { heads, copied, padded, all } = Layout::of(pieces);
-    let mut head = Buffer::with_capacity(padded);
+pub(super) fn frame(
+    pieces: &[Piece],
+    stamp: Stamp,
+    kept: &mut FrameBuffer,
+    parts: &mut Vec<Bytes>,
+) {
+    let layout = Layout::of(pieces);
+    parts.push(kept.padded(layout.padded, |head| write_head(pieces, &layout, stamp, head)));
+    let paged = pieces.iter().filter(|piece| piece.run.len() >= PAGED_BYTES_MIN);
+    parts.extend(paged.map(|piece| piece.run.pages.clone()));
+}
+
+/// Writes the heads of a frame and its small runs into an empty buffer.
+fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer) {
+    let Layout { heads, copied, padded, all } = *layout;
     head.extend_with_zeros(FRAME_HEAD_BYTES);
     let (mut copied_at, mut paged_at) = (heads, padded);
     for piece in pieces {
@@ -86,19 +148,12 @@ pub(super) fn frame(pieces: &[Piece], stamp: Stamp, parts: &mut Vec<Bytes>) {
         let content = Content { bytes, checksum: piece.checksum, end };
         piece.place().write_head(&content, |part| head.extend_from_slice(part));
     }
-    let runs = || pieces.iter().map(|piece| &piece.run);
-    for run in runs().filter(|run| run.len() < PAGED_BYTES_MIN) {
-        head.extend_from_slice(run.batches());
+    for piece in pieces.iter().filter(|piece| piece.run.len() < PAGED_BYTES_MIN) {
+        head.extend_from_slice(piece.run.batches());
     }
-    head.extend_with_zeros(padded);
-    seal_frame(
-        &mut head[..heads],
-        if all > padded { all } else { copied },
-        stamp,
-        pieces.len() as u32,
-    );
-    parts.push(head.freeze());
-    parts.extend(runs().filter(|run| run.len() >= PAGED_BYTES_MIN).map(|run| run.pages.clone()));
+    assert_eq!(head.len(), copied, "the frame follows its layout");
+    let len = if all > padded { all } else { copied };
+    seal_frame(&mut head[..heads], len, stamp, pieces.len() as u32);
 }
 
 impl Piece {
@@ -110,5 +165,32 @@ impl Piece {
             segment: self.run.segment,
             position: self.run.start,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_frame_has_bytes_of_an_earlier_one() {
+        let mut kept = FrameBuffer::default();
+        let mut frame = |len: usize| {
+            let (mut expected, padded) = (vec![7; len], len.next_multiple_of(PAGE_BYTES));
+            let frame = kept.padded(padded, |buffer| buffer.extend_from_slice(&expected));
+            expected.resize(padded, 0);
+            assert_eq!(frame, expected, "{len} bytes");
+            frame
+        };
+        let address = frame(100).as_ptr();
+        for len in [9000, 50, 4097, KEPT_BYTES, 4096, 12_289, 3000] {
+            assert_eq!(frame(len).as_ptr(), address);
+        }
+        assert_ne!(frame(KEPT_BYTES + 1).as_ptr(), address);
+        let in_flight = frame(2000);
+        assert_ne!(frame(10).as_ptr(), address);
+        assert_eq!(in_flight[1999], 7);
+        drop(in_flight);
+        assert_eq!(frame(20).as_ptr(), address);
     }
 }
