@@ -1,8 +1,9 @@
 //! The newest batches of a log in memory, served without a copy and without a read.
 //!
 //! A run holds the whole batches of one write, in whole pages. The first page repeats the end of the run before it,
-//! because a write begins within a page. A run that lies within one page is replaced by the next, which repeats all of
-//! it. Runs are immutable: the disk may be reading their pages.
+//! because a write begins within a page. A run is replaced by the next if that repeats all of it.
+//!
+//! A small run grows in place, into the zeros of its last page. That happens only while no reader and no write has its pages.
 //!
 //! A batch is copied into its run, and not received there. The copy leaves it in the processor's cache. Without the copy, the
 //! checksum would read it from memory, which costs as much.
@@ -16,6 +17,7 @@ use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut, point_from_end};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now, turn_began};
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 
+use crate::pages::Pages;
 use crate::read::ReadOut;
 
 /// A commit that has run for this long may hang.
@@ -60,10 +62,10 @@ pub struct Run {
     pub start: u64,
     /// Position after its last batch.
     pub end: u64,
-    /// Position of the first byte of `pages`: `start`, rounded down to a page.
+    /// Position of the first byte of `pages`: the page with `start`, or the one before it if the run was built in place.
     pub pages_at: u64,
     /// Whole pages: what was there before `start`, the batches, zeros.
-    pub pages: Bytes,
+    pub pages: Pages,
     /// When it was built.
     pub built: Instant,
 }
@@ -81,19 +83,14 @@ impl Run {
     ) -> Self {
         let first = batches.clone().next().expect("a write has something to write").begins;
         let bytes = before.len() + batches.clone().map(|batch| batch.bytes.len()).sum::<usize>();
-        let (mut pages, mut next) = (tail.buffer(bytes), first);
+        let mut pages = tail.buffer(bytes);
         pages.extend_from_slice(before);
-        for batch in batches {
-            let at = pages.len();
-            pages.extend_from_slice(&batch.bytes);
-            flowstone_batch::stamp(&mut pages[at..], batch.base, batch.epoch);
-            next = batch.last.plus(1);
-        }
+        let next = append_stamped(&mut pages, batches);
         pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
         let pages_at = start - before.len() as u64;
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let (end, built) = (pages_at + bytes as u64, turn_began());
-        Self { segment, first, next, start, end, pages_at, pages: pages.freeze(), built }
+        Self { segment, first, next, start, end, pages_at, pages: Pages::new(pages), built }
     }
 
     /// The run's batches.
@@ -111,10 +108,32 @@ impl Run {
         at(self.start)..at(self.end)
     }
 
+    /// Its pages between two positions of the segment.
+    fn slice(&self, from: u64, to: u64) -> Bytes {
+        self.pages.slice((from - self.pages_at) as usize..(to - self.pages_at) as usize)
+    }
+
     /// Memory it holds.
     fn memory(&self) -> usize {
         self.pages.len()
     }
+}
+
+/// Appends batches with their offsets and epochs. Returns the offset after the last.
+fn append_stamped<'a>(pages: &mut Buffer, batches: impl Iterator<Item = &'a Waiting>) -> Offset {
+    let mut next = None;
+    for batch in batches {
+        let at = pages.len();
+        pages.extend_from_slice(&batch.bytes);
+        flowstone_batch::stamp(&mut pages[at..], batch.base, batch.epoch);
+        next = Some(batch.last.plus(1));
+    }
+    next.expect("a write has something to write")
+}
+
+/// The position of the page that has `position`.
+const fn page_of(position: u64) -> u64 {
+    position - position % PAGE_BYTES as u64
 }
 
 /// Runs that one write takes.
@@ -167,6 +186,31 @@ impl Tail {
         }
     }
 
+    /// As [`Run::build`], but in the pages of the last run, if that is small, has room, and is in nobody's use. [`Tail::push`] must
+    /// follow.
+    pub fn build_in_place<'a>(
+        &mut self,
+        segment: Offset,
+        start: u64,
+        batches: impl Iterator<Item = &'a Waiting> + Clone,
+    ) -> Option<Run> {
+        let last = self.runs.back_mut().filter(|run| run.segment == segment && run.end == start)?;
+        let first = batches.clone().next()?.begins;
+        let bytes: usize = batches.clone().map(|batch| batch.bytes.len()).sum();
+        let (used, padded) = (last.range().end, last.memory());
+        if padded > SMALL_BYTES_MAX || used + bytes > padded {
+            return None;
+        }
+        let next = last.pages.change(|pages| {
+            pages.truncate(used);
+            let next = append_stamped(pages, batches);
+            pages.set_len(padded); // The rest of the zeros.
+            next
+        })?;
+        let (end, pages) = (start + bytes as u64, last.pages.clone());
+        Some(Run { first, next, start, end, pages, built: turn_began(), ..*last })
+    }
+
     /// Merges the newest runs that are in their segment, which ends at `written`, as far as they are small.
     pub fn merge_small_runs(&mut self, written: Offset) {
         let end = self.count_while(|run| run.next <= written);
@@ -190,7 +234,7 @@ impl Tail {
             }
             pages.extend_with_zeros(pages.capacity());
             self.memory += pages.len();
-            let pages = pages.freeze();
+            let pages = Pages::new(pages);
             self.runs.insert(at, Run { next: *next, end: *end, pages, built: now(), ..*first });
         }
     }
@@ -205,7 +249,7 @@ impl Tail {
             let mut pages = copy.buffer(run.pages.len());
             pages.extend_from_slice(&run.pages);
             copy.memory += run.memory();
-            copy.runs.push_front(Run { pages: pages.freeze(), built: now(), ..*run });
+            copy.runs.push_front(Run { pages: Pages::new(pages), built: now(), ..*run });
         }
         copy
     }
@@ -238,12 +282,16 @@ impl Tail {
         Some(dropped)
     }
 
-    /// What is not in its segment, where that ends at `written`: as much as one write takes. All of it
+    /// What is not in its segment, where that ends at `written` and `position`: as much as one write takes. All of it
     /// is of one segment: the next one is begun only once this one is whole.
-    pub fn unwritten(&self, written: Offset) -> Option<Unwritten> {
+    pub fn unwritten(&self, written: Offset, position: u64) -> Option<Unwritten> {
         let from = self.count_while(|run| run.next <= written);
         let to = self.runs.len().min(from + WRITE_RUNS_MAX);
         let (first, last) = (self.runs.get(from)?, &self.runs[to - 1]);
+        assert!((first.pages_at..first.end).contains(&position), "the run continues its segment");
+        // A run that has grown in place may begin with a page that the segment has whole.
+        let at = page_of(position);
+        let mut taken_to = at;
         let mut parts = Vec::with_capacity(to - from);
         for (run, next) in self.runs.range(from..to).zip(self.runs.range(from + 1..to)) {
             assert_eq!(
@@ -252,12 +300,12 @@ impl Tail {
                 "runs follow each other"
             );
             // The page in which the next run begins is whole only there.
-            let pages = (next.pages_at - run.pages_at) as usize;
-            parts.extend((pages > 0).then(|| run.pages.slice(..pages)));
+            parts.extend((taken_to < next.pages_at).then(|| run.slice(taken_to, next.pages_at)));
+            taken_to = next.pages_at;
         }
-        parts.push(last.pages.clone());
+        parts.push(last.slice(taken_to, last.pages_at + last.memory() as u64));
         let Run { segment, next, end, .. } = *last;
-        Some(Unwritten { segment, at: first.pages_at, parts, end, next })
+        Some(Unwritten { segment, at, parts, end, next })
     }
 
     /// Forgets what is not below `end`.
@@ -284,8 +332,7 @@ impl Tail {
         if last.segment != segment || last.end != position {
             return None;
         }
-        let page = position - position % PAGE_BYTES as u64;
-        Some(last.pages.slice((page - last.pages_at) as usize..(position - last.pages_at) as usize))
+        Some(last.slice(page_of(position), position))
     }
 
     /// Whether the batch with `offset` is here.
@@ -338,5 +385,85 @@ impl Tail {
             }
         }
         Some(out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flowstone_runtime::block_on;
+
+    /// A tail, and the bytes that its segment must get.
+    #[derive(Default)]
+    struct Writer {
+        tail: Tail,
+        expected: Vec<u8>,
+        next: i64,
+    }
+
+    impl Writer {
+        /// Builds a batch of `len` bytes. Returns whether that happened in place.
+        fn append(&mut self, len: usize) -> bool {
+            let (base, epoch, start) = (Offset(self.next), LeaderEpoch(3), self.expected.len());
+            let mut bytes = vec![self.next as u8 | 0x80; len];
+            let batch =
+                Waiting { bytes: bytes.clone().into(), begins: base, base, last: base, epoch };
+            flowstone_batch::stamp(&mut bytes, base, epoch);
+            let batches = std::iter::once(&batch);
+            let in_place = self.tail.build_in_place(Offset::ZERO, start as u64, batches.clone());
+            let is_in_place = in_place.is_some();
+            let run = in_place.unwrap_or_else(|| {
+                let before = self.tail.page_before(Offset::ZERO, start as u64).unwrap_or_default();
+                Run::build(Offset::ZERO, start as u64, &before, batches, &self.tail)
+            });
+            assert_eq!((run.first, run.next, run.batches()), (base, base.plus(1), &bytes[..]));
+            self.tail.push(&run);
+            self.expected.extend(bytes);
+            self.next += 1;
+            is_in_place
+        }
+
+        /// The write for a segment that ends at this offset and position. It must have the expected bytes, and then zeros.
+        fn write(&self, written: i64, position: usize) -> Unwritten {
+            let unwritten = self.tail.unwritten(Offset(written), position as u64).unwrap();
+            assert_eq!(unwritten.at, page_of(position as u64), "no whole page is written twice");
+            let mut expected = self.expected[unwritten.at as usize..].to_vec();
+            expected.resize(expected.len().next_multiple_of(PAGE_BYTES), 0);
+            assert_eq!(unwritten.parts.concat(), expected);
+            assert!(unwritten.parts.iter().all(|part| !part.is_empty()));
+            unwritten
+        }
+    }
+
+    #[test]
+    fn a_small_run_grows_in_place_unless_a_write_has_it() {
+        block_on(async {
+            let mut writer = Writer::default();
+            assert_eq!([1000, 1000].map(|len| writer.append(len)), [false, true]);
+            let in_flight = writer.write(0, 0);
+            let before = in_flight.parts.concat();
+            assert_eq!([1000, 1096].map(|len| writer.append(len)), [false, true]);
+            assert_eq!(in_flight.parts.concat(), before);
+            assert_eq!(writer.tail.memory(), PAGE_BYTES);
+            // The page is full. Then a run of two pages grows, and a large one does not.
+            let in_place = [5000, 100, 20_000, 100].map(|len| writer.append(len));
+            assert_eq!(in_place, [false, true, false, false]);
+            writer.write(2, 2000);
+        });
+    }
+
+    #[test]
+    fn a_write_has_the_new_pages_wherever_the_last_one_has_ended() {
+        block_on(async {
+            let mut writer = Writer::default();
+            let mut ends = vec![0];
+            for number in 0..60 {
+                writer.append([100, 1100, 3000, 61, 5000, 700, 9000][number % 7] + number);
+                for (written, position) in ends.iter().enumerate().rev().take(8) {
+                    writer.write(written as i64, *position);
+                }
+                ends.push(writer.expected.len());
+            }
+        });
     }
 }

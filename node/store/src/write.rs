@@ -3,6 +3,7 @@
 //! Separate from the group commit, which decides when a log is written. Invariants: a log has one write at a
 //! time. Pages are built in the order of the log, and stay in memory until they are in their segment.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -37,6 +38,14 @@ enum Next {
     Batches(usize, usize),
 }
 
+/// The `count` batches that [`State::next`] saw; fewer where the log was given up meanwhile.
+fn batches(pending: &VecDeque<Pending>, count: usize) -> impl Iterator<Item = &Waiting> + Clone {
+    pending.iter().take(count).map_while(|pending| match pending {
+        Pending::Batch(batch) => Some(batch),
+        Pending::Seal(_) | Pending::Move(_) => None,
+    })
+}
+
 impl State {
     fn next(&self) -> Next {
         if !self.goes_on() {
@@ -59,12 +68,17 @@ impl State {
         if count == 0 { Next::Nothing } else { Next::Batches(count, bytes) }
     }
 
-    /// The `count` batches that [`State::next`] saw; fewer where the log was given up meanwhile.
-    fn batches(&self, count: usize) -> impl Iterator<Item = &Waiting> + Clone {
-        self.pending.iter().take(count).map_while(|pending| match pending {
-            Pending::Batch(batch) => Some(batch),
-            Pending::Seal(_) | Pending::Move(_) => None,
-        })
+    /// A run of the first `count` batches, in new pages that begin with `before`.
+    fn new_run(&self, before: &[u8], count: usize) -> Run {
+        let Writer { base, built, .. } = self.writer;
+        Run::build(base, built, before, batches(&self.pending, count), &self.tail)
+    }
+
+    /// A run of the first `count` batches, if the page in which it begins is in memory.
+    fn run_from_memory(&mut self, count: usize) -> Option<Run> {
+        let Writer { base, built, .. } = self.writer;
+        let in_place = self.tail.build_in_place(base, built, batches(&self.pending, count));
+        in_place.or_else(|| Some(self.new_run(&self.page_in_memory()?, count)))
     }
 
     /// Bytes that are built and not in their segment.
@@ -119,8 +133,9 @@ impl Inner {
         if !state.has_space_for(bytes as u64) {
             return None;
         }
-        let before = state.page_in_memory()?;
-        Some(self.built(&mut state, &before, count))
+        let run = state.run_from_memory(count)?;
+        self.note_built(&mut state, &run, count);
+        Some(run)
     }
 
     /// Builds the pages of what waits, at most one write's worth; ends segments that come before it.
@@ -146,16 +161,17 @@ impl Inner {
                 None => self.read_page().await?,
             };
             let mut state = self.state.borrow_mut();
-            let count = state.batches(count).count();
+            let count = batches(&state.pending, count).count();
             if count > 0 {
-                return Ok(Some(self.built(&mut state, &before, count)));
+                let run = state.new_run(&before, count);
+                self.note_built(&mut state, &run, count);
+                return Ok(Some(run));
             }
         }
     }
 
-    fn built(&self, state: &mut State, before: &[u8], count: usize) -> Run {
-        let batches = state.batches(count);
-        let run = Run::build(state.writer.base, state.writer.built, before, batches, &state.tail);
+    /// Notes that `run` has the first `count` batches that wait.
+    fn note_built(&self, state: &mut State, run: &Run, count: usize) {
         state.pending.drain(..count);
         // What was appended before the disk was full is in no room any more.
         let bytes = run.len().min(state.room_waiting);
@@ -163,9 +179,8 @@ impl Inner {
         state.room_in_flight += bytes;
         state.group.bytes += run.len();
         state.writer.built = run.end;
-        state.tail.push(&run);
+        state.tail.push(run);
         self.shard.unwritten.set(self.shard.unwritten.get() + run.len() as u64);
-        run
     }
 
     /// The start of the page in which the next run begins, of a log whose tail was let go.
@@ -223,8 +238,9 @@ impl Inner {
         loop {
             let unwritten = {
                 let state = self.state.borrow();
-                let is_left = state.goes_on() && state.writer.position < end;
-                is_left.then(|| state.tail.unwritten(state.ends.written())).flatten()
+                let position = state.writer.position;
+                let is_left = state.goes_on() && position < end;
+                is_left.then(|| state.tail.unwritten(state.ends.written(), position)).flatten()
             };
             let Some(unwritten) = unwritten else {
                 let memory = self.state.borrow().tail.memory();

@@ -127,7 +127,7 @@ pub(super) fn frame(
     let layout = Layout::of(pieces);
     parts.push(kept.padded(layout.padded, |head| write_head(pieces, &layout, stamp, head)));
     let paged = pieces.iter().filter(|piece| piece.run.len() >= PAGED_BYTES_MIN);
-    parts.extend(paged.map(|piece| piece.run.pages.clone()));
+    parts.extend(paged.map(|piece| Bytes::clone(&piece.run.pages)));
 }
 
 /// Writes the heads of a frame and its small runs into an empty buffer.
