@@ -14,6 +14,7 @@ impl Instant {
 
     /// This point, `delay` later; saturates at [`Instant::NEVER`].
     #[must_use]
+    #[inline]
     pub fn after(self, delay: Duration) -> Self {
         let nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(nanos))
@@ -21,11 +22,13 @@ impl Instant {
 
     /// This point, `delay` earlier; never before the clock's start.
     #[must_use]
+    #[inline]
     pub fn before(self, delay: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX)))
     }
 
     /// How long ago `earlier` was; zero where it is still to come.
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

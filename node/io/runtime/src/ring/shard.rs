@@ -8,7 +8,7 @@ use std::future::Future;
 use std::io;
 use std::mem::MaybeUninit;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use flowstone_types::{Instant, Timestamp};
 use tracing::warn;
@@ -96,14 +96,20 @@ pub(crate) fn shard_count() -> usize {
     shard().count
 }
 
-pub(crate) fn busy_nanos() -> u64 {
-    // The thread's CPU time. It includes the kernel's work in our system call.
-    // rustix would read the vDSO, which valgrind unmaps.
+/// The time of a clock of the kernel. A wall clock before 1970 means that the machine has none, and reads as 0.
+///
+/// The types of `std::time` cost four times the instructions. rustix would read the vDSO, which valgrind unmaps.
+fn nanos_of(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call writes only `time`.
-    let status = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    assert_eq!(status, 0, "every thread has a CPU clock");
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+    let status = unsafe { libc::clock_gettime(clock, &raw mut time) };
+    assert!(status == 0, "every kernel has this clock");
+    u64::try_from(time.tv_sec).map_or(0, |seconds| seconds * 1_000_000_000 + time.tv_nsec as u64)
+}
+
+pub(crate) fn busy_nanos() -> u64 {
+    // It includes the kernel's work in our system call.
+    nanos_of(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
 pub(crate) fn sleeps() -> u64 {
@@ -116,9 +122,10 @@ pub(crate) fn sleeps() -> u64 {
 }
 
 pub(crate) fn now() -> Instant {
-    static START: OnceLock<std::time::Instant> = OnceLock::new();
+    static START: OnceLock<u64> = OnceLock::new();
+    let start = *START.get_or_init(|| nanos_of(libc::CLOCK_MONOTONIC));
     // The clock starts at 1, so that 0 can mean "never".
-    Instant(START.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64 + 1)
+    Instant(nanos_of(libc::CLOCK_MONOTONIC).saturating_sub(start) + 1)
 }
 
 pub(crate) fn turn_began() -> Instant {
@@ -140,9 +147,7 @@ pub(crate) async fn give_way() {
 }
 
 pub(crate) fn wall_clock() -> Timestamp {
-    // A clock before 1970 means that the machine has no clock. Zero is good enough then.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(since.as_millis() as i64)
+    Timestamp((nanos_of(libc::CLOCK_REALTIME) / 1_000_000) as i64)
 }
 
 pub(crate) fn fill_random(bytes: &mut [u8]) {
