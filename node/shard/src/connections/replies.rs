@@ -273,7 +273,11 @@ impl Batch {
 
     fn add_parts(&mut self, parts: Vec<Bytes>) {
         self.bytes += parts.iter().map(Bytes::len).sum::<usize>();
-        self.parts.extend(parts);
+        if self.parts.is_empty() {
+            self.parts = parts;
+        } else {
+            self.parts.extend(parts);
+        }
     }
 
     fn takes_more(&self) -> bool {

@@ -28,8 +28,8 @@ pub(super) trait Operation: Any {
     /// What happens to it when nobody waits for it any more.
     const ORPHAN: Orphan;
 
-    /// The next submission. Its pointers must go to memory that this value owns and that does not move with the
-    /// value. (The value moves once, into its slot, before the first call.)
+    /// The next submission. Its pointers must go to memory that this value owns. That may be the value itself: it is in
+    /// a box from before the first call until its last completion.
     fn call(&mut self) -> Call;
 
     /// The limit that it counts against, if it waits for a disk.

@@ -1,86 +1,73 @@
 //! A list of byte strings as I/O vectors for the kernel. It keeps their memory alive.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+
+use super::op::at_once;
 
 /// Maximum number of vectors for one submission (UIO_MAXIOV).
 const VECTORS_MAX: usize = 1024;
 
 /// What is left to write or send.
 pub(super) struct Parts {
+    /// None is empty from `first` on.
     held: Vec<Bytes>,
-    vectors: Vec<libc::iovec>,
-    // Everything before this index is done.
+    /// Everything before this index is done.
     first: usize,
     bytes_max: usize,
-    /// The beginning of the first part, if a test simulates a short result.
-    #[cfg(test)]
-    short: [libc::iovec; 1],
+    /// The vector of a submission that has only one, as most have. That needs no allocation.
+    single: libc::iovec,
+    /// The vectors of any other submission.
+    several: Vec<libc::iovec>,
 }
 
 impl Parts {
     /// Each submission takes at most `bytes_max` bytes.
-    pub(super) fn new(parts: Vec<Bytes>, bytes_max: usize) -> Self {
-        let mut held = Vec::with_capacity(parts.len());
-        for mut part in parts {
-            while part.len() > bytes_max {
-                held.push(part.split_to(bytes_max));
-            }
-            if !part.is_empty() {
-                held.push(part);
-            }
-        }
-        let vector =
-            |part: &Bytes| libc::iovec { iov_base: part.as_ptr() as *mut _, iov_len: part.len() };
-        let vectors = held.iter().map(vector).collect();
-        Self {
-            held,
-            vectors,
-            first: 0,
-            bytes_max,
-            #[cfg(test)]
-            short: [libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }],
-        }
+    pub(super) fn new(mut held: Vec<Bytes>, bytes_max: usize) -> Self {
+        held.retain(|part| !part.is_empty());
+        Self { held, first: 0, bytes_max, single: vector(&[]), several: Vec::new() }
     }
 
     /// Whether everything is done.
     pub(super) fn is_empty(&self) -> bool {
-        self.first == self.vectors.len()
+        self.first == self.held.len()
     }
 
-    /// The next vectors to submit, and their number. They do not move as long as `self` lives.
+    /// The next vectors to submit, and their number. They are valid until `self` moves or changes.
     pub(super) fn vectors(&mut self) -> (*mut libc::iovec, usize) {
-        let left = &mut self.vectors[self.first..];
-        #[cfg(test)]
-        if super::op::at_once(left[0].iov_len) < left[0].iov_len {
-            self.short[0] = left[0];
-            self.short[0].iov_len = super::op::at_once(left[0].iov_len);
-            return (self.short.as_mut_ptr(), 1);
+        let left = &self.held[self.first..];
+        let taken = at_once(left[0].len().min(self.bytes_max));
+        if left.len() == 1 || taken < left[0].len() {
+            self.single = vector(&left[0][..taken]);
+            return (&raw mut self.single, 1);
         }
         let mut bytes = 0;
-        let fits = |vector: &&libc::iovec| {
-            bytes += vector.iov_len;
+        let fits = |part: &&Bytes| {
+            bytes += part.len();
             bytes <= self.bytes_max
         };
         let count = left.iter().take(VECTORS_MAX).take_while(fits).count();
-        (left.as_mut_ptr(), count)
+        self.several.clear();
+        self.several.extend(left[..count].iter().map(|part| vector(part)));
+        (self.several.as_mut_ptr(), count)
     }
 
     /// Notes that the kernel took `bytes`.
     pub(super) fn advance(&mut self, mut bytes: usize) {
         while bytes > 0 {
-            let vector = &mut self.vectors[self.first];
-            if bytes < vector.iov_len {
-                // SAFETY: it still points into its part, which `held` keeps alive.
-                vector.iov_base = unsafe { vector.iov_base.byte_add(bytes) };
-                vector.iov_len -= bytes;
+            let part = &mut self.held[self.first];
+            if bytes < part.len() {
+                part.advance(bytes);
                 return;
             }
-            bytes -= vector.iov_len;
-            // Releases the memory now. `clear` would keep it until everything is sent.
-            self.held[self.first] = Bytes::new();
+            // This releases the memory now, and not when everything is sent.
+            bytes -= std::mem::take(part).len();
             self.first += 1;
         }
     }
+}
+
+const fn vector(bytes: &[u8]) -> libc::iovec {
+    libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
 }
 
 #[cfg(test)]
