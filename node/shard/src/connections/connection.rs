@@ -76,6 +76,7 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
         ended
     };
     let sending = handle.replies.send_all(&socket, &memory.responses, &shard.connections.fetched);
+    // In this order: `sending` finds a new reply only because it is polled after `reading`.
     let (ended, ()) = zip(reading, sending).await;
     // If a reply failed, that is the reason. The read error only followed from it.
     let ended = handle.replies.check().map_err(End::Replies).and(ended);

@@ -14,6 +14,7 @@ use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -115,12 +116,13 @@ impl Replies {
     }
 
     /// Queues the reply to the request that was read last. `request_bytes` is the size of a produce, and 0 for other requests.
+    ///
+    /// It wakes nobody. The caller's task polls [`Replies::send_all`] next.
     pub fn push(&self, pending: Pending, request_bytes: usize, now: Instant) {
         let bytes = if request_bytes > 0 { request_bytes as u64 + REPLY_BYTES } else { 0 };
         self.count_unanswered(|before| before + bytes);
         self.queue.borrow_mut().push_back(Queued { pending, bytes, since: now });
         self.open.set(self.open.get() + 1);
-        self.changed.notify_all();
     }
 
     fn count_unanswered(&self, change: impl FnOnce(u64) -> u64) {
@@ -176,24 +178,16 @@ impl Replies {
         self.broken.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Notes that no more requests follow. Sending ends with the queue.
+    /// Notes that no more requests follow. Sending ends with the queue. As [`Replies::push`], it wakes nobody.
     pub fn complete(&self) {
         self.complete.set(true);
-        self.changed.notify_all();
     }
 
     /// Sends replies until no more follow. If one cannot be sent, the socket is shut down, which also ends the
     /// reading. Queued requests are still completed. `fetched` counts the bytes of fetch responses.
     /// Other responses count in `budget`.
     pub async fn send_all(&self, socket: &Stream, budget: &Rc<Budget>, fetched: &Cell<Sent>) {
-        loop {
-            let Some(first) = self.queue.borrow_mut().pop_front() else {
-                if self.complete.get() {
-                    return;
-                }
-                self.changed.notified().await;
-                continue;
-            };
+        while let Some(first) = poll_fn(|_| self.poll_next()).await {
             let mut batch = Batch::default();
             if first.bytes > 0 {
                 self.window.update(|it| it.awaiting(first.since));
@@ -226,6 +220,15 @@ impl Replies {
             self.count_unanswered(|before| before - request_bytes);
             self.open.set(self.open.get() - count);
             self.changed.notify_all();
+        }
+    }
+
+    /// The next queued reply, or `None` at the end. It needs no waker: the task that queues replies also sends them, after it
+    /// has read. A wake-up would only poll both halves of the connection once more for each request.
+    fn poll_next(&self) -> Poll<Option<Queued>> {
+        match self.queue.borrow_mut().pop_front() {
+            None if !self.complete.get() => Poll::Pending,
+            next => Poll::Ready(next),
         }
     }
 
