@@ -47,10 +47,9 @@ pub struct Requests<'a> {
 }
 
 /// A request that may be handled now.
-#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 enum Admitted {
-    /// A request of the API table.
-    Request(Request, RequestMemory),
+    /// A request of the API table. It has 400 bytes, which each step would copy without the box.
+    Request(Box<Request>, RequestMemory),
     /// The SaslHandshake with which the client authenticates again (KIP-368).
     Login(Bytes),
     /// A request of another node to the metadata quorum or to the active controller.
@@ -138,7 +137,7 @@ impl<'a> Requests<'a> {
             } else {
                 drop(request); // The frame alone takes much less memory while it waits.
                 partitions = Some(Box::pin(fetches.take(bytes)).await);
-                request = wire::decode(frame.clone())?;
+                request = Box::new(wire::decode(frame.clone())?);
             }
         }
         self.note(&request, frame.len());
@@ -170,7 +169,7 @@ impl<'a> Requests<'a> {
         let is_pipelined =
             matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
         handle.awaits_others.set(row.wait != Wait::Short);
-        let answer = dispatch::answer(shard, self.state, &handle.waiting, request);
+        let answer = dispatch::answer(shard, self.state, &handle.waiting, *request);
         let answer = enforce::measured(shard, has_quota, answer);
         let queued = match row.wait {
             _ if is_pipelined => Box::pin(pipelined_fetch(handle, self.frames, answer)).await,
@@ -264,8 +263,9 @@ impl<'a> Requests<'a> {
         Ok(self.in_a_row == 0)
     }
 
-    fn decode(&mut self, frame: &Bytes) -> Result<Request, DecodeError> {
+    fn decode(&mut self, frame: &Bytes) -> Result<Box<Request>, DecodeError> {
         wire::decode(frame.clone())
+            .map(Box::new)
             .inspect_err(|why| note_refused_version(self.shard, &mut self.state.client, why))
     }
 
