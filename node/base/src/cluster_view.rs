@@ -8,6 +8,7 @@ use flowstone_config::Config;
 use flowstone_metadata::Image;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
+use foldhash::fast::FixedState;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -20,7 +21,7 @@ pub struct ClusterView {
     pub topics_changed_at: Cell<Offset>,
     /// The node's configuration, overridden by the dynamic broker configs in the metadata log.
     config: RefCell<Rc<Config>>,
-    settings: RefCell<HashMap<Uuid, Rc<TopicSettings>>>,
+    settings: RefCell<HashMap<Uuid, Rc<TopicSettings>, FixedState>>,
 }
 
 impl ClusterView {

@@ -78,6 +78,7 @@ impl Buffer {
 
     /// Sets the length. Bytes that this adds hold zeros or data of an earlier user. Write them before anyone
     /// reads them.
+    #[inline]
     pub fn set_len(&mut self, len: usize) {
         assert!(len <= self.capacity, "{len} bytes in a buffer of {}", self.capacity);
         self.len = len;
@@ -94,6 +95,7 @@ impl Buffer {
     }
 
     /// Appends `bytes`, which must fit.
+    #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         let from = self.len;
         self.set_len(from + bytes.len());
@@ -145,6 +147,7 @@ impl Drop for Buffer {
 impl Deref for Buffer {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: `len <= capacity` bytes from `start` are ours and were initialised by the kernel or `allocate`.
         unsafe { slice::from_raw_parts(self.start.as_ptr(), self.len) }
@@ -152,6 +155,7 @@ impl Deref for Buffer {
 }
 
 impl DerefMut for Buffer {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `deref`. `&mut self` makes this the only reference.
         unsafe { slice::from_raw_parts_mut(self.start.as_ptr(), self.len) }
