@@ -5,7 +5,9 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `quorum.rs` | [`MetadataQuorum`], and the task that performs Raft's effects in order |
+//! | `quorum.rs` | [`MetadataQuorum`]: its state, and what the node may ask of it |
+//! | `effects.rs` | the task that performs Raft's effects in order |
+//! | `requests.rs` | gives Raft the requests of the other nodes |
 //! | `peers.rs` | sends Raft's requests to the other nodes |
 //! | `history.rs` | checks that each leader's log continues this node's log |
 //! | `troubles.rs` | decides which failures of those requests are logged |
@@ -30,6 +32,7 @@ mod bypass;
 mod changes;
 mod damage;
 mod deleted;
+mod effects;
 mod events;
 mod features;
 mod figures;
@@ -40,6 +43,7 @@ mod load;
 mod new_voters;
 mod peers;
 mod quorum;
+mod requests;
 mod settings;
 mod troubles;
 

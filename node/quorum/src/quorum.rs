@@ -1,4 +1,4 @@
-//! The metadata quorum as this node sees it, and the task that performs Raft's effects in order.
+//! The metadata quorum as this node sees it: its state, its start and its end, and what the node may ask of it.
 
 use crate::active::ActiveController;
 use crate::damage;
@@ -8,42 +8,28 @@ use crate::follow::{Applied, Follower, Wanted};
 use crate::load::{Loaded, load};
 use crate::settings::Settings;
 use crate::troubles::Troubles;
-use anyhow::bail;
 use bytes::Bytes;
 use flowstone_batch::BatchHeader;
 use flowstone_controller as controller;
 use flowstone_links::{Address, Links};
 use flowstone_metadata::{Image, MetadataRecord};
 use flowstone_raft::{
-    Effect, Fault, Input, QuorumDescription, QuorumState, Raft, ReplicaKey, Request, Response,
-    Role, SnapshotId, Token,
+    Effect, Input, QuorumDescription, Raft, ReplicaKey, Response, Role, SnapshotId, Token,
 };
 use flowstone_runtime::local::{self, Notify};
-use flowstone_runtime::{deadline, now, random_u64, sleep, spawn, wall_clock, yield_now};
-use flowstone_store::{AppendError, Log, ReadError, StorageError, Store, Watcher};
+use flowstone_runtime::{now, random_u64, sleep, spawn, wall_clock};
+use flowstone_store::{Log, StorageError, Store, Watcher};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Now, Offset};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
-use tracing::{error, info, warn};
+use tracing::error;
 
-/// A timer that is late by this much shows that the process stood still, or waited for a disk.
-const STOOD_STILL: Duration = Duration::from_millis(100);
 /// How long a leader that stops waits until the other voters know.
 const RESIGNATION_MAX: Duration = Duration::from_secs(1);
-/// How often it looks whether they do.
-const RESIGNATION_LOOK: Duration = Duration::from_millis(5);
-/// How often it looks whether this replica has caught up after the start.
-const CAUGHT_UP_LOOK: Duration = Duration::from_millis(5);
-/// How long the controller waits with what is due while the disk is full.
-const FULL_RETRY: Duration = Duration::from_millis(500);
-/// After a pause, what has arrived meanwhile is heard first, before anything is done by the clock. Otherwise the controller
-/// would fence brokers because of its own pause.
-const HEAR_FIRST: Duration = Duration::from_millis(100);
-
-/// Kafka's error code.
-const UNKNOWN_SERVER_ERROR: i16 = -1;
+/// How often that is checked, and whether this replica has caught up after the start.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// This node's replica of the metadata log. Clones are the same replica.
 #[derive(Clone)]
@@ -63,7 +49,7 @@ pub struct Leader {
 pub(crate) struct Inner {
     pub raft: RefCell<Raft>,
     /// What Raft wants done, in order.
-    effects: RefCell<VecDeque<Effect>>,
+    pub effects: RefCell<VecDeque<Effect>>,
     /// Whether an effect is in progress. Only those for the disk take time.
     pub is_performing: Cell<bool>,
     pub wake: Notify,
@@ -83,8 +69,8 @@ pub(crate) struct Inner {
     pub bootstrap: Vec<MetadataRecord>,
     pub controller: controller::Settings,
     /// Who waits for Raft's answers.
-    answers: RefCell<HashMap<Token, local::Sender<Response>>>,
-    next_token: Cell<u64>,
+    pub answers: RefCell<HashMap<Token, local::Sender<Response>>>,
+    pub next_token: Cell<u64>,
     pub active: RefCell<Option<ActiveController>>,
     pub applied: RefCell<Applied>,
     /// Everything below this offset is committed.
@@ -111,7 +97,7 @@ pub(crate) struct Inner {
     /// When the leader last told its high watermark, and that offset. This node's log may end far below it.
     pub told_committed: Cell<Option<(Instant, Offset)>>,
     /// Everything below this offset was committed before this start.
-    committed_before: Offset,
+    pub committed_before: Offset,
     /// The last batch that is known to be committed. While the disk hangs, the own log may lack it.
     pub last_committed: Cell<Option<BatchHeader>>,
     /// The epoch whose leader has that batch too, unless a fetch has failed since.
@@ -241,7 +227,7 @@ impl MetadataQuorum {
         let until = now().after(RESIGNATION_MAX);
         let is_busy = || !self.0.effects.borrow().is_empty() || self.0.asking.get() > 0;
         while is_busy() && now() < until {
-            sleep(RESIGNATION_LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -394,24 +380,9 @@ impl MetadataQuorum {
             let committed = self.0.raft.borrow().current_high_watermark();
             match committed {
                 Some(end) => return self.followed(end).await,
-                None => sleep(CAUGHT_UP_LOOK).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         }
-    }
-
-    /// Hands over a request that came in on `listener`. `None` if this node stops.
-    pub async fn request(&self, listener: &str, request: Request) -> Option<Response> {
-        if let Request::AddRaftVoter(add) = &request
-            && let Some(refusal) = self.refuse_as_voter(NodeId(add.voter_id))
-        {
-            return Some(Response::AddRaftVoter(refusal));
-        }
-        let token = Token(self.0.next_token.get());
-        self.0.next_token.set(token.0 + 1);
-        let (answer, coming) = local::oneshot();
-        self.0.answers.borrow_mut().insert(token, answer);
-        self.tell(Input::Request { token, listener: listener.to_owned(), request });
-        coming.await
     }
 
     /// Resolves with the reason once this replica cannot go on.
@@ -441,200 +412,6 @@ impl MetadataQuorum {
     pub(crate) fn queue(&self, effects: Vec<Effect>) {
         self.0.effects.borrow_mut().extend(effects);
         self.0.wake.notify_all();
-    }
-
-    /// Performs Raft's effects in order, and does what is due by the clock.
-    async fn drive(self) {
-        let (mut due, mut hears_until) = (Instant::NEVER, None);
-        while !self.is_stopping() {
-            let woken = self.0.wake.notified();
-            let next = self.0.effects.borrow_mut().pop_front();
-            if let Some(effect) = next {
-                self.0.is_performing.set(true);
-                if let Err(why) = self.perform(effect).await {
-                    return self.fail(why);
-                }
-                self.0.is_performing.set(false);
-                continue;
-            }
-            if now() >= due {
-                if hears_until.is_none() && now().since(due) >= STOOD_STILL {
-                    hears_until = Some(now().after(HEAR_FIRST));
-                }
-                if let Some(until) = hears_until.filter(|until| now() < *until) {
-                    deadline(until, woken).await;
-                    continue;
-                }
-                hears_until = None;
-                if let Some(id) = self.0.retry_snapshot.take() {
-                    self.tell(Input::SnapshotNotTaken(id));
-                }
-                self.tell(Input::Tick);
-                self.update_idle_interval();
-                self.tick_controller();
-                yield_now().await;
-            }
-            self.hand_over_if_full();
-            self.update_idle_interval();
-            due = self.next_deadline();
-            if self.0.effects.borrow().is_empty() {
-                deadline(due, woken).await;
-            }
-        }
-    }
-
-    /// While the disk of the metadata log is full, another voter must lead.
-    fn hand_over_if_full(&self) {
-        let leads = || self.0.raft.borrow().leading().is_some();
-        if self.is_only_voter() {
-            return; // There is nobody else.
-        }
-        if leads() && matches!(self.0.files.log.takes(), Err(AppendError::DiskFull)) {
-            self.tell(Input::LogFull);
-            if !leads() {
-                warn!(
-                    "the metadata log cannot be written: resigning, so that another controller becomes active"
-                );
-            }
-        }
-    }
-
-    fn next_deadline(&self) -> Instant {
-        let raft = self.0.raft.borrow().next_deadline().unwrap_or(Instant::NEVER);
-        let retry = self.0.retry_snapshot.get().map_or(Instant::NEVER, |_| now().after(FULL_RETRY));
-        let controller = match self.0.files.log.takes() {
-            Ok(()) => self.controller_deadline(),
-            Err(_) => now().after(FULL_RETRY),
-        };
-        raft.min(controller).min(retry)
-    }
-
-    async fn perform(&self, effect: Effect) -> anyhow::Result<()> {
-        let files = &self.0.files;
-        match effect {
-            Effect::SaveState(state) => {
-                self.save_state(&state).await?;
-                self.tell(Input::StateSaved);
-            }
-            Effect::Append { batches, end } => {
-                let is_leader = self.0.raft.borrow().leading().is_some();
-                let counts = &self.0.counts;
-                let window = if is_leader { &counts.appended } else { &counts.fetched };
-                window.add(now(), (end.0 - files.log.log_end().0) as f64);
-                files.append(batches, end).await?;
-            }
-            Effect::Truncate { end } => {
-                self.keeps_committed(end)?;
-                info!(%end, "truncating the metadata log where it diverges from the leader's log");
-                files.log.truncate(end).await?;
-                self.tell(Input::Truncated);
-                // What was reported during the cut did not count.
-                self.tell(Input::Flushed { end: files.log.durable_end() });
-            }
-            Effect::Send { id, to, request } => self.send(id, &to, request),
-            Effect::Respond { token, response } => self.answer(token, response),
-            Effect::ReadAndRespond { token, from, bytes_max, mut response } => {
-                let end = files.log.log_end();
-                match files.log.read(from, end, bytes_max as usize, true).await {
-                    Ok(read) => response.responses[0].partitions[0].records = Some(read.joined()),
-                    // The quorum does not wait for the file of an old segment. The other node asks again.
-                    Err(ReadError::Storage(why)) if why.may_pass() => {
-                        if self.0.troubles.borrow_mut().may_warn_of_read(now()) {
-                            error!("cannot send records of the metadata log: {why}");
-                        }
-                        response.error_code = UNKNOWN_SERVER_ERROR;
-                    }
-                    Err(why) => return Err(why.into()),
-                }
-                self.answer(token, Response::Fetch(response));
-            }
-            Effect::ReadPieceAndRespond { token, id, position, bytes_max, mut response } => {
-                match files.read_piece(id, position, bytes_max as usize).await {
-                    Ok(piece) => response.topics[0].partitions[0].unaligned_records = piece,
-                    // File descriptors may be short for a while. The other node asks again.
-                    Err(why) => {
-                        if self.0.troubles.borrow_mut().may_warn_of_read(now()) {
-                            error!("cannot send a snapshot of the metadata log: {why:#}");
-                        }
-                        response.error_code = UNKNOWN_SERVER_ERROR;
-                    }
-                }
-                self.answer(token, Response::FetchSnapshot(response));
-            }
-            Effect::WritePiece { id, position, bytes } => {
-                files.write_piece(id, position, &bytes).await?;
-                self.tell(Input::PieceWritten { id, end: position + bytes.len() as u64 });
-            }
-            Effect::InstallSnapshot { id } => match files.check(id).await? {
-                Some(taken) => {
-                    self.keeps_committed(id.end)?;
-                    self.check_snapshot(&taken.image).await?;
-                    files.install(id).await?;
-                    let last = self.0.last_committed.get();
-                    self.0.last_committed.set(last.filter(|it| it.base_offset >= id.end));
-                    *self.0.installed.borrow_mut() = Some((taken.image, id.end));
-                    self.tell(Input::SnapshotInstalled { file: taken.file, quorum: taken.quorum });
-                    self.0.committed_changed.notify_all();
-                }
-                None => self.tell(Input::SnapshotRefused(id)),
-            },
-            Effect::TakeSnapshot { id, last_timestamp } => {
-                self.0.wanted.set(Some((id, last_timestamp)));
-                self.0.committed_changed.notify_all();
-            }
-            Effect::DropBefore(id) => {
-                // What cannot be deleted now is deleted with the next snapshots.
-                if let Err(why) = files.drop_before(id).await {
-                    error!("cannot delete old snapshots of the metadata log: {why:#}");
-                }
-                self.tell(Input::Dropped { log_bytes: files.log.size() });
-            }
-            Effect::Committed(offset) => {
-                files.log.set_high_watermark(offset);
-                self.0.committed.set(offset);
-                if self.0.behind_since.get().is_none() && offset > self.0.followed.get() {
-                    self.0.behind_since.set(Some(now()));
-                }
-                self.0.committed_changed.notify_all();
-                self.decisions_committed(offset);
-            }
-            Effect::LeaderChanged { epoch, leader } => {
-                info!(epoch = epoch.0, leader = leader.map(|leader| leader.0), "metadata quorum");
-                self.0.counts.leader_changed(now(), leader.is_some());
-                self.deactivate();
-                self.0.leader_changed.notify_all();
-                self.0.committed_changed.notify_all();
-            }
-            Effect::Fault(fault) => bail!(fault),
-        }
-        Ok(())
-    }
-
-    /// Checks that a log that ends at `end` has what was committed before this start. Raft knows that only of snapshots.
-    /// The log may be the last copy of the metadata, if the controllers were formatted again.
-    fn keeps_committed(&self, end: Offset) -> Result<(), Fault> {
-        let high_watermark = self.0.committed_before;
-        if end >= high_watermark {
-            return Ok(());
-        }
-        let epoch = self.0.raft.borrow().epoch();
-        Err(Fault::TruncationOfCommitted { epoch, to: end, high_watermark })
-    }
-
-    async fn save_state(&self, state: &QuorumState) -> anyhow::Result<()> {
-        let (kraft_version, voters) = {
-            let raft = self.0.raft.borrow();
-            let quorum = raft.quorum();
-            let voters: Vec<NodeId> = quorum.keys().map(|voter| voter.id).collect();
-            (quorum.kraft_version, voters)
-        };
-        self.0.files.save_state(state, kraft_version, &voters).await
-    }
-
-    fn answer(&self, token: Token, response: Response) {
-        let waiting = self.0.answers.borrow_mut().remove(&token);
-        // The connection may be gone.
-        drop(waiting.expect("a request is answered once").send(response));
     }
 }
 
