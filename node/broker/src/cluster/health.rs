@@ -82,6 +82,11 @@ async fn metadata_problem(broker: &Rc<Broker>) -> Option<String> {
     broker.call(CONTROLLER_SHARD, ask).await
 }
 
+/// Whether the metadata log waits for disk space. Runs on the shard with the metadata quorum.
+pub(super) fn is_metadata_disk_full(broker: &Broker) -> bool {
+    broker.quorum().replica().is_some_and(MetadataQuorum::waits_for_space)
+}
+
 fn stale_for(broker: &Broker) -> Duration {
     broker.quorum().replica().map_or(Duration::ZERO, MetadataQuorum::stale_for)
 }

@@ -3,9 +3,9 @@
 //! A broker that is the only one, beside the only controller, needs no heartbeats: its own process decides.
 
 use super::controller_rpcs::ToController;
-use super::stalls::{cut_off, slow_disks};
+use super::stalls::slow_disks;
 use super::witness;
-use super::{controller_link, flushed_run, health, kept_logs, neighbours, quorum_task};
+use super::{controller_link, doubts, flushed_run, health, kept_logs, neighbours, quorum_task};
 use crate::broker::Broker;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -52,14 +52,10 @@ const LAST_BROKER_UNANSWERED_MAX: Duration = Duration::from_secs(2);
 const FIRST_WAIT: Duration = Duration::from_millis(5);
 /// How long a broker serves after its handover, so that clients learn the new leaders from responses (KIP-951).
 const REDIRECTS_FOR: Duration = Duration::from_millis(300);
-/// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
-const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
 /// A heartbeat without an answer for this time counts as a lost connection. It is well within the controller's grace.
 const ANSWER_LATE: Duration = Duration::from_millis(100);
 /// How long a broker that starts waits for the comparison of its metadata log with the leader's.
 const COMPARISON_MAX: Duration = Duration::from_secs(1);
-/// How often the state of the metadata log is looked at.
-const LOOK_AT_DISK: Duration = Duration::from_secs(1);
 
 /// Why the controller answers a registration with STALE_BROKER_EPOCH. Another attempt would not help.
 const OUTDATED_STATE_FILE: &str = "the metadata was repaired with an outdated state file of this broker, which may have records that the \
@@ -172,7 +168,8 @@ async fn watch_for_others(broker: Rc<Broker>, quorum: MetadataQuorum) {
     start_beating(&broker);
 }
 
-fn interval(node: &Node) -> Duration {
+/// `broker.heartbeat.interval.ms`.
+pub(super) fn interval(node: &Node) -> Duration {
     Duration::from_millis(node.config.settings.broker_heartbeat_interval_ms.max(1) as u64)
 }
 
@@ -367,83 +364,9 @@ fn start_beating(broker: &Rc<Broker>) {
     if !broker.membership().beats.replace(true) {
         broker.membership().answered.set(now());
         spawn(beat(Rc::clone(broker)));
-        spawn(watch_answers(Rc::clone(broker)));
+        spawn(doubts::watch(Rc::clone(broker)));
         spawn(neighbours::watch(Rc::clone(broker)));
         spawn(slow_disks::watch(Rc::clone(broker)));
-    }
-}
-
-/// Whether the disk of the metadata log is full.
-fn is_metadata_stuck(broker: &Broker) -> bool {
-    broker.quorum().replica().is_some_and(MetadataQuorum::waits_for_space)
-}
-
-/// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.
-/// If this node is the active controller, it cannot tell whether the other voters elect another one.
-fn is_cut_off(broker: &Broker) -> bool {
-    let (membership, quorum) = (broker.membership(), broker.quorum().replica());
-    let may_be_replaced = |quorum: &MetadataQuorum| quorum.is_active() && !quorum.is_only_voter();
-    membership.has_lost_all_neighbours()
-        && (membership.lost_controller.get() || quorum.is_some_and(may_be_replaced))
-}
-
-/// Tells all shards while others may lead in this broker's place without its knowledge: it is cut off from the other nodes, the
-/// controller has answered no heartbeat for a session, the metadata cannot be stored, or its controlled shutdown has begun.
-async fn watch_answers(broker: Rc<Broker>) {
-    let (settings, membership) = (&broker.node.config.settings, broker.membership());
-    let millis = |setting: i32| Duration::from_millis(setting.max(0) as u64);
-    // A broker's file may have a long interval, and lack the controller's long session.
-    let session = millis(settings.broker_session_timeout_ms).max(2 * interval(&broker.node));
-    let patience = millis(settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
-    let (mut told, mut cut_off_at, mut timed_out_at, mut stuck_at) = (None, None, None, None);
-    let mut leaders = cut_off::Leaders::default();
-    while !membership.may_stop.get() && !membership.is_replaced.get() {
-        let left = session.saturating_sub(now().since(membership.answered.get()));
-        let changed = membership.connections_changed.notified();
-        // The broker may have been fenced meanwhile. Only new metadata shows that.
-        let has_caught_up =
-            |since| broker.quorum().replica().is_some_and(|it| it.has_caught_up_since(since));
-        for (last, holds) in [
-            (&mut cut_off_at, is_cut_off(&broker)),
-            (&mut timed_out_at, left.is_zero()),
-            (&mut stuck_at, is_metadata_stuck(&broker) || health::has_old_metadata(&broker)),
-        ] {
-            *last = if holds { Some(now()) } else { last.filter(|at| !has_caught_up(*at)) };
-        }
-        let doubt = if timed_out_at.is_some() {
-            Some((patience, "no controller has answered for broker.session.timeout.ms"))
-        } else if cut_off_at.is_some() {
-            Some((
-                Duration::ZERO,
-                "this broker has lost its connections to the controller and to other brokers",
-            ))
-        } else if stuck_at.is_some() {
-            let why = if is_metadata_stuck(&broker) {
-                "the disk of the metadata log is full, so this broker asks to be fenced until there is space"
-            } else {
-                "this broker has old metadata, and would not learn of a successor"
-            };
-            Some((patience, why))
-        } else {
-            None
-        };
-        let unconfirmed =
-            doubt.map(|(patience, _)| patience).or(membership.leaves.get().then_some(patience));
-        if unconfirmed != told {
-            told = unconfirmed;
-            if let Some((_, why)) = doubt {
-                warn!(
-                    "{why}: partitions whose followers have stopped fetching refuse acks=0 and acks=1"
-                );
-            }
-            let tell = move |broker: Rc<Broker>| async move {
-                broker.replicas.work.unconfirmed.set(unconfirmed);
-            };
-            broker.on_all(tell).await;
-        }
-        leaders.check(&broker, timed_out_at.map(|_| patience)).await;
-        let pause = if told.is_some() { RETRY } else { left.min(LOOK_AT_DISK) };
-        deadline(now().after(pause), changed).await;
     }
 }
 
@@ -528,7 +451,7 @@ fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
         broker_id: node.id.0,
         broker_epoch: node.broker_epoch(),
         current_metadata_offset: applied.0 - 1,
-        want_fence: !membership.is_ready.get() || is_metadata_stuck(broker),
+        want_fence: !membership.is_ready.get() || health::is_metadata_disk_full(broker),
         want_shut_down: membership.leaves.get(),
         offline_log_dirs: offline
             .map(LogDir::directory_id)

@@ -6,6 +6,7 @@
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
+//! | when others may lead in its place | `doubts` lists the causes, and tells the leaders on all shards |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
 //! | for health checks | `health` finds the disks, replicas and metadata that do not work |
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
@@ -18,6 +19,7 @@ pub mod auto_create;
 pub mod controller_calls;
 pub mod controller_link;
 pub mod controller_rpcs;
+pub mod doubts;
 pub mod envelope;
 pub mod flushed_run;
 pub mod forward;

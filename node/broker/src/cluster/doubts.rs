@@ -1,0 +1,128 @@
+//! Tells all shards while other brokers may lead in this broker's place without its knowledge.
+//!
+//! Invariant: a doubt outlasts its cause until the broker has new metadata. Only that shows whether it was fenced meanwhile.
+
+use super::health;
+use super::membership_task::interval;
+use super::stalls::cut_off;
+use crate::broker::Broker;
+use flowstone_quorum::MetadataQuorum;
+use flowstone_runtime::{deadline, now};
+use flowstone_types::Instant;
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::warn;
+
+/// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
+const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
+/// How often the causes are checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while there is a doubt.
+const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// One reason to doubt the leaderships of this broker.
+struct Doubt {
+    has_cause: fn(&Broker) -> bool,
+    /// How long a follower may take for its next fetch before its leader refuses `acks=0` and `acks=1`.
+    fetch_timeout: Duration,
+    /// For the log.
+    why: &'static str,
+    /// When the cause was last seen. `None` once the broker has newer metadata.
+    seen_at: Option<Instant>,
+}
+
+impl Doubt {
+    fn new(has_cause: fn(&Broker) -> bool, fetch_timeout: Duration, why: &'static str) -> Self {
+        Self { has_cause, fetch_timeout, why, seen_at: None }
+    }
+
+    fn check(&mut self, broker: &Broker) {
+        let has_caught_up =
+            |since| broker.quorum().replica().is_some_and(|it| it.has_caught_up_since(since));
+        if (self.has_cause)(broker) {
+            self.seen_at = Some(now());
+        } else if self.seen_at.is_some_and(has_caught_up) {
+            self.seen_at = None;
+        }
+    }
+}
+
+/// Checks the causes until the node stops. A controlled shutdown counts too, because the controller then moves the leaders.
+pub async fn watch(broker: Rc<Broker>) {
+    let membership = broker.membership();
+    let fetch_timeout =
+        millis(broker.node.config.settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
+    // The first one that holds decides.
+    let mut doubts = [
+        Doubt::new(
+            |broker| session_left(broker).is_zero(),
+            fetch_timeout,
+            "no controller has answered for broker.session.timeout.ms",
+        ),
+        Doubt::new(
+            is_cut_off,
+            Duration::ZERO,
+            "this broker has lost its connections to the controller and to other brokers",
+        ),
+        Doubt::new(
+            health::is_metadata_disk_full,
+            fetch_timeout,
+            "the disk of the metadata log is full, so this broker asks to be fenced until there is space",
+        ),
+        Doubt::new(
+            health::has_old_metadata,
+            fetch_timeout,
+            "this broker has old metadata, and would not learn of a successor",
+        ),
+    ];
+    let mut told = None;
+    let mut leaders = cut_off::Leaders::default();
+    while !membership.may_stop.get() && !membership.is_replaced.get() {
+        let left = session_left(&broker);
+        let changed = membership.connections_changed.notified();
+        for doubt in &mut doubts {
+            doubt.check(&broker);
+        }
+        let doubt = doubts.iter().find(|it| it.seen_at.is_some());
+        let while_leaving = membership.leaves.get().then_some(fetch_timeout);
+        let unconfirmed = doubt.map(|it| it.fetch_timeout).or(while_leaving);
+        if unconfirmed != told {
+            told = unconfirmed;
+            if let Some(Doubt { why, .. }) = doubt {
+                warn!(
+                    "{why}: partitions whose followers have stopped fetching refuse acks=0 and acks=1"
+                );
+            }
+            let tell = move |broker: Rc<Broker>| async move {
+                broker.replicas.work.unconfirmed.set(unconfirmed);
+            };
+            broker.on_all(tell).await;
+        }
+        let [no_controller, ..] = &doubts;
+        leaders.check(&broker, no_controller.seen_at.map(|_| fetch_timeout)).await;
+        let pause = if told.is_some() { SHORT_POLL_INTERVAL } else { left.min(POLL_INTERVAL) };
+        deadline(now().after(pause), changed).await;
+    }
+}
+
+/// The time until the controller has answered no heartbeat for a session.
+fn session_left(broker: &Broker) -> Duration {
+    let configured = millis(broker.node.config.settings.broker_session_timeout_ms);
+    // A broker's file may have a long interval, and lack the controller's long session.
+    let session = configured.max(2 * interval(&broker.node));
+    session.saturating_sub(now().since(broker.membership().answered.get()))
+}
+
+/// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.
+/// If this node is the active controller, it cannot tell whether the other voters elect another one.
+fn is_cut_off(broker: &Broker) -> bool {
+    let membership = broker.membership();
+    let may_be_replaced = |quorum: &MetadataQuorum| quorum.is_active() && !quorum.is_only_voter();
+    membership.has_lost_all_neighbours()
+        && (membership.lost_controller.get()
+            || broker.quorum().replica().is_some_and(may_be_replaced))
+}
+
+fn millis(setting: i32) -> Duration {
+    Duration::from_millis(setting.max(0) as u64)
+}
