@@ -189,6 +189,7 @@ impl MetadataQuorum {
             let settings = self.0.controller.clone();
             let min_isr = settings.min_insync_replicas;
             let mut controller = Controller::new(now(), image, in_transaction, end, settings);
+            controller.set_leader_changes(applied.leader_changes.clone());
             let (ack, _) = local::oneshot();
             let first = |active: &mut Active| {
                 let bootstrap = self.0.bootstrap.clone();

@@ -11,9 +11,10 @@ use crate::load::READ_BYTES;
 use crate::quorum::MetadataQuorum;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use flowstone_controller::LeaderChanges;
 use flowstone_metadata::log::{self as records, Entry};
 use flowstone_metadata::{Delta, Image, Replay};
-use flowstone_raft::{Input, SnapshotId};
+use flowstone_raft::{Input, Role, SnapshotId};
 use flowstone_runtime::{now, spawn};
 use flowstone_types::{Offset, Timestamp};
 use std::pin::Pin;
@@ -43,12 +44,15 @@ pub struct Applied {
     pub image: Image,
     /// Everything below this offset was applied.
     pub end: Offset,
+    /// For the time when this node is the active controller. A node that is only a broker notes none.
+    pub leader_changes: LeaderChanges,
 }
 
 impl Applied {
     /// Begins with the image of a snapshot.
     pub fn new(image: Image, end: Offset) -> Self {
-        Self { replay: Replay::from_image(image.clone()), image, end }
+        let replay = Replay::from_image(image.clone());
+        Self { replay, image, end, leader_changes: LeaderChanges::default() }
     }
 
     /// Whether the log ends in a transaction, whose records the image does not have.
@@ -135,6 +139,10 @@ impl MetadataQuorum {
             let (_, entry) = records::read_batch(&bytes.slice(at..at + header.total_len()))?;
             if let Entry::Records(all) = entry {
                 for record in all {
+                    if self.0.role == Role::Controller {
+                        // Brokers apply whole batches, so any offset of the batch will do.
+                        applied.leader_changes.note(&record, header.base_offset);
+                    }
                     let done = applied.replay.apply(record);
                     done.with_context(|| {
                         format!(

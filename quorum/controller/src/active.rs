@@ -16,6 +16,7 @@
 use crate::Decision;
 use crate::health::Health;
 use crate::heartbeats::Heartbeat;
+use crate::leader_changes::LeaderChanges;
 use crate::memberships::Memberships;
 use crate::moves::{Moves, Reason};
 use crate::mutations::{Allowance, Enforcement, MutationQuotas};
@@ -183,7 +184,6 @@ impl Active {
 
     /// Applies the records of a decision.
     fn apply(&mut self, records: &[MetadataRecord]) {
-        let base = self.end;
         for record in records {
             // The records fit the image on which the decision was based. Anything else is our bug.
             self.replay.apply(record.clone()).expect("a decision follows from the image");
@@ -191,12 +191,12 @@ impl Active {
                 let id = NodeId(broker.broker_id);
                 self.sessions.registered(id, broker.broker_epoch, self.end, self.now);
             }
+            self.health.leader_changes.note(record, self.end);
             self.end = self.end.plus(1);
         }
         let published = self.replay.publish();
         let (image, delta) = published.expect("a transaction ends in the decision that begins it");
         self.members.follow(&self.image, &image, &delta);
-        self.health.follow(&self.image, &image, &delta, base);
         for id in &delta.brokers {
             match image.brokers.get(id) {
                 None => self.sessions.ended(*id),
@@ -257,6 +257,11 @@ impl<A> Controller<A> {
             next_unclean,
             next_drain,
         }
+    }
+
+    /// Tells a new controller where the leader epochs in its log began. Call it before the first decision.
+    pub fn set_leader_changes(&mut self, changes: LeaderChanges) {
+        self.active.health.leader_changes = changes;
     }
 
     /// The image with all decisions, committed or not.

@@ -4,15 +4,16 @@
 //!
 //! Invariants:
 //!
-//! - A broker counts as healthy until there is evidence against it. A new controller has none.
+//! - A broker counts as healthy until there is evidence against it. A new controller has only the elections in the log.
 //! - Bad health never takes a partition offline. It only decides between replicas that may lead.
 
 use crate::active::Active;
 use crate::change::{Mover, is_known, is_online};
+use crate::leader_changes::LeaderChanges;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_metadata::{Delta, Image, MetadataRecord, Partition};
+use flowstone_metadata::{MetadataRecord, Partition};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
 
 /// A broker's metadata is stuck if its heartbeats show no progress for this long. It is less than the default
@@ -51,22 +52,8 @@ impl MetadataProgress {
 pub(crate) struct Health {
     /// When each log directory was last reported as slow.
     slow_directories: BTreeMap<Uuid, Instant>,
-    /// The partitions whose leader epoch is new to an active broker. A broker below the offset cannot know that epoch.
-    new_leaders: BTreeMap<PartitionId, Offset>,
-}
-
-impl Health {
-    /// Notes the new leader epochs of a decision, whose first record has the offset `base`.
-    pub fn follow(&mut self, before: &Image, after: &Image, delta: &Delta, base: Offset) {
-        for &(topic, index) in &delta.partitions {
-            let id = PartitionId { topic, index };
-            let former = before.topics.partition(id).map(|it| it.leader_epoch);
-            let partition = after.topics.partition(id);
-            if partition.is_some_and(|it| it.isr.len() > 1 && Some(it.leader_epoch) != former) {
-                self.new_leaders.insert(id, base);
-            }
-        }
-    }
+    /// The leader epochs that an active broker may not know yet.
+    pub leader_changes: LeaderChanges,
 }
 
 impl Active {
@@ -140,8 +127,9 @@ impl Active {
         broker: NodeId,
         records: &mut Vec<MetadataRecord>,
     ) {
-        let known_to_all = self.sessions.lowest_active_offset(&self.image);
-        self.health.new_leaders.retain(|_, offset| Some(*offset) > known_to_all);
+        if let Some(known_to_all) = self.sessions.lowest_active_offset(&self.image) {
+            self.health.leader_changes.forget(known_to_all);
+        }
         let metadata = self.sessions.get(broker).expect("its epoch was checked").metadata;
         if metadata.stuck_for < self.settings.session_timeout.max(STUCK_AFTER) {
             return;
@@ -152,8 +140,8 @@ impl Active {
                     && partition.isr.iter().any(|other| self.can_lead(*other, partition))
             })
         };
-        let unknown = self.health.new_leaders.iter().filter(|(_, at)| **at > metadata.offset);
-        let partitions = unknown.map(|(id, _)| *id).filter(has_other_leader).collect();
+        let unknown = self.health.leader_changes.after(metadata.offset);
+        let partitions = unknown.filter(has_other_leader).collect();
         self.move_partitions(Mover::Leaves(broker), partitions, records);
     }
 

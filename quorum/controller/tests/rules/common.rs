@@ -3,8 +3,8 @@
 use flowstone_config::Config;
 use flowstone_controller::{
     Active, Allowance, AlteredIsr, ApiError, BrokerRegistration, ConnectedBroker, ConnectionId,
-    Controller, Decision, Effect, Heartbeat, HeartbeatAnswer, IsrAlteration, LastRun, NewTopic,
-    Random, Settings, TopicDefaults, create_topics_within,
+    Controller, Decision, Effect, Heartbeat, HeartbeatAnswer, IsrAlteration, LastRun,
+    LeaderChanges, NewTopic, Random, Settings, TopicDefaults, create_topics_within,
 };
 use flowstone_metadata::records::{ConfigRecord, FeatureLevelRecord, RegisterBrokerRecord};
 use flowstone_metadata::{Delta, Image, MetadataRecord, Partition, features, hand_over};
@@ -98,11 +98,17 @@ pub struct Cluster {
     /// Brokers that send heartbeats while time passes.
     alive: Vec<NodeId>,
     end: Offset,
+    /// What the other controllers have noted from the log.
+    leader_changes: LeaderChanges,
     /// Numbers drawn.
     drawn: u64,
 }
 
 const BEAT: Duration = Duration::from_secs(1);
+
+fn settings() -> Settings {
+    Settings { idle_interval: None, ..Settings::new(NodeId(3000)) }
+}
 
 impl Cluster {
     /// Of unfenced brokers, at the latest metadata.version.
@@ -113,9 +119,16 @@ impl Cluster {
     pub fn of(image: Image) -> Self {
         let alive = image.brokers.keys().copied().collect();
         let (now, end) = (Instant(0), Offset(100));
-        let settings = Settings { idle_interval: None, ..Settings::new(NodeId(3000)) };
-        let controller = Controller::new(now, image, false, end, settings);
-        Self { controller, now, last: vec![], hand_overs: 0, alive, end, drawn: 0 }
+        let controller = Controller::new(now, image, false, end, settings());
+        let leader_changes = LeaderChanges::default();
+        Self { controller, now, last: vec![], hand_overs: 0, alive, end, leader_changes, drawn: 0 }
+    }
+
+    /// Another controller becomes active, which has applied the whole log.
+    pub fn fail_over(&mut self) {
+        let image = self.controller.image().clone();
+        self.controller = Controller::new(self.now, image, false, self.end, settings());
+        self.controller.set_leader_changes(self.leader_changes.clone());
     }
 
     pub fn decide<R>(&mut self, decide: impl FnOnce(&mut Active) -> Decision<R>) -> R {
@@ -149,6 +162,7 @@ impl Cluster {
                 assert_eq!(append.base, self.end);
                 self.end = self.end.plus(append.records.len() as i64);
                 for record in &append.records {
+                    self.leader_changes.note(record, append.base);
                     if let MetadataRecord::NoOpRecord(record) = record {
                         self.hand_overs += hand_over::asked(record).count();
                     }

@@ -111,6 +111,22 @@ fn a_broker_that_never_learns_of_an_election_leaves_that_isr_after_a_session() {
 }
 
 #[test]
+fn a_new_controller_knows_which_elections_a_broker_has_missed() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let t = cluster.create(topic("t", &[&[1, 2, 3], &[1, 3, 2], &[2, 3, 1]]));
+    let stuck = stop_metadata(&mut cluster, 2);
+    cluster.fence(1);
+    repeat(&mut cluster, &stuck, 4);
+    cluster.fail_over();
+    let all =
+        |cluster: &Cluster| [0, 1, 2].map(|index| cluster.led(t, index)).map(|it| (it.0, it.1));
+    repeat(&mut cluster, &stuck, 8);
+    assert_eq!(all(&cluster), [(2, vec![2, 3]), (3, vec![3, 2]), (2, vec![2, 3])]);
+    repeat(&mut cluster, &stuck, 4);
+    assert_eq!(all(&cluster), [(3, vec![3]), (3, vec![3]), (2, vec![2, 3])]);
+}
+
+#[test]
 fn a_leader_that_never_learns_of_its_own_new_epoch_is_replaced_after_a_session() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let topic_id = cluster.create(topic("t", &[&[1, 2, 3]]));

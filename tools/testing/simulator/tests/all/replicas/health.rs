@@ -147,6 +147,29 @@ fn a_partition_does_not_wait_for_a_broker_without_metadata() {
     );
 }
 
+/// The same voter is elected again after its restart, so the broker finds it without metadata.
+#[test]
+fn a_new_controller_replaces_a_leader_that_has_missed_its_election() {
+    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+        cluster.place("t", &[4, 5, 6]).await;
+        let control = &cluster.control;
+        let id = cluster.controller().await.unwrap();
+        let [active, behind, third] = [0, 1, 2].map(|step| cluster.node((id - 1 + step) % 3 + 1));
+        control.crash(behind.machine);
+        for controller in &cluster.members[..3] {
+            control.delay(cluster.node(5).machine, controller.machine, METADATA_FETCHES);
+        }
+        sleep(Duration::from_millis(600)).await;
+        control.crash(cluster.node(4).machine);
+        cluster.until("broker 5 is elected", async |it| it.led().await.0 == 5).await;
+        control.crash(active.machine);
+        control.crash(third.machine);
+        active.boot(control);
+        behind.boot(control);
+        cluster.until("broker 6 leads", async |it| it.led().await == (6, vec![6])).await;
+    });
+}
+
 /// Voter 1 and the brokers 5 and 6 are in one room. Voter 2 and broker 4 are in the other.
 #[test]
 fn a_witness_does_not_resign_to_a_room_without_in_sync_replicas() {
