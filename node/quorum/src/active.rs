@@ -139,7 +139,7 @@ impl MetadataQuorum {
         }
     }
 
-    /// Whether this node is the active controller, and no partition would stop if `voter` took its place.
+    /// Whether this node is the active controller, and `voter` can take its place now.
     pub(crate) fn may_hand_over_to(&self, voter: NodeId) -> bool {
         self.0.active.borrow().as_ref().is_some_and(|it| it.controller.may_hand_over_to(voter))
     }

@@ -187,9 +187,15 @@ impl Active {
         for record in records {
             // The records fit the image on which the decision was based. Anything else is our bug.
             self.replay.apply(record.clone()).expect("a decision follows from the image");
-            if let MetadataRecord::RegisterBrokerRecord(broker) = record {
-                let id = NodeId(broker.broker_id);
-                self.sessions.registered(id, broker.broker_epoch, self.end, self.now);
+            match record {
+                MetadataRecord::RegisterBrokerRecord(broker) => {
+                    let id = NodeId(broker.broker_id);
+                    self.sessions.registered(id, broker.broker_epoch, self.end, self.now);
+                }
+                MetadataRecord::BrokerRegistrationChangeRecord(change) if change.fenced == 1 => {
+                    self.health.last_fencing = self.end;
+                }
+                _ => {}
             }
             self.health.leader_changes.note(record, self.end);
             self.end = self.end.plus(1);
@@ -329,7 +335,8 @@ impl<A> Controller<A> {
         self.active.sessions.reaches(id, epoch, voters);
     }
 
-    /// Whether enough in-sync replicas of each partition reach `voter`, so that it can be the active controller.
+    /// Whether `voter` can be the active controller now: enough in-sync replicas of each partition reach it, and no fencing
+    /// would take longer.
     pub fn may_hand_over_to(&self, voter: NodeId) -> bool {
         self.active.may_hand_over_to(voter)
     }

@@ -54,6 +54,8 @@ pub(crate) struct Health {
     slow_directories: BTreeMap<Uuid, Instant>,
     /// The leader epochs that an active broker may not know yet.
     pub leader_changes: LeaderChanges,
+    /// The offset of the last record with which this controller has fenced a broker.
+    pub last_fencing: Offset,
 }
 
 impl Active {
@@ -145,8 +147,24 @@ impl Active {
         self.move_partitions(Mover::Leaves(broker), partitions, records);
     }
 
-    /// Whether no partition would stop if `voter` were the active controller. That one fences the brokers that do not reach it.
+    /// Whether `voter` can become the active controller now, and no partition would stop or be offline for longer.
     pub(crate) fn may_hand_over_to(&self, voter: NodeId) -> bool {
+        // A successor gives each broker a whole session again, and brokers get no metadata until they have found it. So this
+        // controller first fences the brokers that it does not hear, and waits until the others have read that.
+        let has_finished = self.is_read_by_all(self.health.last_fencing);
+        (has_finished || self.may_be_split_from(voter)) && self.keeps_writable_with(voter)
+    }
+
+    /// Whether an active broker reaches other voters but not `voter`, or does not tell. Only `voter` would fence that broker.
+    fn may_be_split_from(&self, voter: NodeId) -> bool {
+        let active = self.image.brokers.keys().filter(|id| self.image.is_active(**id));
+        let mut sessions = active.filter_map(|id| self.sessions.get(*id));
+        let lacks_voter = |reached: &Vec<NodeId>| !reached.is_empty() && !reached.contains(&voter);
+        sessions.any(|it| it.reached_voters.as_ref().is_none_or(lacks_voter))
+    }
+
+    /// Whether no partition would stop if `voter` were the active controller. That one fences the brokers that do not reach it.
+    fn keeps_writable_with(&self, voter: NodeId) -> bool {
         // `None` for a broker of Apache Kafka or of an older release.
         let reaches = |broker: NodeId| {
             let reached = self.sessions.get(broker)?.reached_voters.as_ref()?;

@@ -4,7 +4,8 @@
 //! must still be able to win an election, because it may have the longest log.
 //!
 //! Its successor fences the brokers that do not reach that successor. So an active witness asks the brokers which voters they
-//! reach, and resigns only for a voter with which no partition stops.
+//! reach, and resigns only for a voter with which no partition stops. If a room is lost to the witness too, it first fences that
+//! room, because the sessions would begin again at its successor.
 
 use crate::broker::Broker;
 use flowstone_quorum::MetadataQuorum;
@@ -19,8 +20,8 @@ use tracing::{info, warn};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The least time between two resignations. If no other voter can win, the witness must lead long enough to fence brokers.
 const RESIGNATIONS_APART: Duration = Duration::from_secs(30);
-/// A witness that has found no successor for this long logs that.
-const WARN_AFTER: Duration = Duration::from_secs(10);
+/// A witness that has found no successor for this long logs that. The fencing of a lost room takes less by default.
+const WARN_AFTER: Duration = Duration::from_secs(15);
 /// How long a voter may take to answer a broker, and the least time between two requests to it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 

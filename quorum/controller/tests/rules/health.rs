@@ -256,6 +256,43 @@ fn a_witness_hands_over_only_to_a_voter_that_the_isrs_reach() {
     assert_eq!(successors(&cluster), [false, false]);
 }
 
+/// A witness has just won the election, and hears only these brokers. Brokers 1 and 2 are in the room of voter 11, and the
+/// others in that of voter 12.
+fn witness_that_hears(brokers: &[i32]) -> (Cluster, Uuid) {
+    let mut cluster = Cluster::new(&[1, 2, 3, 4]);
+    let t = cluster.create(topic("t", &[&[3, 1, 4, 2]]));
+    cluster.fail_over();
+    for id in 1..=4 {
+        if brokers.contains(&id) {
+            cluster.heartbeat(&cluster.beat(id));
+            let voter = if id <= 2 { 11 } else { 12 };
+            cluster.controller.reaches(NodeId(id), cluster.epoch(id), Some(nodes(&[voter])));
+        } else {
+            cluster.fall_silent(id);
+        }
+    }
+    (cluster, t)
+}
+
+#[test]
+fn a_witness_fences_a_lost_room_before_it_hands_over() {
+    let (mut cluster, t) = witness_that_hears(&[1, 2]);
+    for _ in 0..9 {
+        assert!(!cluster.controller.may_hand_over_to(NodeId(11)), "the sessions would begin again");
+        cluster.pass(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.led(t, 0), (1, vec![1, 2], vec![]));
+    assert!(!cluster.controller.may_hand_over_to(NodeId(11)), "the new leader has not read that");
+    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.controller.may_hand_over_to(NodeId(11)));
+}
+
+#[test]
+fn a_witness_that_hears_both_rooms_does_not_wait_for_a_lost_broker() {
+    let (cluster, _) = witness_that_hears(&[1, 2, 3]);
+    assert!(cluster.controller.may_hand_over_to(NodeId(11)));
+}
+
 #[test]
 fn an_unregistered_broker_loses_its_cordon_and_its_drain() {
     let mut cluster = Cluster::new(&[1, 2]);
