@@ -5,12 +5,13 @@ use crate::node::Node;
 use crate::refusal::Refusal;
 use crate::settings::{self, TopicSettings};
 use flowstone_config::Config;
+use flowstone_log::Durability;
 use flowstone_metadata::Image;
 use flowstone_types::{Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use foldhash::fast::FixedState;
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -22,6 +23,9 @@ pub struct ClusterView {
     /// The node's configuration, overridden by the dynamic broker configs in the metadata log.
     config: RefCell<Rc<Config>>,
     settings: RefCell<HashMap<Uuid, Rc<TopicSettings>, FixedState>>,
+    /// If it is set, the other topics are flushed, whatever their `flowstone.durability` is. The broker has stored that promise
+    /// for its next start. After a change, call [`Self::forget_topic`].
+    pub unflushed_topics: RefCell<Option<BTreeSet<Uuid>>>,
 }
 
 impl ClusterView {
@@ -32,6 +36,7 @@ impl ClusterView {
             topics_changed_at: Cell::default(),
             config: RefCell::new(Rc::new(config.clone())),
             settings: RefCell::default(),
+            unflushed_topics: RefCell::default(),
         }
     }
 
@@ -90,7 +95,11 @@ impl ClusterView {
         }
         let (image, _) = &*self.image.borrow();
         let topic = image.topics.with_id(topic).ok_or(ErrorCode::UnknownTopicId)?;
-        let settings = Rc::new(TopicSettings::resolve(&self.config.borrow(), image, &topic.name));
+        let mut settings = TopicSettings::resolve(&self.config.borrow(), image, &topic.name);
+        if self.unflushed_topics.borrow().as_ref().is_some_and(|it| !it.contains(&topic.id)) {
+            Arc::make_mut(&mut settings.log).durability = Durability::Flushed;
+        }
+        let settings = Rc::new(settings);
         self.settings.borrow_mut().insert(topic.id, Rc::clone(&settings));
         Ok(settings)
     }

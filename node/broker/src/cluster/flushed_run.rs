@@ -3,25 +3,32 @@
 //! Kafka's controller distrusts every replica of a crashed broker (KIP-966), because Kafka does not flush. With this file, the next
 //! process tells the controller which replicas were flushed. They stay eligible to lead.
 //!
-//! Invariant: a topic is listed in the file, or the file is gone, before a log of that topic has a weaker durability.
+//! Invariant: a topic is listed in the file, or the file is gone, before a log of that topic has a weaker durability. The
+//! images do not wait for a disk that hangs. Such a topic stays flushed meanwhile.
 
+use super::image_changes;
 use super::membership::FlushedRun;
 use crate::broker::Broker;
 use flowstone_config::Durability;
 use flowstone_log::names;
 use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
-use flowstone_runtime::fs;
+use flowstone_runtime::{deadline, fs, now, spawn};
 use flowstone_shard::shard::Shard;
 use flowstone_types::Uuid;
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
-use tracing::{error, warn};
+use std::time::Duration;
+use tracing::{error, info, warn};
 
 /// The file's first line. The broker epoch follows, and then the id of each topic with a weaker durability.
 const VERSION: &str = "0";
 const KEY: &str = "flowstone.durability";
+/// How long an image waits for the file. With its wait for new logs, that is less than the controller takes for old metadata.
+const WRITE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 fn path(shard: &Shard) -> PathBuf {
     shard.node.metadata_dir.path().join(names::FLUSHED)
@@ -46,32 +53,84 @@ pub async fn read(broker: &Broker) {
 }
 
 /// Writes the file for this run. The broker is registered, and opens its logs by this image next.
-pub async fn begin(broker: &Broker, image: &Image) {
+pub async fn begin(broker: &Rc<Broker>, image: &Image) {
     let run = FlushedRun {
         epoch: broker.node.broker_epoch(),
         except: weak_topics(image, image.topics.iter()),
     };
-    store(broker, is_default_flushed(broker, image).then_some(run)).await;
+    let run = is_default_flushed(broker, image).then_some(run);
+    broker.membership().wanted_run.replace(run.clone());
+    store(broker, run).await;
+    tell_shards(broker).await;
+    spawn(keep_current(Rc::clone(broker)));
 }
 
-/// Updates the file, before the logs follow a new image.
+/// Has the file updated, before the logs follow a new image. Images are paused.
 pub async fn follow(broker: &Broker, image: &Image, delta: &Delta) {
     if delta.configs.is_empty() && delta.topics_created.is_empty() {
         return;
     }
-    let Some(mut run) = broker.membership().this_run.borrow().clone() else { return };
-    if !is_default_flushed(broker, image) {
-        return store(broker, None).await;
-    }
-    let changed = delta.configs.iter().filter_map(|resource| image.topics.named(&resource.name));
-    let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
-    let weak = weak_topics(image, changed.chain(created));
-    if !weak.is_subset(&run.except) {
+    let membership = broker.membership();
+    let Some(mut run) = membership.wanted_run.borrow().clone() else { return };
+    let wanted = if is_default_flushed(broker, image) {
+        let changed = delta.configs.iter().filter_map(|it| image.topics.named(&it.name));
+        let created = delta.topics_created.iter().filter_map(|id| image.topics.with_id(*id));
+        let weak = weak_topics(image, changed.chain(created));
+        if weak.is_subset(&run.except) {
+            return;
+        }
         run.except
             .retain(|id| image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some());
         run.except.extend(weak);
-        store(broker, Some(run)).await;
+        Some(run)
+    } else {
+        None
+    };
+    membership.wanted_run.replace(wanted);
+    membership.run_changed.notify_all();
+    let until = now().after(WRITE_WAIT_MAX);
+    while !is_current(broker) {
+        if deadline(until, membership.run_changed.notified()).await.is_none() {
+            info!(
+                "topics with a weaker {KEY} stay flushed until {} is updated",
+                path(broker).display()
+            );
+            return;
+        }
     }
+    tell_shards(broker).await;
+}
+
+fn is_current(broker: &Broker) -> bool {
+    let membership = broker.membership();
+    *membership.this_run.borrow() == *membership.wanted_run.borrow()
+}
+
+/// The one task that updates the file. It ends once the file is gone.
+async fn keep_current(broker: Rc<Broker>) {
+    let membership = broker.membership();
+    while membership.this_run.borrow().is_some() {
+        if is_current(&broker) {
+            membership.run_changed.notified().await;
+            continue;
+        }
+        let wanted = membership.wanted_run.borrow().clone();
+        store(&broker, wanted).await;
+        membership.run_changed.notify_all();
+        // No partition is on its way to another shard meanwhile.
+        let _paused = broker.quorum().pause_images().await;
+        tell_shards(&broker).await;
+    }
+}
+
+/// Lets the logs have the durability that the file allows. Images are paused.
+async fn tell_shards(broker: &Broker) {
+    let except = broker.membership().this_run.borrow().as_ref().map(|run| run.except.clone());
+    let tell = move |broker: Rc<Broker>| {
+        image_changes::allow_unflushed(&broker, except.as_ref());
+        ready(())
+    };
+    broker.on_all(tell).await;
 }
 
 fn is_weak(image: &Image, resource: &ConfigResource) -> bool {
@@ -103,6 +162,9 @@ async fn store(broker: &Broker, mut run: Option<FlushedRun>) {
         && let Err(error) = remove(broker.node.metadata_dir.path()).await
     {
         error!(%error, "cannot remove {}: remove it before the next start", path.display());
+    }
+    if run.is_none() {
+        broker.membership().wanted_run.replace(None);
     }
     broker.membership().this_run.replace(run);
 }

@@ -22,7 +22,8 @@ use flowstone_runtime::local::{Semaphore, oneshot};
 use flowstone_runtime::{deadline, now, spawn, wall_clock, yield_now};
 use flowstone_shard::shard::Shard;
 use flowstone_store::StorageError;
-use flowstone_types::PartitionId;
+use flowstone_types::{PartitionId, Uuid};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -405,6 +406,19 @@ fn reconfigure(broker: &Broker, image: &Image) {
     broker.store.expire_producers_after(i64::from(expiration));
     for partition in broker.replicas.all() {
         reconfigure_partition(broker, &partition);
+    }
+}
+
+/// Lets only these topics have a weaker durability, or all for `None`.
+pub fn allow_unflushed(shard: &Shard, topics: Option<&BTreeSet<Uuid>>) {
+    let Some(before) = shard.view.unflushed_topics.replace(topics.cloned()) else { return };
+    let image = shard.view.image();
+    let added: Vec<_> = match topics {
+        Some(ids) => ids.difference(&before).filter_map(|id| image.topics.with_id(*id)).collect(),
+        None => image.topics.iter().collect(),
+    };
+    for topic in added {
+        reconfigure_topic(shard, topic);
     }
 }
 

@@ -42,6 +42,10 @@ pub struct Membership {
     pub(super) last_run: RefCell<Option<FlushedRun>>,
     /// What this process has written there.
     pub(super) this_run: RefCell<Option<FlushedRun>>,
+    /// What the latest image needs there.
+    pub(super) wanted_run: RefCell<Option<FlushedRun>>,
+    /// One of these two has changed.
+    pub(super) run_changed: Notify,
 }
 
 /// A run of this broker in which every record was flushed before it counted as replicated.

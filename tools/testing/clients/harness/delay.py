@@ -9,10 +9,14 @@ import weakref
 
 
 class Delay:
-    """Clients connect to `port`. Each byte from the broker reaches them `seconds` later. `seconds` may change at any time."""
+    """Clients connect to `port`. Each byte from the broker reaches them `seconds` later. `seconds` may change at any time.
+
+    Requests that contain the bytes `dropped`, such as a client id, do not reach the broker.
+    """
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
+        self.dropped: bytes | None = None
         self.clients: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         self.lock = threading.Lock()
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -46,7 +50,8 @@ class Delay:
         def pass_requests(broker: socket.socket) -> None:
             with contextlib.suppress(OSError):
                 while data := client.recv(65536):
-                    broker.sendall(data)
+                    if self.dropped is None or self.dropped not in data:
+                        broker.sendall(data)
             with contextlib.suppress(OSError):
                 broker.shutdown(socket.SHUT_RDWR)
 

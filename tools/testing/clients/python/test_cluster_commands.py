@@ -1,15 +1,14 @@
 """A cluster is run with `flowstone` alone: replicas move, voters change, and the commands show each fault."""
 
-import fcntl
 import json
 import shutil
-import signal
 import subprocess
 import time
 
 import pytest
 from harness.broker import Kafka, chosen
 from harness.command import PATIENT, Command
+from harness.delay import Delay
 from harness.places import free_port
 from harness.site import Site
 from harness.until import HANG_SECONDS, until
@@ -21,12 +20,18 @@ SETTINGS = {"offsets.topic.num.partitions": "1", "auto.leader.rebalance.enable":
 
 @pytest.fixture
 def start(run_folder, name):
-    """Starts nodes with these roles. Returns them by id, and the command against the last one."""
+    """Starts nodes with these roles. Returns them by id, and the command against the last one. With a proxy, node 1 is the controller behind it."""
     sites = []
 
-    def make(roles, settings=None):
+    def make(roles, settings=None, proxy=None):
         site = Site(run_folder / name, None, roles, SETTINGS | (settings or {}))
         sites.append(site)
+        if proxy:
+            proxy.start(site.hosts[1].controller_port)
+            site.initial = site.initial.replace(site.hosts[1].controller, proxy.bootstrap)
+            for host in site.hosts.values():
+                advertised = {"advertised.listeners": f"CONTROLLER://{proxy.bootstrap}"} if host.number == 1 else {}
+                host.configure(proxy.bootstrap, SETTINGS | (settings or {}) | advertised)
         site.set_up(list(site.hosts.values()))
         flowstone = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
         until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == len(site.brokers), HANG_SECONDS)
@@ -265,19 +270,16 @@ def test_a_voter_that_has_lost_the_controller_role_does_not_count(start):
 
 @pytest.mark.timing
 def test_the_commands_do_not_believe_a_broker_with_old_metadata(start, request):
-    hosts, flowstone = start(["controller", "broker", "broker", "broker"], {"flowstone.silence.ms": "0"})
+    proxy = Delay(0)
+    request.addfinalizer(proxy.close)
+    hosts, flowstone = start(["controller", "broker", "broker", "broker"], {"flowstone.silence.ms": "0"}, proxy)
     current = Command(hosts[2].bootstrap, *PATIENT)
     flowstone("topics create orders --replica-assignment 2:3:4 -c min.insync.replicas=2")
     flowstone("topics create pair --replica-assignment 4:2")
     flowstone("cluster health --wait")
-    # Broker 4 must write this file before it applies a weaker durability. A lease makes it wait for 45 s (fs.lease-break-time).
-    path = hosts[4].data / "flowstone-flushed.tmp"
-    path.touch()
-    leased = path.open("rb")
-    request.addfinalizer(leased.close)
-    fcntl.fcntl(leased, fcntl.F_SETSIG, signal.SIGURG)
-    fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-    current("topics create weak --replica-assignment 2:3 -c flowstone.durability=memory")
+    # Its heartbeats go on. The response to a fetch that is under way brings this topic at most.
+    proxy.dropped = b"raft-client-4"
+    current("topics create other --replica-assignment 2:3")
     current("configs set --topic orders min.insync.replicas=3")
     until(lambda: "broker 4: it has applied no metadata" in current.run("cluster health").stdout, HANG_SECONDS)
     refused = Command(None, *PATIENT).run(f"cluster can-stop -c {hosts[4].properties}")

@@ -137,6 +137,35 @@ fn a_leader_goes_on_if_the_isr_needs_it_or_no_controller_works() {
     });
 }
 
+/// The broker must store which topics are not flushed, or its next start would claim that it has lost nothing.
+#[test]
+fn a_weaker_durability_waits_for_a_hanging_disk_and_the_metadata_does_not() {
+    /// Resource 2 is the topic, and 4 all brokers.
+    async fn weaken(cluster: Rc<Cluster>, resource: i8) {
+        cluster.place("t", &[4]).await;
+        sleep(Duration::from_secs(2)).await;
+        let (member, address) = cluster.broker(4).unwrap();
+        let stuck_for = Duration::from_secs(12);
+        let hangs = || DiskFaults { stuck: 1.0, stuck_for, ..Default::default() };
+        let is_acknowledged =
+            async || cluster.produce_with(address, 10, 1).await == Some(ErrorCode::None);
+        cluster.control.set_disk_faults(member.machine, hangs());
+        assert!(cluster.configure(resource, "flowstone.durability", "memory").await);
+        assert!(cluster.create_named("u").await);
+        sleep(Duration::from_secs(3)).await;
+        assert!(cluster.knows_topic(4, "u").await);
+        assert!(!is_acknowledged().await, "the record is not flushed");
+
+        cluster.control.set_disk_faults(member.machine, DiskFaults::default());
+        sleep(stuck_for).await;
+        cluster.control.set_disk_faults(member.machine, hangs());
+        assert!(is_acknowledged().await, "the record is in memory");
+    }
+    let properties = [TIMEOUTS, NO_EARLY_STEPS].concat();
+    Cluster::with_properties(&properties, |cluster, _| weaken(cluster, 2));
+    Cluster::with_properties(&properties, |cluster, _| weaken(cluster, 4));
+}
+
 /// Meanwhile, the voter wants snapshots of its own, and the leader deletes the log that the voter lacks.
 #[test]
 fn a_voter_catches_up_with_its_own_image_once_its_disk_works() {
