@@ -4,6 +4,7 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use super::metadata::broker_id;
 use crate::broker::Broker;
 use crate::cluster::auto_create;
+use crate::cluster::stalls::cut_off;
 use crate::coordinator::group_calls::partition_of;
 use crate::share::state_calls;
 use crate::transactions::calls;
@@ -11,7 +12,7 @@ use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_shard::brokers;
 use flowstone_types::{
-    AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, TRANSACTION_STATE, Uuid,
+    AclOperation, AclResource, CONSUMER_OFFSETS, NodeId, PartitionId, TRANSACTION_STATE, Uuid,
 };
 use flowstone_wire::messages::find_coordinator_response::Coordinator;
 use flowstone_wire::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
@@ -49,7 +50,7 @@ impl Respond for FindCoordinatorRequest {
             Ok(()) // Who may not ask creates no topic either.
         };
         let image = broker.view.image();
-        let find = |key: &str, allowed: Result<(), Refusal>| {
+        let locate = |(key, allowed): (&StrBytes, Result<(), Refusal>)| {
             allowed?;
             ready.clone()?;
             let id = match request.key_type {
@@ -57,15 +58,22 @@ impl Respond for FindCoordinatorRequest {
                 SHARE => state_calls::partition_of(&image, check_share_key(client.version, key)?),
                 _ => partition_of(&image, key),
             };
-            let leader = id.and_then(|id| image.topics.partition(id));
-            let leader = leader.map_or(NodeId::NONE, |partition| partition.leader);
+            id.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
+        };
+        let partitions: Vec<_> = keys.iter().zip(allowed).map(locate).collect();
+        let ids = partitions.iter().flatten().copied().collect();
+        let stepped_down = Box::pin(cut_off::stepped_down(broker, client, &image, ids)).await;
+        let find = |id: Result<PartitionId, Refusal>| {
+            let id = id?;
+            let partition = image.topics.partition(id).filter(|_| !stepped_down.contains(&id));
+            let leader = partition.map_or(NodeId::NONE, |partition| partition.leader);
             let alive = brokers::alive(&broker.node, &image, client.listener, leader);
             alive.ok_or_else(|| Refusal::from(ErrorCode::CoordinatorNotAvailable))
         };
-        let mut keys = keys.into_iter().zip(allowed);
+        let mut keys = keys.into_iter().zip(partitions);
         if is_single {
-            let (key, allowed) = keys.next().expect("there is one key");
-            return match find(&key, allowed) {
+            let (_, id) = keys.next().expect("there is one key");
+            return match find(id) {
                 Ok(found) => {
                     let mut response = FindCoordinatorResponse::default()
                         .with_node_id(broker_id(found.id))
@@ -84,7 +92,7 @@ impl Respond for FindCoordinatorRequest {
                     .with_port(-1),
             };
         }
-        let one = |(key, allowed): (StrBytes, _)| match find(&key, allowed) {
+        let one = |(key, id): (StrBytes, _)| match find(id) {
             Ok(found) => Coordinator::default()
                 .with_key(key)
                 .with_node_id(broker_id(found.id))

@@ -1,15 +1,17 @@
 //! Sends clients to other brokers while this broker's metadata may name it as a leader that it no longer is.
 
 use super::timing::in_force;
+use flowstone_metadata::Image;
 use flowstone_runtime::now;
 use flowstone_security::software::Software;
 use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
-use flowstone_types::{Instant, NodeId, PartitionId};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::BrokerId;
 use flowstone_wire::messages::metadata_response::MetadataResponseTopic;
 use flowstone_wire::symptoms::Kind;
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
@@ -95,14 +97,45 @@ pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [Metadata
     }
 }
 
+/// Those of these partitions for which `image` names this broker as the leader, although it has stepped down.
+///
+/// FindCoordinator must not name this broker for them. Its metadata may stay old for long, so the client's connection is closed
+/// after the response, and the client asks another broker.
+pub async fn stepped_down(
+    shard: &Rc<Shard>,
+    client: &Client,
+    image: &Image,
+    ids: BTreeSet<PartitionId>,
+) -> BTreeSet<PartitionId> {
+    let with_epoch = |id: PartitionId| {
+        let led = image.topics.partition(id).filter(|it| it.leader == shard.node.id)?;
+        Some((id, led.leader_epoch))
+    };
+    let led = ids.into_iter().filter_map(with_epoch).collect();
+    let has_left = |owner: &Rc<Shard>, id, epoch: LeaderEpoch| {
+        let replica = owner.replicas.find(id);
+        ready(replica.filter(|it| it.leader().is_none() && it.leader_epoch() == epoch).map(|_| id))
+    };
+    let left: BTreeSet<_> = shard.on_owners(led, has_left).await.into_iter().flatten().collect();
+    if !left.is_empty() {
+        send_away(client);
+    }
+    left
+}
+
 /// A client has asked for a leader or a coordinator twice in a row. In a room that is cut off, the brokers would send it to each other
-/// for ever, so its connection is closed after the response. The `flowstone` command stays: it must be able to examine this room.
-/// So does a producer whose records are taken.
+/// for ever, so its connection is closed after the response.
 pub fn asks_again(shard: &Shard, client: &Client) {
     if shard.replicas.work.stalls.cut_off.get().is_some() && shard.view.config().settings.two_racks
     {
-        let produces = client.produced_at.get().is_some_and(|at| now().since(at) < PRODUCES_FOR);
-        let is_served = produces && !client.last_refusal.is_recent();
-        client.is_sent_away.set(!is_served && !client.runs(Software::is_flowstone_command));
+        send_away(client);
     }
+}
+
+/// Has the connection closed after the response. The `flowstone` command stays: it must be able to examine this broker. So does a
+/// producer whose records are taken.
+fn send_away(client: &Client) {
+    let produces = client.produced_at.get().is_some_and(|at| now().since(at) < PRODUCES_FOR);
+    let is_served = produces && !client.last_refusal.is_recent();
+    client.is_sent_away.set(!is_served && !client.runs(Software::is_flowstone_command));
 }

@@ -3,15 +3,17 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, PATIENCE};
 use super::health::{METADATA_FETCHES, TIMEOUTS};
 use super::producer::{Producer, Protocol};
+use flowstone_links::{Address, Link, Security};
 use flowstone_runtime::sim::DiskFaults;
-use flowstone_runtime::{now, sleep};
+use flowstone_runtime::{deadline, now, sleep};
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::CLUSTER_METADATA;
-use flowstone_wire::ErrorCode;
-use flowstone_wire::messages::MetadataRequest;
+use flowstone_wire::messages::{FindCoordinatorRequest, MetadataRequest};
+use flowstone_wire::{ErrorCode, string};
+use futures_lite::future::zip;
 
 const ONE_COORDINATOR: &str = "transaction.state.log.num.partitions=1\n";
 /// The metadata log shares its directory with the partitions. They must not move because that directory is slow.
@@ -93,6 +95,30 @@ fn the_markers_of_its_transactions_reach_a_new_leader() {
         cluster.until("it has moved", async |it| it.led().await.0 == 6).await;
         producer.end(&cluster, true).await;
         cluster.until("it is committed", async |it| it.keyed_offsets("t").await == [offset]).await;
+    });
+}
+
+#[test]
+fn a_coordinator_that_has_stepped_down_sends_its_clients_to_other_brokers() {
+    Cluster::with_properties(&[TIMEOUTS, ONE_COORDINATOR].concat(), |cluster, _| async move {
+        const TOPIC: &str = "__transaction_state";
+        cluster.transaction_coordinator().await;
+        cluster.place(TOPIC, &[4, 5, 6]).await;
+        sleep(Duration::from_secs(1)).await;
+        cluster.stop_metadata(4).await;
+        let request = FindCoordinatorRequest::default().with_key(string("a")).with_key_type(1);
+        assert_eq!(cluster.ask(4, 3, &request).await.node_id.0, 4);
+        cluster.until("it steps down", async |it| it.led_of(TOPIC).await.0 == 5).await;
+        sleep(Duration::from_secs(1)).await;
+
+        let address = cluster.broker(4).unwrap().1;
+        let to = Address { host: address.ip().to_string(), port: address.port() };
+        let link = Link::new(to, "client", &Security::default());
+        link.connect(PATIENCE).await.unwrap();
+        let exchange = zip(link.lost(), link.call_in(3..=3, &request, PATIENCE));
+        let ((), response) = deadline(now().after(PATIENCE), exchange).await.expect("it is closed");
+        assert_eq!(response.unwrap().error_code, ErrorCode::CoordinatorNotAvailable as i16);
+        assert_eq!(cluster.ask(6, 3, &request).await.node_id.0, 5);
     });
 }
 
