@@ -341,7 +341,7 @@ fn fits<T>(decision: &Decision<T>, active: &Active) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use crate::Settings;
     use flowstone_metadata::MetadataVersion;
@@ -355,7 +355,7 @@ mod tests {
     use std::path::Path;
 
     /// The only voter of a new quorum, once it is the active controller.
-    async fn only_voter(store: &Store, dir: &LogDir) -> MetadataQuorum {
+    pub async fn only_voter(store: &Store, dir: &LogDir) -> MetadataQuorum {
         let endpoint = VoterEndpoint {
             name: "CONTROLLER".into(),
             host: "c1".into(),

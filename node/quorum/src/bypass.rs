@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //!
-//! - These fetches have no replica id. So they confirm nothing, and Raft does not know of them.
+//! - These fetches have no replica id. So they confirm nothing, and Raft does not know of them. A leader of Apache Kafka
+//!   serves them too, and counts them neither for its high watermark nor as a sign of a voter.
 //! - Only batches below the leader's high watermark are applied. The own log gets the same batches later.
 //! - The leader has the last batch that this node has applied.
 
@@ -65,7 +66,7 @@ impl MetadataQuorum {
 
     fn waits_for_disk(&self) -> bool {
         let log = &self.0.files.log;
-        self.0.is_performing.get() || log.durable_end() < log.log_end()
+        self.0.performing_since.get().is_some() || log.durable_end() < log.log_end()
     }
 
     /// Fetches the batches after the applied ones. Returns the epoch of the leader that has answered. Fails if that leader has

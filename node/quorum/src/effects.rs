@@ -29,11 +29,12 @@ impl MetadataQuorum {
             let woken = self.0.wake.notified();
             let next = self.0.effects.borrow_mut().pop_front();
             if let Some(effect) = next {
-                self.0.is_performing.set(true);
+                self.0.performing_since.set(Some(now()));
                 if let Err(why) = self.perform(effect).await {
                     return self.fail(why);
                 }
-                self.0.is_performing.set(false);
+                self.0.performing_since.set(None);
+                self.0.performed.notify_all();
                 continue;
             }
             if now() >= due {

@@ -50,8 +50,10 @@ pub(crate) struct Inner {
     pub raft: RefCell<Raft>,
     /// What Raft wants done, in order.
     pub effects: RefCell<VecDeque<Effect>>,
-    /// Whether an effect is in progress. Only those for the disk take time.
-    pub is_performing: Cell<bool>,
+    /// When the effect in progress began. Only those for the disk take time.
+    pub performing_since: Cell<Option<Instant>>,
+    /// An effect has ended.
+    pub performed: Notify,
     pub wake: Notify,
     pub files: Files,
     pub cluster_id: String,
@@ -167,7 +169,8 @@ impl MetadataQuorum {
         let inner = Rc::new(Inner {
             raft: RefCell::new(raft),
             effects: RefCell::new(effects.into()),
-            is_performing: Cell::new(false),
+            performing_since: Cell::new(None),
+            performed: Notify::new(),
             wake: Notify::new(),
             files,
             cluster_id: settings.cluster_id,

@@ -96,7 +96,7 @@ fn remove_changes(
     vec![change("VOTER", &request.voter_id.to_string(), None, response.error_code)]
 }
 
-/// Asks this node's replica of the metadata log. `None` if it stops.
+/// Asks this node's replica of the metadata log. `None` if it stops, or its disk hangs.
 async fn ask(broker: &Rc<Broker>, client: &Client, request: Request) -> Option<Response> {
     let listener = client.listener;
     let ask = move |broker: &Rc<Broker>| {

@@ -55,7 +55,7 @@ pub fn name(api: &PeerApi) -> &'static str {
     api.name.trim_end_matches("Request")
 }
 
-/// Whether a frame on a controller listener is a fetch of the metadata log.
-pub fn is_fetch(frame: &[u8]) -> bool {
-    frame.starts_with(&FetchRequest::KEY.to_be_bytes())
+/// Whether an API adds or removes a voter.
+pub fn changes_voters(api: &PeerApi) -> bool {
+    [AddRaftVoterRequest::KEY, RemoveRaftVoterRequest::KEY].contains(&api.key)
 }

@@ -17,7 +17,7 @@ use flowstone_raft::messages::{
     FetchSnapshotRequest, RemoveRaftVoterRequest, UpdateRaftVoterRequest, VoteRequest,
 };
 use flowstone_raft::{Request as RaftRequest, Response as RaftResponse};
-use flowstone_runtime::now;
+use flowstone_runtime::{local, now, spawn};
 use flowstone_schema::{Message, Reader, Request, read_tags};
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::connections::client::Client;
@@ -200,7 +200,10 @@ async fn serve(
             let request = RaftRequest::$kind(decode::<$request>(head, body)?);
             match quorum.request(listener, request).await {
                 Some(RaftResponse::$kind(response)) => encode(head, &response, response.error_code),
-                _ => Err("the node is shutting down".to_owned()),
+                _ => {
+                    Err("the node is shutting down, or its metadata log waits for its disk"
+                        .to_owned())
+                }
             }
         }};
     }
@@ -227,7 +230,13 @@ async fn serve(
         AllocateProducerIdsRequest::KEY => controller!(AllocateProducerIdsRequest),
         EnvelopeRequest::KEY => {
             let envelope = decode::<EnvelopeRequest>(head, body)?;
-            let response = envelope::open(broker, listener, envelope).await;
+            // The change and its line in the audit log are completed even if the connection ends.
+            let (sender, opened) = local::oneshot();
+            let broker = Rc::clone(broker);
+            spawn(
+                async move { drop(sender.send(envelope::open(&broker, listener, envelope).await)) },
+            );
+            let response = opened.await.ok_or("the node is shutting down")?;
             encode(head, &response, response.error_code)
         }
         key => unreachable!("API {key} is in the list"),

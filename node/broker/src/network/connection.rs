@@ -26,8 +26,8 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::debug;
 
-/// How often a connection is checked whose fetch of the metadata log waits.
-const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the connection of another node is checked while its request waits.
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Handles a request of the API table, here or at the active controller.
 pub async fn answer(
@@ -60,7 +60,8 @@ async fn pass_on(broker: &Rc<Broker>, client: &Client, request: &Request) -> Rep
     reply
 }
 
-/// Answers a request of another node to the metadata quorum or to the active controller.
+/// Answers a request of another node to the metadata quorum or to the active controller. The connection ends when that node
+/// gives up: it connects again, while its request may wait for a disk that hangs.
 pub async fn answer_node(
     broker: &Rc<Broker>,
     handle: &Handle,
@@ -74,10 +75,10 @@ pub async fn answer_node(
     };
     // A follower of the metadata log waits for news.
     handle.awaits_others.set(true);
-    let follows = node_apis::is_fetch(&frame);
     let answered = async { Ok(node_requests::answer(broker, client, api, frame).await) };
     let gone = async {
-        if !follows {
+        // The audit log needs the outcome. These requests have a timeout of their own.
+        if node_apis::changes_voters(api) {
             pending::<()>().await;
         }
         closed_by_peer(&handle.socket).await;
@@ -89,7 +90,7 @@ pub async fn answer_node(
 /// Waits until the peer has closed the connection. The active controller must know that soon, even if a fetch waits.
 async fn closed_by_peer(socket: &Stream) {
     loop {
-        sleep(FOLLOWER_POLL_INTERVAL).await;
+        sleep(PEER_POLL_INTERVAL).await;
         if socket.traffic().peer_closed {
             return;
         }

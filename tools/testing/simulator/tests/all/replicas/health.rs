@@ -1,6 +1,7 @@
 //! Nodes that answer and do not work, and voters that have lost their disks.
 
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
@@ -84,6 +85,25 @@ fn an_active_controller_whose_disk_hangs_resigns() {
         assert_eq!(cluster.brokers().await.len(), 3);
         assert!(cluster.create_named("u").await);
     });
+}
+
+/// Other nodes connect again after each timeout.
+#[test]
+fn a_voter_whose_disk_hangs_keeps_no_connection_that_its_peer_has_closed() {
+    /// A controller resigns, and cannot store its successor's epoch. Without a third voter it stays, and commits nothing.
+    async fn hang(cluster: Rc<Cluster>, has_third_voter: bool) {
+        let id = cluster.controller().await.unwrap();
+        let control = &cluster.control;
+        if !has_third_voter {
+            control.crash(cluster.node(id % 3 + 1).machine);
+        }
+        control.hang(cluster.node(id).machine, CLUSTER_METADATA);
+        sleep(Duration::from_mins(2)).await;
+        let (_, connections) = control.open_handles(cluster.node(id).machine);
+        assert!(connections <= 20, "{connections} connections");
+    }
+    Cluster::with_properties(TIMEOUTS, |cluster, _| hang(cluster, true));
+    Cluster::with_properties(TIMEOUTS, |cluster, _| hang(cluster, false));
 }
 
 /// Nothing writes to the disk, so only the new logs show that it hangs.
