@@ -7,7 +7,9 @@ use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::sim::NetFaults;
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::Client;
-use flowstone_wire::messages::InitProducerIdRequest;
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::messages::{InitProducerIdRequest, MetadataRequest};
+use flowstone_wire::topic_name;
 
 /// Writes more to the metadata log than the 4 MiB that it has set aside.
 async fn fill_metadata_log(cluster: &Cluster) {
@@ -18,7 +20,6 @@ async fn fill_metadata_log(cluster: &Cluster) {
     }
 }
 
-/// It learns of no new leader, so it must not stay one.
 #[test]
 fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
     Cluster::with(|cluster, _| async move {
@@ -32,7 +33,35 @@ fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
     });
 }
 
-/// It cannot store the new epoch, so it fetches no more metadata, although its log has room.
+/// Its partition without another replica is offline meanwhile.
+#[test]
+fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
+    Cluster::with(|cluster, _| async move {
+        assert!(cluster.create_named("u").await);
+        cluster.until("it is known", async |it| it.led_of("u").await.0 > 0).await;
+        cluster.place("u", &[4]).await;
+        cluster.place("t", &[4, 5, 6]).await;
+        let control = &cluster.control;
+        let machine = cluster.node(4).machine;
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        fill_metadata_log(&cluster).await;
+        cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
+        assert_eq!(cluster.led_of("u").await.0, -1);
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("t")));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let told =
+            async |it: &Cluster| it.ask(4, 8, &request).await.topics[0].partitions[0].leader_id.0;
+        cluster.until("it names its successor", async |it| told(it).await == 5).await;
+        control.terminate(cluster.node(5).machine);
+        cluster.until("it names the next one", async |it| told(it).await == 6).await;
+        assert!(!cluster.symptoms(4).await.metadata_problem.is_empty());
+
+        control.set_capacity(machine, None);
+        cluster.until("it leads again", async |it| it.takes_record("u").await).await;
+    });
+}
+
+/// It cannot store the new epoch, so Raft fetches no more metadata, although its log has room.
 #[test]
 fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
     Cluster::with(|cluster, _| async move {
