@@ -226,6 +226,7 @@ fn a_request_is_as_large_as_allowed_and_no_larger() {
 #[test]
 fn strangers_are_closed_with_a_line_that_names_them_and_no_flood() {
     let dir = fresh_dir("strangers");
+    let began = Instant::now();
     let mut daemon = Daemon::dev(&dir, &[]);
     let mut fair = daemon.connect();
     let hellos: [&[u8]; 2] =
@@ -236,12 +237,17 @@ fn strangers_are_closed_with_a_line_that_names_them_and_no_flood() {
         assert!(is_closed(&mut stranger));
     }
     assert!(is_served(&mut fair));
-    daemon.line(CLOSED);
-    let lines = daemon.lines_with(CLOSED);
-    let says = |what: &str| lines.iter().any(|l| l["message"].as_str().unwrap().contains(what));
-    assert!(says("an HTTP request") && says("a TLS hello"), "{lines:?}");
-    assert!(lines.len() <= 10, "{} lines", lines.len());
-    assert_eq!(daemon.count("flowstone_peer_faults_total{shard=\"0\"}"), 50);
+    // A connection is closed before its line is written and counted.
+    let faults = "flowstone_peer_faults_total{shard=\"0\"}";
+    daemon.wait_for_metric(faults, |count| count >= 50.0);
+    assert_eq!(daemon.count(faults), 50);
+    for protocol in ["an HTTP request", "a TLS hello"] {
+        daemon.line(&format!("{CLOSED}: these bytes look like {protocol}"));
+    }
+    // Ten lines are allowed in each ten seconds, and a busy machine takes longer than that.
+    let lines = daemon.lines_with(CLOSED).len() as u64;
+    let windows = began.elapsed().as_secs() / 10 + 1;
+    assert!(lines <= 10 * windows, "{lines} lines in {windows} windows");
 }
 
 /// "Memory grows only with bytes received".
