@@ -4,6 +4,7 @@
 //! read for the log goes on without a response. Until it ends, fetches that need that log's files fail at once.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use flowstone_log::Activity;
@@ -58,11 +59,14 @@ impl Log {
         if !is_refused() {
             log.damage.tell(|left_out| tracing::warn!(left_out, "{error}"));
             hanging.borrow_mut().insert(log.id);
+            progress.hanging_reads.fetch_add(1, Relaxed);
+            let dir = log.log_dir().clone();
             let log = self.clone();
             spawn(async move {
                 // The next fetch reports an error.
                 let _ = log.read(from, below, bytes_max.min(READ_BYTES_MAX), false).await;
                 log.0.shard.disks[at].hanging_reads.borrow_mut().remove(&log.0.id);
+                dir.progress().hanging_reads.fetch_sub(1, Relaxed);
             });
         }
         Err(error.into())

@@ -1,11 +1,11 @@
 //! The one record of what the disk of a log directory is doing. All shards write to it and read it.
 //!
 //! Whoever waits for the disk asks here since when it has stalled, and has its own limit for that: a follower, a produce request,
-//! a fetch, a health check. The broker judges from [`LogDir::take_commits`] whether the disk is slow, and stores the result here.
+//! a fetch, a health check, `flowstone doctor`. The broker judges from [`LogDir::take_commits`] whether the disk is slow, and stores the result here.
 
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub(crate) struct Progress {
     nanos_max: AtomicU64,
     bytes: AtomicU64,
     reads: AtomicU64,
+    /// The number of logs with a read that fetches have given up, and that has not ended.
+    pub hanging_reads: AtomicUsize,
     openings: Mutex<Openings>,
     test: Mutex<Test>,
     is_slow: AtomicBool,
@@ -198,6 +200,18 @@ impl LogDir {
         }
     }
 
+    /// How long the oldest running commit of any shard, or the test write, has been running.
+    pub fn oldest_write_age(&self) -> Duration {
+        let test = lock(&self.progress().test).running_since;
+        let oldest = self.progress().oldest_commit().into_iter().chain(test).min();
+        oldest.map_or(Duration::ZERO, |began| now().since(began))
+    }
+
+    /// Whether fetches of any shard fail because a read hangs.
+    pub fn has_hanging_reads(&self) -> bool {
+        self.progress().hanging_reads.load(Relaxed) > 0
+    }
+
     /// Begins a test write, unless one has just ended. An idle disk shows nothing by itself.
     pub fn refresh_test_write(&self, direct: bool) {
         let ended = lock(&self.progress().test).ended;
@@ -212,11 +226,10 @@ impl LogDir {
         let awaited = lock(&progress.test).running_since;
         loop {
             let test = *lock(&progress.test);
-            let oldest = progress.oldest_commit().into_iter().chain(test.running_since).min();
             if self.failure().is_some() {
                 return Some(DiskProblem::Offline);
             }
-            if oldest.is_some_and(|began| now().since(began) >= UNHEALTHY_AFTER) {
+            if self.oldest_write_age() >= UNHEALTHY_AFTER {
                 return Some(DiskProblem::Hangs);
             }
             if awaited.is_none() || test.running_since != awaited {

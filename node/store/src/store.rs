@@ -176,10 +176,10 @@ impl Store {
         }
     }
 
-    /// Each log directory with its group commits, and the start of the oldest one that has not ended.
-    pub fn commits(&self) -> impl Iterator<Item = (&LogDir, CommitStats, Option<Instant>)> {
+    /// Each log directory with this shard's group commits.
+    pub fn commits(&self) -> impl Iterator<Item = (&LogDir, CommitStats)> {
         let all = self.0.config.dirs.iter().zip(&self.0.committers);
-        all.map(|(dir, committer)| (dir, committer.stats(), committer.running_since()))
+        all.map(|(dir, committer)| (dir, committer.stats()))
     }
 
     /// The open logs.

@@ -102,7 +102,7 @@ impl Watch {
         quorum: Option<&MetadataQuorum>,
     ) {
         self.expire(now);
-        self.look_at_disks(now, base.node.id, store);
+        self.look_at_disks(now, base.node.id, store, quorum.is_some());
         // A node that starts replays old registrations.
         if let Some(quorum) = quorum
             && base.life.stage() == Stage::Ready
@@ -122,15 +122,17 @@ impl Watch {
         }
     }
 
-    fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store) {
+    /// All shards share the record of a disk's progress, so only one of them `reports_hangs`.
+    fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store, reports_hangs: bool) {
         if now.since(self.flushes.0) < FLUSHES_WINDOW {
             return;
         }
-        let next = (now, store.commits().map(|(_, commits, _)| commits).collect());
+        let next = (now, store.commits().map(|(_, commits)| commits).collect());
         let (_, before) = std::mem::replace(&mut self.flushes, next);
-        for ((dir, commits, running_since), before) in store.commits().zip(before) {
-            let running = running_since.map_or(Duration::ZERO, |since| now.since(since));
-            if let Some(text) = slowness(before, commits, running) {
+        for ((dir, commits), before) in store.commits().zip(before) {
+            let hanging =
+                reports_hangs.then(|| hang(dir.oldest_write_age(), dir.has_hanging_reads()));
+            if let Some(text) = hanging.flatten().or_else(|| slowness(before, commits)) {
                 self.note(
                     now,
                     Kind::SlowDisk,
@@ -177,14 +179,19 @@ impl Watch {
     }
 }
 
-/// What is wrong with a disk, from its commits at both ends of a window and the age of its oldest running flush.
-fn slowness(before: CommitStats, after: CommitStats, running: Duration) -> Option<String> {
+/// How a disk hangs, from the age of its oldest running flush.
+fn hang(running: Duration, has_hanging_reads: bool) -> Option<String> {
     if running > HANGS_AFTER {
         return Some(format!(
             "the disk hangs: a flush has been running for {} s",
             running.as_secs()
         ));
     }
+    has_hanging_reads.then(|| "the disk hangs: reads of records do not end".to_owned())
+}
+
+/// How slow a disk is, from its commits at both ends of a window.
+fn slowness(before: CommitStats, after: CommitStats) -> Option<String> {
     let nanos = after.nanos - before.nanos;
     let mean = Duration::from_nanos(nanos.checked_div(after.groups - before.groups)?);
     (mean > FLUSH_MEAN_MAX && Duration::from_nanos(nanos) >= FLUSHES_TIME_MIN)
@@ -218,7 +225,8 @@ mod tests {
     fn a_disk_is_slow_if_many_flushes_are_late_or_one_hangs() {
         let judged = |groups, ms: u64, running| {
             let after = CommitStats { groups, nanos: ms * 1_000_000, ..CommitStats::default() };
-            slowness(CommitStats::default(), after, Duration::from_secs(running))
+            let hanging = hang(Duration::from_secs(running), false);
+            hanging.or_else(|| slowness(CommitStats::default(), after))
         };
         assert_eq!(
             [judged(0, 0, 0), judged(1, 900, 0), judged(1000, 19_000, 1)],
@@ -229,6 +237,7 @@ mod tests {
             "the disk is slow: a flush takes 500 ms on average"
         );
         assert_eq!(judged(0, 0, 12).unwrap(), "the disk hangs: a flush has been running for 12 s");
+        assert!(hang(Duration::ZERO, true).unwrap().starts_with("the disk hangs: reads"));
     }
 
     #[test]

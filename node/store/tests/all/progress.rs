@@ -158,9 +158,11 @@ fn the_memory_mode_does_not_wait_for_the_disk() {
 fn fetches_give_up_a_disk_that_hangs_and_return_to_it() {
     live_in(1, |control, machine| async move {
         let mut logs = Vec::new();
+        let mut dirs = Vec::new();
         // The first batch of each log is on disk only, and the second in memory.
         for end in 1..=2 {
-            let (_dir, store) = eager().await;
+            let (dir, store) = eager().await;
+            dirs = vec![dir];
             logs.clear();
             for index in 0..6 {
                 let (log, ear) = open_at(&store, "topic", index, LogConfig::default()).await;
@@ -180,8 +182,10 @@ fn fetches_give_up_a_disk_that_hangs_and_return_to_it() {
             assert_eq!(fetch(at, 0).await, (false, seconds));
             assert_eq!([fetch(at, 0).await, fetch(at, 1).await], [(false, 0), (true, 0)]);
         }
+        assert!(dirs[0].has_hanging_reads());
         control.set_disk_faults(machine, DiskFaults::default());
         sleep(faults.stuck_for).await;
+        assert!(!dirs[0].has_hanging_reads());
         for at in 0..logs.len() {
             assert_eq!(fetch(at, 0).await, (true, 0));
         }
