@@ -133,6 +133,17 @@ def test_a_roll_passes_a_dead_broker_and_ends_a_command_that_hangs(start):
 
 
 @only_flowstone
+def test_a_roll_names_the_reassignment_that_it_waits_for(start):
+    hosts, flowstone = start([COMBINED, "broker"], lambda _: {})
+    flowstone("topics create orders --replica-assignment 1")
+    flowstone.run("produce orders", "a\n").check_returncode()
+    # A directory of that name cannot be created, so the new replica never catches up.
+    (hosts[2].data / "orders-0").touch()
+    flowstone("partitions move orders --replicas 1,2")
+    until(lambda: "Reassignments in progress: 1" in roll(flowstone, lambda _: 1, "--nodes 1 --allow-unavoidable --wait 0s")[2])
+
+
+@only_flowstone
 def test_a_roll_must_see_all_topics(start):
     acls = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
     _, flowstone = start([COMBINED], lambda _: acls)
