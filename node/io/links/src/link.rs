@@ -4,7 +4,7 @@ use crate::connection::Open;
 use crate::lookup::Lookup;
 use crate::{Address, CallError, LoginError, Security};
 use flowstone_client::{Error, SaslError};
-use flowstone_runtime::local::Notify;
+use flowstone_runtime::local::{Notify, oneshot};
 use flowstone_runtime::{connect, deadline, now, spawn};
 use flowstone_schema::Request;
 use flowstone_tls::credentials::Credentials;
@@ -14,12 +14,16 @@ use flowstone_wire::fetch::{FollowerRequest, LeaderResponse};
 use flowstone_wire::messages::FetchRequest;
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// A new connection replaces one whose login is about to expire: after this many tenths of the session.
 const SESSION_TENTHS: u32 = 8;
+/// Kafka's default of `socket.connection.setup.timeout.ms`. The kernel doubles its pause after each SYN, so an older attempt would
+/// be late to find a peer that is back.
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// The client software name in ApiVersions.
 const SOFTWARE: &str = "flowstone";
 
@@ -243,7 +247,7 @@ impl Inner {
         if !self.is_current(attempt) {
             return Err("given up during the lookup".to_owned());
         }
-        let socket = connect(address).await;
+        let socket = connect_in_time(address).await;
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         self.is_refused.set(socket.as_ref().is_err_and(is_refused));
         let socket = socket.map_err(|error| error.to_string())?;
@@ -287,6 +291,14 @@ impl Inner {
         }
         self.changed.notify_all();
     }
+}
+
+/// I/O cannot be cancelled, so the attempt has a task of its own. That task closes a connection that comes too late.
+async fn connect_in_time(address: SocketAddr) -> io::Result<flowstone_runtime::Connection> {
+    let (done, connected) = oneshot();
+    spawn(async move { drop(done.send(connect(address).await)) });
+    let result = deadline(now().after(CONNECT_WITHIN), connected).await.flatten();
+    result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
 
 #[cfg(test)]

@@ -146,6 +146,14 @@ impl Fetcher {
             }
             self.session.borrow_mut().set(id, position);
         }
+        // A replica that returns to this broker must not wait for a request from before the broker's failure.
+        if self.session.borrow().counts().replicas == 0
+            && !base.view.image().is_active(self.source.leader)
+            && let Some(link) = self.link.take()
+        {
+            self.session.borrow_mut().reset();
+            link.close("the broker is not active");
+        }
     }
 
     /// What a replica asks this source for. `None` if it does not fetch from this source now.

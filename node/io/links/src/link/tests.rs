@@ -2,12 +2,11 @@
 
 use super::*;
 use flowstone_runtime::sim::World;
-use flowstone_runtime::{Buffer, Connection, Listener, local, sleep};
+use flowstone_runtime::{Buffer, Connection, Listener, sleep};
 use flowstone_schema::{Message, Reader, schema};
 use flowstone_wire::messages::ApiVersionsResponse;
 use flowstone_wire::messages::api_versions_response::ApiVersion;
 use flowstone_wire::{Api, ErrorCode, ReplyTo};
-use std::net::SocketAddr;
 
 schema! {
     /// Asks for a number after a delay.
@@ -89,7 +88,7 @@ fn run<T: 'static, F: Future<Output = T> + 'static>(
     let world = World::new(7);
     let (server, client) = (world.machine("server"), world.machine("client"));
     let address = SocketAddr::new(world.address(server), 9093);
-    let (done, outcome) = local::oneshot();
+    let (done, outcome) = oneshot();
     world.spawn_on(server, async move {
         let listener = Listener::bind(address).await.unwrap();
         loop {
@@ -111,7 +110,7 @@ fn wait(millis: i64, number: i32) -> WaitRequest {
 #[test]
 fn each_call_gets_its_own_answer() {
     run(9, 4, |link| async move {
-        let (done, all) = local::oneshot();
+        let (done, all) = oneshot();
         let left = Rc::new(Cell::new(10));
         let done = Rc::new(RefCell::new(Some(done)));
         for number in 0..10 {
@@ -161,7 +160,7 @@ fn a_peer_that_is_away_is_an_error() {
     let world = World::new(7);
     let client = world.machine("client");
     let host = world.address(client).to_string();
-    let (done, outcome) = local::oneshot();
+    let (done, outcome) = oneshot();
     world.spawn_on(client, async move {
         let link = Link::new(Address { host, port: 1 }, "node-1", &Security::default());
         let answer = link.call(&wait(0, 1), TIMEOUT).await.map(|answer| answer.number);
@@ -170,6 +169,21 @@ fn a_peer_that_is_away_is_an_error() {
     });
     let refused = world.run(outcome).unwrap();
     assert!(matches!(refused, Err(CallError::Disconnected { .. })), "{refused:?}");
+}
+
+#[test]
+fn an_attempt_to_connect_ends_before_a_call_with_a_long_timeout() {
+    let world = World::new(7);
+    let (server, client) = (world.machine("server"), world.machine("client"));
+    let host = world.address(server).to_string();
+    world.power_loss(server);
+    let (done, outcome) = oneshot();
+    world.spawn_on(client, async move {
+        let link = Link::new(Address { host, port: 1 }, "node-1", &Security::default());
+        drop(done.send(link.connect(Duration::from_secs(11)).await));
+    });
+    let result = world.run(outcome).unwrap();
+    assert!(matches!(result, Err(CallError::Disconnected { .. })), "{result:?}");
 }
 
 /// Callers give up while a lookup takes long. Once it has ended, only the attempt that somebody waits for connects.
@@ -188,7 +202,7 @@ fn an_attempt_that_was_given_up_does_not_connect() {
             spawn(serve(connection, 9, 4));
         }
     });
-    let (done, outcome) = local::oneshot();
+    let (done, outcome) = oneshot();
     world.spawn_on(client, async move {
         sleep(Duration::from_millis(1)).await;
         let to = Address { host: address.ip().to_string(), port: address.port() };

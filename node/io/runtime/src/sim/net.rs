@@ -28,9 +28,10 @@ const BACKLOG: usize = 4096;
 const WINDOW_BYTES: usize = 256 << 10;
 /// Largest size of a segment.
 const SEGMENT_BYTES: usize = 64 << 10;
-/// When a sender gives up that gets no acknowledgements, and a connection attempt that gets no answer. Minimum
-/// and maximum.
+/// When a sender gives up that gets no acknowledgements. Minimum and maximum.
 const GIVE_UP_NANOS: (u64, u64) = (20_000_000_000, 120_000_000_000);
+/// How long each SYN waits for its answer, as with Linux's default `tcp_syn_retries=6`.
+const SYN_WAIT_SECONDS: [u64; 7] = [1, 2, 4, 8, 16, 32, 64];
 
 /// So many of the first bytes of a connection are kept. They have the `client.id` of its first request.
 const OPENING_BYTES: usize = 64;
@@ -425,6 +426,17 @@ fn remote_address(state: &State, id: EndpointId) -> SocketAddr {
 
 /// As `crate::connect`.
 pub async fn connect(address: SocketAddr) -> io::Result<Connection> {
+    for seconds in SYN_WAIT_SECONDS {
+        match send_syn(address).await {
+            Err(libc::ETIMEDOUT) => sleep_nanos(seconds * 1_000_000_000).await,
+            answered => return answered.map_err(error),
+        }
+    }
+    Err(error(libc::ETIMEDOUT))
+}
+
+/// The error is `ETIMEDOUT` if nobody answers.
+async fn send_syn(address: SocketAddr) -> Result<Connection, i32> {
     let here = here();
     let latency = with(State::latency);
     sleep_nanos(latency).await;
@@ -447,11 +459,7 @@ pub async fn connect(address: SocketAddr) -> io::Result<Connection> {
                 let port = u64::from(address.port());
                 state.event(here.machine, Kind::NoConnect, [port, number as u64, 0]);
             });
-            if number == libc::ETIMEDOUT {
-                let nanos = with(|state| state.rng.between(GIVE_UP_NANOS.0, GIVE_UP_NANOS.1));
-                sleep_nanos(nanos).await;
-            }
-            Err(error(number))
+            Err(number)
         }
     }
 }

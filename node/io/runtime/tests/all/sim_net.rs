@@ -167,9 +167,14 @@ fn a_machine_without_power_says_nothing() {
             assert!(now().since(before) >= Duration::from_secs(20));
             let error = connect(address).await.err().unwrap();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-            control.power_on(server);
+            let began = now();
+            spawn(async move {
+                sleep(Duration::from_secs(5)).await;
+                control.power_on(server);
+            });
             let error = connect(address).await.err().unwrap();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+            assert_eq!(now().since(began).as_secs(), 7, "the fourth SYN gets the answer");
         },
     );
 }
