@@ -1,64 +1,10 @@
-//! What a check found. Shared by the commands that check, so that they print it in the same way.
+//! Prints what checks have found, in the same way for all commands.
 
 use anyhow::bail;
+pub use flowstone_health::{Finding, State};
 use serde_json::json;
 
 use crate::output::{Table, inert, say};
-
-/// How one thing stands.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
-    /// As it should be.
-    Good,
-    /// A node runs, but pays for it.
-    Warning,
-    /// A node cannot start, or data is at risk.
-    Wrong,
-    /// It could not be read.
-    Unknown,
-}
-
-impl State {
-    /// Its name in tables and in JSON.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Good => "ok",
-            Self::Warning => "warning",
-            Self::Wrong => "wrong",
-            Self::Unknown => "unknown",
-        }
-    }
-}
-
-/// What a check found.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
-    /// What was looked at.
-    pub check: &'static str,
-    /// How it stands.
-    pub state: State,
-    /// What is there.
-    pub found: String,
-    /// What it costs, and what to do; empty where all is well.
-    pub advice: String,
-}
-
-impl Finding {
-    /// What was found, and the advice.
-    pub fn new(check: &'static str, state: State, found: impl Into<String>, advice: &str) -> Self {
-        Self { check, state, found: found.into(), advice: advice.to_owned() }
-    }
-
-    /// All is well.
-    pub fn good(check: &'static str, found: impl Into<String>) -> Self {
-        Self::new(check, State::Good, found, "")
-    }
-
-    /// It could not be read.
-    pub fn unknown(check: &'static str, why: impl Into<String>) -> Self {
-        Self::new(check, State::Unknown, why, "")
-    }
-}
 
 /// Prints findings in the order given.
 pub fn print(findings: &[Finding], json: bool) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@
 use std::io::{self, Write};
 
 use flowstone_audit::utc;
+pub use flowstone_health::bytes_text;
 use flowstone_types::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -139,19 +140,6 @@ pub fn inert(text: &str) -> String {
 pub fn is_active(letter: char) -> bool {
     let turns = matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     turns || (letter.is_control() && !matches!(letter, '\n' | '\t'))
-}
-
-/// Bytes in words: three digits and a unit of 1,000s, as disks and networks are sold.
-pub fn bytes_text(bytes: f64) -> String {
-    const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
-    let mut value = bytes;
-    let mut unit = 0;
-    while value >= 999.5 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    let digits = usize::from(unit > 0 && value < 99.95);
-    format!("{value:.digits$} {}", UNITS[unit])
 }
 
 /// Milliseconds since 1970 as ISO 8601 in UTC, such as `2026-03-01T12:00:00.250Z`; `None` for "no

@@ -6,15 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Subcommand;
-use flowstone_types::{CLUSTER_METADATA, Uuid};
+use flowstone_health::quorum::{Description, Replica};
+use flowstone_types::Uuid;
 use flowstone_wire::messages::add_raft_voter_request::Listener;
-use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
-use flowstone_wire::messages::describe_quorum_response::ReplicaState;
 use flowstone_wire::messages::{
-    AddRaftVoterRequest, DescribeQuorumRequest, DescribeQuorumResponse, RemoveRaftVoterRequest,
-    UnregisterControllerRequest,
+    AddRaftVoterRequest, RemoveRaftVoterRequest, UnregisterControllerRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, string};
 use serde_json::json;
 
 use super::change::{Confirm, report, timeout_ms};
@@ -42,8 +40,6 @@ Examples:
 The registration of a removed controller limits the feature levels to those that its version supports.
 The command needs metadata.version 4.4.";
 
-/// A voter that runs fetches twice a second. After this silence, it does not count for a majority.
-pub const SILENCE_MS_MAX: i64 = 3_000;
 /// The pause between two looks at the voters.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -79,44 +75,6 @@ pub enum QuorumCommand {
         #[arg(long)]
         dry_run: bool,
     },
-}
-
-/// The quorum, as its leader describes it.
-pub struct Quorum {
-    /// The node id of the active controller.
-    pub leader: i32,
-    epoch: i32,
-    high_watermark: i64,
-    /// The voters, and then the observers.
-    pub replicas: Vec<Replica>,
-}
-
-/// A voter or an observer.
-pub struct Replica {
-    /// Its node id.
-    pub id: i32,
-    /// Whether it is a voter.
-    pub is_voter: bool,
-    directory: Uuid,
-    /// The end of its metadata log; -1 if it has not fetched from this leader.
-    pub log_end: i64,
-    /// The number of records that it lacks.
-    pub lag: i64,
-    /// Milliseconds since its last fetch, if the leader knows of one. For the leader, how long a late flush has been running.
-    pub silent_ms: Option<i64>,
-    /// The host and port of a voter's first listener.
-    pub listener: Option<(String, u16)>,
-}
-
-impl Replica {
-    fn runs(&self) -> bool {
-        self.silent_ms.is_some_and(|ms| ms <= SILENCE_MS_MAX)
-    }
-
-    /// `listener` as host:port.
-    pub fn address(&self) -> Option<String> {
-        self.listener.as_ref().map(|(host, port)| address(host, *port))
-    }
 }
 
 impl QuorumCommand {
@@ -159,7 +117,11 @@ impl QuorumCommand {
                         "the quorum would have no majority without controller {id}: {running} of the {others} other voters run"
                     );
                 }
-                table.push([json!(id), json!(voter.directory.to_string()), json!(voter.address())]);
+                table.push([
+                    json!(id),
+                    json!(voter.directory.to_string()),
+                    json!(address_of(voter)),
+                ]);
                 if confirm.ask(&table, &format!("The number of voters will be {others}."))? {
                     let request = RemoveRaftVoterRequest::default()
                         .with_cluster_id(None)
@@ -197,58 +159,9 @@ impl QuorumCommand {
     }
 }
 
-impl Quorum {
-    fn request() -> DescribeQuorumRequest {
-        let topic = TopicData::default()
-            .with_topic_name(topic_name(CLUSTER_METADATA))
-            .with_partitions(vec![PartitionData::default()]);
-        DescribeQuorumRequest::default().with_topics(vec![topic])
-    }
-
-    fn of(response: &DescribeQuorumResponse) -> Result<Self, Failure> {
-        let what = || "metadata quorum".to_owned();
-        check(what, response.error_code, response.error_message.as_deref())?;
-        let Some(partition) = response.topics.iter().flat_map(|it| &it.partitions).next() else {
-            let code = ErrorCode::UnknownServerError as i16;
-            return Err(Failure::Refused { what: what(), code, message: None });
-        };
-        check(what, partition.error_code, partition.error_message.as_deref())?;
-        let leader =
-            partition.current_voters.iter().find(|it| it.replica_id == partition.leader_id);
-        // All times are by the leader's clock.
-        let (end, now) = leader.map_or((-1, 0), |it| (it.log_end_offset, it.last_fetch_timestamp));
-        let replica = |it: &ReplicaState, is_voter: bool| {
-            let node = response.nodes.iter().find(|node| is_voter && node.node_id == it.replica_id);
-            let listener = node.and_then(|node| node.listeners.first());
-            // The leader shows by its flushes that it works, as the others do by their fetches.
-            let is_leader =
-                it.replica_id == partition.leader_id && it.last_caught_up_timestamp >= 0;
-            let heard =
-                if is_leader { it.last_caught_up_timestamp } else { it.last_fetch_timestamp };
-            Replica {
-                id: it.replica_id.0,
-                is_voter,
-                directory: it.replica_directory_id,
-                log_end: it.log_end_offset,
-                lag: end.saturating_sub(it.log_end_offset).max(0),
-                silent_ms: (heard >= 0).then(|| now.saturating_sub(heard).max(0)),
-                listener: listener.map(|it| (it.host.to_string(), it.port)),
-            }
-        };
-        let voters = partition.current_voters.iter().map(|it| replica(it, true));
-        let observers = partition.observers.iter().map(|it| replica(it, false));
-        Ok(Self {
-            leader: partition.leader_id.0,
-            epoch: partition.leader_epoch,
-            high_watermark: partition.high_watermark,
-            replicas: voters.chain(observers).collect(),
-        })
-    }
-
-    /// Its voters.
-    pub fn voters(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.iter().filter(|replica| replica.is_voter)
-    }
+/// A voter's first listener as host:port.
+pub fn address_of(replica: &Replica) -> Option<String> {
+    replica.listener.as_ref().map(|(host, port)| address(host, *port))
 }
 
 /// Whether the node is a broker whose `process.roles` lacks `controller`. Such a node fetches the metadata log, but never votes.
@@ -268,7 +181,7 @@ pub fn is_only_broker(cluster: &mut Cluster, id: i32) -> bool {
 /// After a new disk, the leader still lists the old directory for some minutes.
 fn observer_directory(
     cluster: &mut Cluster,
-    mut quorum: Quorum,
+    mut quorum: Description,
     id: i32,
     patience: Duration,
 ) -> Result<Uuid, Failure> {
@@ -309,13 +222,13 @@ fn add_voter(cluster: &mut Cluster, request: &AddRaftVoterRequest) -> Result<(),
 }
 
 /// Asks the active controller.
-pub fn describe(cluster: &mut Cluster) -> Result<Quorum, Failure> {
-    Quorum::of(&cluster.call_any(|_| Quorum::request())?)
+pub fn describe(cluster: &mut Cluster) -> Result<Description, Failure> {
+    Ok(Description::of(&cluster.call_any(|_| Description::request())?)?)
 }
 
-/// The same, once each voter has either fetched since this call or been silent for more than [`SILENCE_MS_MAX`]. A voter
-/// that has just failed then does not count as running.
-pub fn describe_settled(cluster: &mut Cluster) -> Result<Quorum, Failure> {
+/// The same, once each voter has fetched since this call, or no longer counts as running. So a voter that has just
+/// failed is noticed.
+pub fn describe_settled(cluster: &mut Cluster) -> Result<Description, Failure> {
     let began = Instant::now();
     loop {
         let waited_ms = began.elapsed().as_millis() as i64;
@@ -336,7 +249,7 @@ pub fn show(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         }
         other => other?,
     };
-    let Quorum { leader, epoch, high_watermark, replicas } = quorum;
+    let Description { leader, epoch, high_watermark, replicas } = quorum;
     let nodes = crate::doctor::ask_nodes(cluster, &[]);
     let mut table = Table::new(&[
         "node",
@@ -357,7 +270,7 @@ pub fn show(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
             json!(replica.log_end),
             json!(replica.lag),
             json!(replica.silent_ms),
-            json!(replica.address()),
+            json!(address_of(&replica)),
             json!(nodes.get(&replica.id).map(|it| &it.software)),
         ]);
     }

@@ -9,13 +9,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use flowstone_config::{Config, File, Source};
+use flowstone_health::log_directories_of;
+use flowstone_health::quorum::Description;
 use flowstone_types::AclPermission;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest, ListGroupsRequest};
+use flowstone_wire::nodes::{Node, Nodes};
 use flowstone_wire::symptoms::Symptoms;
 
 use super::{
     Broker, Certificate, ClusterFacts, Disk, Facts, FileProblem, Grant, Group, Instead, LogDir,
-    NodeFile, Quorum, Service, Setting, Target, Topic, Voter, certificates, secrets, target,
+    NodeFile, Quorum, Service, Setting, Target, Topic, certificates, secrets, target,
 };
 use crate::BOOTSTRAP;
 use crate::client::{Cluster, Security};
@@ -24,7 +27,7 @@ use crate::commands::format::examine;
 use crate::commands::groups::members_and_lag;
 use crate::commands::produce::now_ms;
 use crate::commands::{self, acls};
-use crate::failure::{Failure, check, code_name};
+use crate::failure::{Failure, check};
 use crate::host::{self, Root};
 use crate::outside::OUTSIDE;
 
@@ -205,7 +208,7 @@ pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> 
 }
 
 /// Asks for the state of the quorum.
-type Describe = fn(&mut Cluster) -> Result<commands::quorum::Quorum, Failure>;
+type Describe = fn(&mut Cluster) -> Result<Description, Failure>;
 
 fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFacts, Failure> {
     cluster.refresh(None)?;
@@ -226,7 +229,7 @@ fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFact
         facts.brokers = brokers(source)?;
     }
     let cluster = source.as_mut().unwrap_or(cluster);
-    facts.nodes = super::nodes::ask(cluster, &facts.serving());
+    facts.nodes = ask_nodes(cluster, &facts.serving());
     let mut unanswered = Vec::new();
     let mut note = |what: &str, failure: &Failure| {
         unanswered.push(format!("{what}: {}", reason(failure)));
@@ -254,7 +257,7 @@ fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFact
         match answers.remove(&broker).unwrap_or_else(|| disks(cluster, broker)) {
             Ok((disks, symptoms)) => {
                 facts.disks.extend(disks);
-                add_symptoms(&mut facts, broker, symptoms);
+                facts.add_symptoms(broker, symptoms);
             }
             Err(failure) => note(&log_directories_of(broker), &failure),
         }
@@ -263,22 +266,15 @@ fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFact
     Ok(facts)
 }
 
-/// The name of the request for a broker's log directories in [`ClusterFacts::unanswered`].
-pub fn log_directories_of(broker: i32) -> String {
-    format!("log directories of broker {broker}")
-}
-
-fn add_symptoms(facts: &mut ClusterFacts, broker: i32, symptoms: Symptoms) {
-    let printable = |text: &str| text.replace(char::is_control, " ");
-    facts.symptoms.extend(symptoms.all);
-    for replicas in symptoms.broken {
-        let reason = printable(&replicas.reason);
-        let partitions = replicas.partitions.iter().map(|it| ((*it, broker), reason.clone()));
-        facts.broken.entry(replicas.topic).or_default().extend(partitions);
-    }
-    if !symptoms.metadata_problem.is_empty() {
-        facts.stuck.insert(broker, printable(&symptoms.metadata_problem));
-    }
+/// The registered nodes, by id. During an upgrade only some brokers tell them, so `others` are asked until one does. Empty if
+/// none does.
+pub fn ask_nodes(cluster: &mut Cluster, others: &[i32]) -> BTreeMap<i32, Node> {
+    let request = |_| Nodes::ask(DescribeClusterRequest::default());
+    let first = cluster.call_any(request).ok().and_then(|it| Nodes::of(&it));
+    // This is worth one timeout at most.
+    let mut responses = others.iter().map_while(|id| cluster.call(*id, request).ok());
+    let told = first.or_else(|| responses.find_map(|it| Nodes::of(&it)));
+    told.into_iter().flat_map(|it| it.all).map(|node| (node.id, node)).collect()
 }
 
 /// Only the quorum, from a dedicated controller.
@@ -360,16 +356,7 @@ fn brokers(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
 /// Voters among the `brokers` are asked for their roles.
 fn quorum(cluster: &mut Cluster, describe: Describe, brokers: &[i32]) -> Result<Quorum, Failure> {
     let quorum = describe(cluster)?;
-    let voters = quorum.voters().map(|it| Voter {
-        id: it.id,
-        host: it.listener.as_ref().map(|(host, _)| host.clone()),
-        lag: (it.log_end >= 0).then_some(it.lag),
-        silent_ms: it.silent_ms.unwrap_or_default(),
-        is_only_broker: it.id != quorum.leader
-            && brokers.contains(&it.id)
-            && commands::quorum::is_only_broker(cluster, it.id),
-    });
-    Ok(Quorum { leader: quorum.leader, voters: voters.collect() })
+    Ok(quorum.facts(|id| brokers.contains(&id) && commands::quorum::is_only_broker(cluster, id)))
 }
 
 fn grants(cluster: &mut Cluster) -> Result<Vec<Grant>, Failure> {
@@ -403,17 +390,7 @@ fn disks(cluster: &mut Cluster, broker: i32) -> Result<(Vec<Disk>, Symptoms), Fa
     let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
     let response = cluster.call(broker, |_| Symptoms::ask(request))?;
     check(|| format!("broker {broker}"), response.error_code, None)?;
-    let symptoms = Symptoms::of(&response).unwrap_or_default();
-    let disks = response.results.into_iter().map(|dir| {
-        let size = |bytes: i64| u64::try_from(bytes).ok(); // -1 before version 4.
-        Disk {
-            broker,
-            path: dir.log_dir.to_string(),
-            problem: (dir.error_code != 0).then(|| code_name(dir.error_code)),
-            total_and_free: size(dir.total_bytes).zip(size(dir.usable_bytes)),
-        }
-    });
-    Ok((disks.collect(), symptoms))
+    Ok((Disk::all_of(broker, &response), Symptoms::of(&response).unwrap_or_default()))
 }
 
 /// Looks at as many groups as there is time for; notes what was left out.

@@ -46,7 +46,7 @@ fn answers(facts: &Facts) -> Finding {
                 "controllers",
                 State::Wrong,
                 found,
-                super::cluster::NO_LEADER_ADVICE,
+                flowstone_health::NO_LEADER_ADVICE,
             );
         }
         (Some(Instead::Controller(Err(why))), _) => ("controller", why),

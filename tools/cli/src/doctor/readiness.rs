@@ -1,7 +1,8 @@
 //! The review before production: each point with what was found, and why it matters.
 
+use flowstone_health::local_setting;
+
 use super::room::{self, Room};
-use super::tiered::local_setting;
 use super::{
     Broker, ClusterFacts, Facts, NodeFile, Topic, certificates, host_of, is_loopback, judge,
     placement, security, some_of,

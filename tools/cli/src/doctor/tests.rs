@@ -1,7 +1,12 @@
 //! A healthy node and cluster, and wrong ones that differ from them in one thing each.
 
 use super::*;
+use crate::client::Partition;
 use State::{Unknown, Warning, Wrong};
+use flowstone_config::Source;
+use flowstone_health::{log_directories_of, racks};
+use flowstone_wire::symptoms::Symptom;
+use flowstone_wire::tiered::TieredStatus;
 
 fn setting(value: &str) -> Setting {
     Setting { value: Some(value.to_owned()), source: Source::Default as i8 }
@@ -727,7 +732,7 @@ fn only_the_node_that_does_not_work_can_stop() {
     assert_eq!(check(|it| voters(it)[0].silent_ms = 4_000, [8, 7]), [false, true]);
     assert_eq!(check(|it| voters(it)[1].is_only_broker = true, [7, 8]), [false, true]);
     let is_silent = |it: &mut Facts| {
-        cluster(it).unanswered.push(format!("{}: no answer", collect::log_directories_of(2)));
+        cluster(it).unanswered.push(format!("{}: no answer", log_directories_of(2)));
     };
     assert_eq!(check(is_silent, [1, 2]), [false, true]);
 }

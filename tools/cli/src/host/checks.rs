@@ -2,7 +2,7 @@
 
 use super::settings::{SETTINGS, check_io_uring};
 use super::{Finding, State, numa};
-use crate::output::bytes_text;
+use flowstone_health::judge_space;
 use flowstone_host::{Root, drives, is_dir_encrypted, mount};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -362,24 +362,6 @@ fn free_space(root: &Root, dir: &str) -> Finding {
         Some(Err(error)) => Finding::unknown(CHECK, format!("{dir}: {error}")),
         None => Finding::unknown(CHECK, format!("{dir} does not exist")),
     }
-}
-
-/// A full disk refuses writes; a quarter left is time to act.
-pub fn judge_space(dir: &str, total: u64, free: u64) -> Finding {
-    const CHECK: &str = "free space";
-    let free_percent = (free.saturating_mul(100) / total.max(1)).min(100);
-    let found = format!("{dir}: {} % full, {} free", 100 - free_percent, bytes_text(free as f64));
-    let (state, advice) = match free_percent {
-        0..5 => (
-            State::Wrong,
-            "Producers are refused once the disk is full. Shorten the retention, or add a disk.",
-        ),
-        5..25 => {
-            (State::Warning, "Less than a quarter is left. Shorten the retention, or add a disk.")
-        }
-        _ => (State::Good, ""),
-    };
-    Finding::new(CHECK, state, found, advice)
 }
 
 /// Whether a `flowstoned` runs on this host, as far as this user sees its processes.

@@ -1,7 +1,7 @@
 //! Hosts that are made of files: a healthy one, and wrong ones that differ from it in one thing each.
 
-use super::checks::judge_space;
 use super::*;
+use flowstone_health::judge_space;
 use std::fs;
 use std::os::unix::fs::symlink;
 

@@ -11,6 +11,7 @@ use anyhow::Context;
 use flowstone_container::pod::{
     Answer, CONTROLLER_PORT, Layout, Membership, PROBE_PORT, Quorum, Volume,
 };
+use flowstone_health::quorum::Replica;
 use flowstone_http::{Parser, Request, Response};
 use flowstone_wire::messages::DescribeClusterRequest;
 
@@ -179,7 +180,7 @@ fn describe_quorum(layout: &Layout, id: i32, security: &Security) -> Result<Quor
     let mut controller = Cluster::connect(&address, PATIENCE, security.clone())?;
     let first = quorum::describe(&mut controller)?;
     let began = Instant::now();
-    let is_ours = |voter: &quorum::Replica| {
+    let is_ours = |voter: &Replica| {
         voter.listener.as_ref().is_none_or(|(host, _)| *host == layout.host(voter.id))
     };
     if !first.voters().all(is_ours) {

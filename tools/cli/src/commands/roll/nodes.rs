@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_health::quorum::SILENCE_MS_MAX;
+
 use crate::client::Cluster;
-use crate::commands::quorum::{self, SILENCE_MS_MAX};
+use crate::commands::quorum;
 use crate::doctor::{ClusterFacts, host_of};
 use crate::failure::Failure;
 
@@ -61,7 +63,7 @@ pub fn all(cluster: &mut Cluster, facts: &ClusterFacts) -> Result<Vec<Node>, Fai
             continue;
         }
         // Before Kafka 3.9, only controller.quorum.voters has the addresses.
-        let address = match voter.address() {
+        let address = match quorum::address_of(voter) {
             None => {
                 quorum::controllers(cluster)?.into_iter().find(|it| it.1 == Some(id)).map(|it| it.0)
             }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flowstone_health::quorum::SILENCE_MS_MAX;
 use maud::{Markup, html};
 
 use super::parts::{UNKNOWN, advice, badge, bytes, count, known, link, span, tile};
 use super::{View, chart};
 use crate::client::Partition;
-use crate::commands::quorum::SILENCE_MS_MAX;
 use crate::doctor::{self, Broker, ClusterFacts, Disk, Quorum};
 use crate::failure::Failure;
 use crate::finding::{Finding, State};

@@ -3,9 +3,9 @@
 use flowstone_config::TopicTiering;
 use flowstone_wire::tiered::TieredStatus;
 
-use super::{ClusterFacts, Topic, judge};
-use crate::finding::{Finding, State};
-use crate::output::bytes_text;
+use crate::facts::{ClusterFacts, Topic};
+use crate::finding::{Finding, State, judge};
+use crate::space::bytes_text;
 
 /// One segment of a partition is being uploaded, and the next may have been closed meanwhile.
 const LAG_SEGMENTS_MAX: i64 = 2;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::cluster::{availability, min_in_sync, partitions};
-use super::collect::log_directories_of;
-use super::{ClusterFacts, Topic, Voter, host_of, judge};
-use crate::client::Partition;
-use crate::commands::quorum::SILENCE_MS_MAX;
-use crate::finding::{Finding, State};
+use flowstone_client::Partition;
+
+use crate::cluster::{availability, min_in_sync, partitions};
+use crate::facts::{ClusterFacts, Topic, Voter, host_of, log_directories_of};
+use crate::finding::{Finding, State, judge};
+use crate::quorum::SILENCE_MS_MAX;
 
 /// The checks of `flowstone cluster health`.
 pub fn health(cluster: &ClusterFacts) -> Vec<Finding> {

@@ -1,12 +1,13 @@
 //! The rules for a cluster, from what its brokers said.
 
+use flowstone_client::Partition;
+use flowstone_controller::REPAIR_PENDING_KEY;
 use flowstone_wire::symptoms::Kind;
 
-use super::{ClusterFacts, Topic, Voter, is_denial, judge};
-use crate::client::Partition;
-use crate::commands::quorum::SILENCE_MS_MAX;
-use crate::finding::{Finding, State};
-use crate::host::judge_space;
+use crate::facts::{ClusterFacts, Topic, Voter, is_denial};
+use crate::finding::{Finding, State, by_urgency, judge};
+use crate::quorum::SILENCE_MS_MAX;
+use crate::space::judge_space;
 
 /// Records of the metadata log that a controller may lack for a moment.
 const CONTROLLER_LAG_MAX: i64 = 1_000;
@@ -20,8 +21,8 @@ const DISPLACED_PERCENT_MAX: usize = 10;
 /// What to do if the quorum has no leader.
 pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: more than half must run.";
 
-/// Every check of a cluster.
-pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+/// The checks of `flowstone doctor` for a cluster, the most urgent first.
+pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
     findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
@@ -49,7 +50,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     }
     let unanswered = cluster.unanswered.iter().filter(|why| !is_denial(why));
     findings.extend(unanswered.map(|why| Finding::unknown("request", why.as_str())));
-    findings
+    by_urgency(findings)
 }
 
 /// The check and the advice for each kind of symptom.
@@ -121,7 +122,7 @@ fn io_choice(cluster: &ClusterFacts) -> Option<Finding> {
 }
 
 fn pending_repair(cluster: &ClusterFacts) -> Option<Finding> {
-    cluster.brokers.iter().find(|it| it.setting(flowstone_repair::REPAIR_PENDING_KEY) == "true")?;
+    cluster.brokers.iter().find(|it| it.setting(REPAIR_PENDING_KEY) == "true")?;
     let found = "a repair of the metadata is not confirmed";
     let advice = "Retention and compaction wait, so the disks fill up. `flowstone metadata confirm` shows what they will delete, and asks.";
     Some(Finding::new("repair", State::Warning, found, advice))

@@ -3,23 +3,9 @@
 use std::collections::BTreeMap;
 
 use flowstone_config::{MirrorState, Value};
-use flowstone_wire::messages::DescribeClusterRequest;
-use flowstone_wire::nodes::{Node, Nodes};
 
-use super::{Broker, ClusterFacts, some_of};
-use crate::client::Cluster;
-use crate::finding::{Finding, State};
-
-/// The registered nodes, by id. During an upgrade only some brokers tell them, so `others` are asked until one does. Empty if
-/// none does.
-pub fn ask(cluster: &mut Cluster, others: &[i32]) -> BTreeMap<i32, Node> {
-    let request = |_| Nodes::ask(DescribeClusterRequest::default());
-    let first = cluster.call_any(request).ok().and_then(|it| Nodes::of(&it));
-    // This is worth one timeout at most.
-    let mut responses = others.iter().map_while(|id| cluster.call(*id, request).ok());
-    let told = first.or_else(|| responses.find_map(|it| Nodes::of(&it)));
-    told.into_iter().flat_map(|it| it.all).map(|node| (node.id, node)).collect()
-}
+use crate::facts::{Broker, ClusterFacts};
+use crate::finding::{Finding, State, some_of};
 
 impl ClusterFacts {
     /// The version of a node, where it is known.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use flowstone_metadata::floor::leaves_one_rack;
 
-use super::cluster::{min_in_sync, partitions};
-use super::{ClusterFacts, judge};
-use crate::finding::{Finding, State};
+use crate::cluster::{min_in_sync, partitions};
+use crate::facts::ClusterFacts;
+use crate::finding::{Finding, State, judge};
 
 const TWO_RACKS: &str = "flowstone.two.racks";
 

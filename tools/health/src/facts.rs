@@ -1,0 +1,228 @@
+//! What the brokers of a cluster said.
+
+use std::collections::BTreeMap;
+
+use flowstone_client::{Partition, code_name};
+use flowstone_config::Source;
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::DescribeLogDirsResponse;
+use flowstone_wire::symptoms::{Symptom, Symptoms};
+use flowstone_wire::tiered::TieredStatus;
+
+/// What the brokers of a cluster said.
+#[derive(Clone, Default, Debug)]
+pub struct ClusterFacts {
+    /// The cluster's id.
+    pub id: Option<String>,
+    /// All brokers, fenced ones included.
+    pub brokers: Vec<Broker>,
+    /// The versions and states of the registered nodes, if a broker tells them.
+    pub nodes: BTreeMap<i32, flowstone_wire::nodes::Node>,
+    /// The quorum of the controllers.
+    pub quorum: Option<Quorum>,
+    /// All topics.
+    pub topics: Vec<Topic>,
+    /// All log directories.
+    pub disks: Vec<Disk>,
+    /// The replicas that take no records, by topic, partition and broker, with the reason. Only Flowstone brokers report them.
+    pub broken: BTreeMap<String, BTreeMap<(i32, i32), String>>,
+    /// The brokers that do not follow the metadata, with the reason.
+    pub stuck: BTreeMap<i32, String>,
+    /// The recent trouble that Flowstone brokers report.
+    pub symptoms: Vec<Symptom>,
+    /// The state of each broker that has a store for tiered storage.
+    pub tiered: BTreeMap<i32, TieredStatus>,
+    /// Consumer groups with committed offsets.
+    pub groups: Vec<Group>,
+    /// The ACLs that allow something. `None` without an authorizer, and if they cannot be read.
+    pub grants: Option<Vec<Grant>>,
+    /// Requests that failed, with the reason.
+    pub unanswered: Vec<String>,
+}
+
+impl ClusterFacts {
+    /// Whether the principal lacks a permission on the cluster, so that most checks were not made.
+    pub fn is_denied(&self) -> bool {
+        self.unanswered.iter().any(|why| is_denial(why))
+    }
+
+    /// Why a broker's replica takes no records, if it takes none.
+    pub(crate) fn why_broken(
+        &self,
+        topic: &Topic,
+        partition: &Partition,
+        broker: i32,
+    ) -> Option<&str> {
+        self.broken.get(&topic.name)?.get(&(partition.index, broker)).map(String::as_str)
+    }
+
+    /// Notes what a broker says about its health.
+    pub fn add_symptoms(&mut self, broker: i32, symptoms: Symptoms) {
+        let printable = |text: &str| text.replace(char::is_control, " ");
+        self.symptoms.extend(symptoms.all);
+        for replicas in symptoms.broken {
+            let reason = printable(&replicas.reason);
+            let partitions = replicas.partitions.iter().map(|it| ((*it, broker), reason.clone()));
+            self.broken.entry(replicas.topic).or_default().extend(partitions);
+        }
+        if !symptoms.metadata_problem.is_empty() {
+            self.stuck.insert(broker, printable(&symptoms.metadata_problem));
+        }
+    }
+
+    /// The node ids of the brokers that serve.
+    pub fn serving(&self) -> Vec<i32> {
+        self.brokers.iter().filter(|it| it.serves()).map(|it| it.id).collect()
+    }
+}
+
+/// One broker.
+#[derive(Clone, Debug)]
+pub struct Broker {
+    /// Its node id.
+    pub id: i32,
+    /// The address that clients are told.
+    pub address: String,
+    /// Its rack.
+    pub rack: Option<String>,
+    /// Whether the controller hears nothing from it.
+    pub fenced: bool,
+    /// Whether this host reaches it at that address.
+    pub reached: Result<(), String>,
+    /// Its configs.
+    pub settings: BTreeMap<String, Setting>,
+}
+
+impl Broker {
+    /// Whether it is unfenced and answers.
+    pub const fn serves(&self) -> bool {
+        !self.fenced && self.reached.is_ok()
+    }
+
+    /// The value of a key; empty where it is not known.
+    pub fn setting(&self, key: &str) -> &str {
+        self.settings.get(key).and_then(|setting| setting.value.as_deref()).unwrap_or_default()
+    }
+}
+
+/// The value of a key on a running broker.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Setting {
+    /// `None` for secrets, and where there is none.
+    pub value: Option<String>,
+    /// Where the value comes from, as the number of a [`Source`].
+    pub source: i8,
+}
+
+impl Setting {
+    /// Whether the node got it at its start, from its file or its command line.
+    pub const fn is_from_start(&self) -> bool {
+        self.source == Source::StaticBroker as i8
+    }
+
+    /// Whether `flowstone configs set` changed it.
+    pub const fn is_dynamic(&self) -> bool {
+        !self.is_from_start() && self.source != Source::Default as i8
+    }
+}
+
+/// The quorum of the controllers.
+#[derive(Clone, Debug)]
+pub struct Quorum {
+    /// Its leader; -1 for none.
+    pub leader: i32,
+    /// Its voters. Only a leader tells them.
+    pub voters: Vec<Voter>,
+}
+
+/// One controller, as the leader of the quorum sees it.
+#[derive(Clone, Debug)]
+pub struct Voter {
+    /// Its node id.
+    pub id: i32,
+    /// Its host, where the leader says so.
+    pub host: Option<String>,
+    /// How many records it lacks. `None` if the leader never heard from it.
+    pub lag: Option<i64>,
+    /// Milliseconds since the leader heard from it. For the leader, how long a late flush has been running.
+    pub silent_ms: i64,
+    /// Whether it runs without the controller role, so that it never votes.
+    pub is_only_broker: bool,
+}
+
+/// An ACL that allows something.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    /// To whom.
+    pub principal: String,
+    /// From which address; `*` for all.
+    pub host: String,
+    /// The name of the resource.
+    pub resource: String,
+}
+
+/// One topic.
+#[derive(Clone, Debug)]
+pub struct Topic {
+    /// Its name.
+    pub name: String,
+    /// Whether it is the cluster's own.
+    pub internal: bool,
+    /// Its partitions.
+    pub partitions: Vec<Partition>,
+    /// Its configs, defaults included.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// A log directory of a broker.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    /// The broker.
+    pub broker: i32,
+    /// Its path.
+    pub path: String,
+    /// Why it is offline.
+    pub problem: Option<String>,
+    /// Size of its file system and what is free, where the broker says so.
+    pub total_and_free: Option<(u64, u64)>,
+}
+
+impl Disk {
+    /// The log directories in a broker's response.
+    pub fn all_of(broker: i32, response: &DescribeLogDirsResponse) -> Vec<Self> {
+        let size = |bytes: i64| u64::try_from(bytes).ok(); // -1 before version 4.
+        let disks = response.results.iter().map(|dir| Self {
+            broker,
+            path: dir.log_dir.to_string(),
+            problem: (dir.error_code != 0).then(|| code_name(dir.error_code)),
+            total_and_free: size(dir.total_bytes).zip(size(dir.usable_bytes)),
+        });
+        disks.collect()
+    }
+}
+
+/// One consumer group.
+#[derive(Clone, Debug)]
+pub struct Group {
+    /// Its name.
+    pub name: String,
+    /// How many consumers it has, where that is known.
+    pub members: Option<usize>,
+    /// Records that it has not committed yet.
+    pub lag: i64,
+}
+
+/// The name of the request for a broker's log directories in [`ClusterFacts::unanswered`].
+pub fn log_directories_of(broker: i32) -> String {
+    format!("log directories of broker {broker}")
+}
+
+/// Whether a request has failed for lack of a permission on the cluster.
+pub(crate) fn is_denial(why: &str) -> bool {
+    why.contains(ErrorCode::ClusterAuthorizationFailed.name())
+}
+
+/// The host of host:port.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
+}

@@ -1,0 +1,24 @@
+//! The rules by which `flowstone cluster health`, `can-stop` and `doctor` judge a cluster.
+//!
+//! Separate from the command, so that the simulator can compare their verdicts with what its clients get. Pure: the caller asks
+//! the brokers, and brings [`ClusterFacts`].
+
+mod cluster;
+mod facts;
+mod finding;
+mod gates;
+mod nodes;
+pub mod quorum;
+pub mod racks;
+mod space;
+mod tiered;
+
+pub use cluster::{NO_LEADER_ADVICE, diagnose_cluster};
+pub use facts::{
+    Broker, ClusterFacts, Disk, Grant, Group, Quorum, Setting, Topic, Voter, host_of,
+    log_directories_of,
+};
+pub use finding::{Finding, State, by_urgency, judge, some_of};
+pub use gates::{can_stop, health, nodes_of_rack};
+pub use space::{bytes_text, judge_space};
+pub use tiered::local_setting;
