@@ -9,9 +9,13 @@ use flowstone_types::Offset;
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use flowstone_wire::messages::describe_producers_request::TopicRequest;
 use flowstone_wire::messages::describe_producers_response::ProducerState;
+use flowstone_wire::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic,
+};
 use flowstone_wire::messages::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, DescribeProducersRequest, EndTxnRequest,
     InitProducerIdRequest, ProduceRequest, ProduceResponse, ProducerId, TransactionalId,
+    WriteTxnMarkersRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -134,6 +138,21 @@ impl Producer {
     pub async fn end(&mut self, cluster: &Cluster, is_commit: bool) {
         let ended = cluster.have_done(5, &self.end_request(is_commit), |it| it.error_code).await;
         (self.id, self.epoch) = (ended.producer_id, ended.producer_epoch);
+    }
+
+    /// The marker with which a coordinator of this epoch ends its transaction.
+    pub fn marker(self, is_commit: bool, coordinator_epoch: i32) -> WriteTxnMarkersRequest {
+        let topic = WritableTxnMarkerTopic::default()
+            .with_name(topic_name("t"))
+            .with_partition_indexes(vec![self.partition]);
+        let marker = WritableTxnMarker::default()
+            .with_producer_id(self.id)
+            .with_producer_epoch(self.epoch)
+            .with_transaction_result(is_commit)
+            .with_topics(vec![topic])
+            .with_coordinator_epoch(coordinator_epoch)
+            .with_transaction_version(if self.protocol == Protocol::V2 { 2 } else { 0 });
+        WriteTxnMarkersRequest::default().with_markers(vec![marker])
     }
 
     /// What the partition's leader knows of it.

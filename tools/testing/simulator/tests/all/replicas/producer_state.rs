@@ -6,11 +6,8 @@ use super::requests::{ONE_COORDINATOR, code};
 use flowstone_links::{Address, Link, Security};
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
 use flowstone_types::TRANSACTION_STATE;
-use flowstone_wire::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic,
-};
-use flowstone_wire::messages::{ProducerId, WriteTxnMarkersRequest};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::WriteTxnMarkersRequest;
 
 /// The cleaner keeps a producer's last batch, without its records.
 #[test]
@@ -77,16 +74,7 @@ fn a_repeated_marker_does_not_end_the_next_transaction() {
             cluster.until("it is committed", async |_| stable().await == 3).await;
             let marked = producer.state(&cluster).await.unwrap();
             assert_eq!((marked.producer_epoch, producer.epoch), (1, 1));
-            let topic = WritableTxnMarkerTopic::default()
-                .with_name(topic_name("t"))
-                .with_partition_indexes(vec![0]);
-            let commit = WritableTxnMarker::default()
-                .with_producer_id(ProducerId(producer.id.0))
-                .with_producer_epoch(producer.epoch)
-                .with_transaction_result(true)
-                .with_topics(vec![topic])
-                .with_coordinator_epoch(marked.coordinator_epoch)
-                .with_transaction_version(2);
+            let commit = producer.marker(true, marked.coordinator_epoch);
             assert_eq!(write_marker(&cluster, &commit).await, ErrorCode::None, "a harmless retry");
 
             let next = producer.write(&cluster, 0).await.unwrap();
@@ -102,12 +90,11 @@ fn a_repeated_marker_does_not_end_the_next_transaction() {
 }
 
 /// Sends the leader WriteTxnMarkers in version 2.
-async fn write_marker(cluster: &Cluster, marker: &WritableTxnMarker) -> ErrorCode {
+async fn write_marker(cluster: &Cluster, request: &WriteTxnMarkersRequest) -> ErrorCode {
     let (_, leader) = cluster.broker(cluster.led().await.0).unwrap();
     let to = Address { host: leader.ip().to_string(), port: leader.port() };
-    let request = WriteTxnMarkersRequest::default().with_markers(vec![marker.clone()]);
     let link = Link::new(to, "simulator", &Security::default());
-    let response = link.call(&request, PATIENCE).await.unwrap();
+    let response = link.call(request, PATIENCE).await.unwrap();
     code(response.markers[0].topics[0].partitions[0].error_code)
 }
 

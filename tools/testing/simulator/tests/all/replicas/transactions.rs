@@ -8,11 +8,7 @@ use super::requests::{ONE_COORDINATOR, code};
 use flowstone_runtime::sleep;
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
 use flowstone_types::TRANSACTION_STATE;
-use flowstone_wire::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic,
-};
-use flowstone_wire::messages::{ProducerId, WriteTxnMarkersRequest};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// The first coordinator has the leader epoch 0.
@@ -100,17 +96,7 @@ async fn write_late(cluster: &Cluster, is_aborted: bool) -> Result<i64, ErrorCod
         cluster.control.cut(controller.machine, old.machine);
     }
     if is_aborted {
-        let topic = WritableTxnMarkerTopic::default()
-            .with_name(topic_name("t"))
-            .with_partition_indexes(vec![0]);
-        let abort = WritableTxnMarker::default()
-            .with_producer_id(ProducerId(producer.id.0))
-            .with_producer_epoch(producer.epoch)
-            .with_transaction_result(false)
-            .with_topics(vec![topic])
-            .with_coordinator_epoch(SUCCESSOR_EPOCH);
-        let request = WriteTxnMarkersRequest::default().with_markers(vec![abort]);
-        let response = cluster.ask(old.id, 1, &request).await;
+        let response = cluster.ask(old.id, 1, &producer.marker(false, SUCCESSOR_EPOCH)).await;
         assert_eq!(response.markers[0].topics[0].partitions[0].error_code, 0);
     }
     sleep(Duration::from_secs(1)).await;
