@@ -148,15 +148,23 @@ histories! {
     a_recovered_quorum_keeps_a_trim:
         "one-controller short-timeouts plain acks-all quiet; +500 kill follower plain 12000; +4000 trim leader plain 1; +0 lose-quorum leader plain 1",
     a_moved_leader_loses_no_record:
-        "three-nodes short-timeouts slow-network plain acks-1; +0 move-leader leader plain 1; +1500 move-leader leader plain 1",
+        "three-nodes short-timeouts slow-network plain acks-1; +0 move-leader leader plain 1; +1500 move-leader leader plain 1; +1500 drain leader plain 1000",
     a_leader_without_a_controller_keeps_its_producers:
         "one-controller short-timeouts plain acks-0; +0 kill controller plain 10000; +500 kill follower plain 10000",
     a_follower_that_was_paused_twice_can_lead:
         "one-controller short-timeouts min-isr-1 plain acks-all; +0 pause follower plain 1400; +3000 pause follower plain 1400; +3500 kill last-follower plain 14000; +0 kill leader plain 14000",
     the_witness_keeps_a_room_with_replicas:
-        "two-rooms short-timeouts plain acks-1; +0 cut-rooms leader plain 15000; +5000 pause controller plain 2800",
+        "two-rooms short-timeouts plain acks-1; +0 cut-rooms leader plain 30000; +5000 pause controller plain 2800",
     a_hanging_disk_of_the_only_voter_is_reported:
         "one-node short-timeouts plain acks-all monitoring; +0 stall-disk leader plain 14000",
+    a_follower_does_not_wait_for_an_old_attempt_to_connect:
+        "one-controller plain acks-all; +0 cut-power follower plain 8286; +68 cut-power leader plain 3059; +9500 move-leader leader plain 1; +1000 move-leader leader plain 1; +20000 trim leader plain 1",
+    a_restart_ends_a_hanging_metadata_log:
+        "one-node short-timeouts plain acks-1 monitoring; +0 hang-metadata-log leader plain 16000; +500 kill leader plain 500",
+    a_leader_that_hears_no_other_node_may_refuse_records:
+        "three-nodes short-timeouts plain acks-0 acks-1; +0 pause follower plain 15000; +100 pause last-follower plain 15000",
+    a_failing_store_and_a_hanging_second_disk_are_reported:
+        "one-node short-timeouts two-disks tiered acks-all monitoring; +0 fail-store leader tiered 14000; +15000 hang-disk leader tiered 14000",
     groups_and_records_outlive_a_damaged_object_and_a_missing_disk:
         "one-node short-timeouts two-disks tiered acks-all members share-group; +0 damage-object leader tiered 1; +0 unmount-disk leader tiered 1000; +2000 change-disk leader tiered 1",
 }

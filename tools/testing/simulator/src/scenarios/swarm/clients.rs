@@ -24,14 +24,16 @@ use futures_lite::future::zip;
 
 use super::commands::BULK;
 use super::ledger::{Acks, Receipt, Service};
-use super::monitor::Reports;
+use super::monitor::Claims;
 use super::run::{Client, Run, TICK};
 use crate::client::{one_record, produce_request};
 use crate::network::Simulated;
 use crate::workload::pause;
 
-/// The pause between two records, at most.
-const PAUSE_MS_MAX: u64 = 400;
+/// The pause between two records, at most. Most of a run's CPU time goes into records.
+const PAUSE_MS_MAX: u64 = 800;
+/// The same after an error.
+const RETRY_MS_MAX: u64 = 400;
 /// The same just after a step has begun, and how long that lasts.
 const HURRY: (u64, Duration) = (20, Duration::from_millis(200));
 /// A producer with `acks=0` asks for the leader this often.
@@ -69,7 +71,7 @@ impl Style {
 pub struct Clients {
     /// Whether the producers and the groups rest.
     pub is_quiet: Cell<bool>,
-    pub reports: Cell<Reports>,
+    pub claims: Cell<Claims>,
     is_held: Cell<bool>,
     /// Clients start anew when it changes.
     generation: Cell<u32>,
@@ -99,7 +101,7 @@ impl Clients {
     /// Starts them again, with new connections and producer ids.
     pub fn release(&self) {
         self.generation.update(|it| it + 1);
-        self.reports.take();
+        self.claims.take();
         self.is_held.set(false);
     }
 
@@ -112,8 +114,8 @@ impl Clients {
         }
     }
 
-    async fn pause(&self) {
-        let until = now().after(Duration::from_millis(random_u64() % PAUSE_MS_MAX));
+    async fn pause(&self, ms_max: u64) {
+        let until = now().after(Duration::from_millis(random_u64() % ms_max));
         loop {
             pause(HURRY.0).await;
             if now() >= until || self.hurried_at.get().is_some_and(|at| now().since(at) < HURRY.1) {
@@ -133,10 +135,11 @@ pub fn start_producers(run: &Rc<Run>, name: &'static str, style: Style) {
                 let generation = clients.generation.get();
                 let mut producer = Producer::new(&own, topic, name, style);
                 while generation == clients.generation.get() {
+                    let mut has_failed = false;
                     if !clients.is_quiet.get() {
-                        clients.turn(async { _ = producer.write().await }).await;
+                        clients.turn(async { has_failed = producer.write().await.is_err() }).await;
                     }
-                    clients.pause().await;
+                    clients.pause(if has_failed { RETRY_MS_MAX } else { PAUSE_MS_MAX }).await;
                 }
             }
         });

@@ -1,7 +1,7 @@
 //! The operator's changes of topics. Faults go on meanwhile, and each request is repeated until it succeeds.
 
 use flowstone_client::{Configs, Error, NewTopic, check};
-use flowstone_metadata::{ConfigResource, raw};
+use flowstone_metadata::{Image, ResourceKind, raw};
 use flowstone_runtime::{now, random_u64, sleep};
 use flowstone_types::{Instant, NodeId};
 use flowstone_wire::messages::alter_replica_log_dirs_request::{
@@ -24,6 +24,7 @@ use super::report::{Irreversible, reached};
 use super::run::Run;
 use super::site::SECOND_DISK;
 use super::table::{Kind, Row};
+use crate::scenarios::cluster::races::alteration;
 use crate::scenarios::cluster::{DATA, reassignment};
 
 /// The topic of a flood.
@@ -114,7 +115,30 @@ pub async fn replace_replica(run: &Run, step: Step) -> Option<()> {
     while run.site().partition(topic)?.replicas.contains(&NodeId(broker)) {
         run.wait_again(began, format!("a reassignment does not end: {topic}")).await;
     }
+    reached(Irreversible::ReplicaRemoval);
     assign(run, topic, all).await;
+    Some(())
+}
+
+/// Drains a broker, and undoes that after the step's length.
+pub async fn drain(run: &Run, step: Step) -> Option<()> {
+    let broker = run.site().find(step.target, step.topic).filter(|it| it.is_broker())?.id;
+    let name = broker.to_string();
+    let set = async |value: Option<&str>| {
+        let request = alteration((ResourceKind::Broker, &name), Image::DRAINED, value);
+        run.insist("a drain", async |client| {
+            run.moves_leaders.set(true);
+            run.clients.hurry();
+            let code = client.call(broker, |_| request.clone()).await?.responses[0].error_code;
+            check(|| format!("broker {broker}"), code, None)
+        })
+        .await;
+    };
+    run.tell(format_args!("drain node {broker}"));
+    set(Some("true")).await;
+    sleep(step.length.min(run.history.session())).await;
+    run.tell(format_args!("undo the drain of node {broker}"));
+    set(None).await;
     Some(())
 }
 
@@ -207,16 +231,16 @@ pub async fn create_again(run: &Run, step: Step) -> Option<()> {
 
 /// Turns tiering off, which gives up the records that the leader lacks, or on again.
 pub async fn switch_tiering(run: &Run, _: Step) -> Option<()> {
-    const KEY: &str = "remote.storage.enable";
     let topic = "tiered";
-    let is_on = run.site().image().config(&ConfigResource::topic(topic), KEY) == Some("true");
+    let is_on = run.site().is_tiered(topic);
     run.tell(format_args!("turn tiering {}", if is_on { "off" } else { "on" }));
-    configure(run, topic, &[(KEY, if is_on { "false" } else { "true" })]).await;
+    configure(run, topic, &[("remote.storage.enable", if is_on { "false" } else { "true" })]).await;
     if is_on {
         run.until_calm().await;
         sleep(super::UNDISTURBED).await;
         let offsets = 0..local_start(run, topic).await;
         run.excuse(Excuse { offsets, ..Excuse::of(topic, "the end of tiering") });
+        reached(Irreversible::EndOfTiering);
     }
     Some(())
 }

@@ -3,19 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flowstone_metadata::ResourceKind;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_repair::{Backup, Outcome, REPAIR_PENDING_KEY};
 use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{fs, now, random_u64, sleep};
 use flowstone_segments::{Part, names};
 use flowstone_types::{Instant, NodeId};
+use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use flowstone_wire::messages::{CreateTopicsRequest, IncrementalAlterConfigsRequest};
 use flowstone_wire::tiered::RestoreTopic;
-use flowstone_wire::{string, topic_name};
+use flowstone_wire::topic_name;
 
 use super::commands::{configure, local_start};
 use super::faults::Harm;
@@ -25,6 +23,7 @@ use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
 use super::{UNDISTURBED, groups};
+use crate::scenarios::cluster::races::alteration;
 use crate::scenarios::cluster::repair::{back_up, inspect, install, plan_with_answers};
 use crate::scenarios::cluster::{DATA, Member};
 use crate::workload::pause;
@@ -291,11 +290,7 @@ async fn repair(run: &Run, backup: Option<&Backup>) {
     }
     site.forget_metadata();
     resume(run).await;
-    let (broker, delete) = (4, 1);
-    let config = AlterableConfig::default().with_name(string(REPAIR_PENDING_KEY));
-    let configs = vec![config.with_config_operation(delete).with_value(None)];
-    let resource = AlterConfigsResource::default().with_resource_type(broker).with_configs(configs);
-    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    let request = alteration((ResourceKind::Broker, ""), REPAIR_PENDING_KEY, None);
     run.insist("the confirmation of a repair", async |client| {
         let code = client.call_any(|_| request.clone()).await?.responses[0].error_code;
         flowstone_client::check(|| "configs".to_owned(), code, None)

@@ -15,6 +15,7 @@ use super::history::Step;
 use super::ledger::{Acks, Excuse};
 use super::report::{Irreversible, reached};
 use super::run::Run;
+use super::site::SECOND_DISK;
 use crate::scenarios::cluster::stalls::ROOMS;
 
 /// A part of the `client.id` of those who fetch the metadata log.
@@ -30,8 +31,10 @@ pub enum Harm {
     /// The node hears nothing of the metadata log. Its heartbeats go on.
     StaleMetadata,
     StalledDisk,
-    /// These three end with a restart.
+    /// These four end with a restart.
     HangingMetadataLog,
+    /// One disk of two.
+    HangingDisk,
     BrokenDisk,
     MissingDisk,
     FullDisk,
@@ -45,6 +48,14 @@ impl Harm {
     /// Whether the other nodes hear nothing of the node.
     pub const fn is_silence(self) -> bool {
         matches!(self, Self::Down | Self::Paused | Self::Isolated)
+    }
+
+    /// Whether the node's next process no longer has it.
+    pub const fn ends_with_process(self) -> bool {
+        matches!(
+            self,
+            Self::Paused | Self::HangingMetadataLog | Self::HangingDisk | Self::BrokenDisk
+        )
     }
 
     /// Whether the node certainly cannot do its work.
@@ -137,7 +148,7 @@ impl Faults {
         for fault in ended {
             match (fault.harm, fault.node.map(|id| (site.member(id).machine, site.runs(id)))) {
                 (
-                    Harm::Down | Harm::HangingMetadataLog | Harm::BrokenDisk,
+                    Harm::Down | Harm::HangingMetadataLog | Harm::HangingDisk | Harm::BrokenDisk,
                     Some((machine, true)),
                 ) => control.crash(machine),
                 (Harm::StalledDisk, Some((it, _))) => {
@@ -232,7 +243,7 @@ pub fn isolate(run: &Run, step: Step) -> Option<()> {
 }
 
 pub fn cut_rooms(run: &Run, step: Step) -> Option<()> {
-    run.faults.begin(run, Step { length: step.length * 2, ..step }, Harm::RoomsCut, None)
+    run.faults.begin(run, step, Harm::RoomsCut, None)
 }
 
 pub fn stall_disk(run: &Run, step: Step) -> Option<()> {
@@ -242,6 +253,11 @@ pub fn stall_disk(run: &Run, step: Step) -> Option<()> {
 pub fn hang_metadata_log(run: &Run, step: Step) -> Option<()> {
     strike(run, step, Harm::HangingMetadataLog)
         .map(|machine| run.control.hang(machine, METADATA_LOG_DIR))
+}
+
+pub fn hang_disk(run: &Run, step: Step) -> Option<()> {
+    run.site().find(step.target, step.topic).filter(|it| it.is_broker())?;
+    strike(run, step, Harm::HangingDisk).map(|machine| run.control.hang(machine, SECOND_DISK))
 }
 
 pub fn delay_metadata(run: &Run, step: Step) -> Option<()> {

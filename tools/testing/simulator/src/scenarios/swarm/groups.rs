@@ -75,7 +75,7 @@ fn note(run: &Run, place: (&'static str, &'static str), offset: i64, by: Option<
 /// Each group commits the offset of the newest record in each topic.
 pub async fn commit_offsets(run: &Run) {
     loop {
-        pause(1_000).await;
+        pause(2_000).await;
         if run.clients.is_quiet.get() {
             continue;
         }

@@ -10,10 +10,10 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use flowstone_random::Random;
 use flowstone_runtime::sim::World;
 
-use super::table::{Kind, ROWS, Row};
+use super::draw;
+use super::table::{Kind, Row};
 
 /// The rows and the steps of a run.
 #[derive(Clone)]
@@ -31,6 +31,12 @@ pub struct Step {
     pub target: Target,
     pub topic: &'static str,
     pub length: Duration,
+}
+
+impl Step {
+    pub const fn is_fault(&self) -> bool {
+        matches!(self.row.kind, Kind::Fault(_))
+    }
 }
 
 /// A node by its role when the step begins. So a step keeps its meaning if earlier steps are removed.
@@ -52,119 +58,10 @@ const TARGETS: [(&str, Target); 5] = [
     ("voter", Target::Voter),
 ];
 
-/// Leaders and controllers react to faults, so they get more of them.
-const DRAWN_TARGETS: [Target; 10] = {
-    use Target::{Controller, Follower, LastFollower, Leader, Voter};
-    [
-        Leader,
-        Leader,
-        Leader,
-        Controller,
-        Controller,
-        Controller,
-        Follower,
-        Follower,
-        LastFollower,
-        Voter,
-    ]
-};
-
 impl History {
     /// The history of a seed.
     pub fn of(seed: u64) -> Self {
-        Self::draw(World::new(seed).random())
-    }
-
-    /// Each row has its own random numbers, so a new row changes only the histories that have it.
-    pub(super) fn draw(seed: u64) -> Self {
-        let dice = |name: &str| {
-            Random::new(
-                name.bytes().fold(seed, |it, byte| Random::new(it ^ u64::from(byte)).bits()),
-            )
-        };
-        // In this order, each row is the first with a probability that is proportional to its weight.
-        let by_weight = |mut rows: Vec<&'static Row>| {
-            let rank = |row: &Row| {
-                let mut dice = dice(row.name);
-                (0..row.chance).map(|_| dice.bits()).min()
-            };
-            rows.sort_by_cached_key(|row| rank(row));
-            rows
-        };
-        let clusters = ROWS.iter().filter(|row| matches!(row.kind, Kind::Cluster(..)));
-        let mut history = Self { rows: vec![by_weight(clusters.collect())[0]], steps: Vec::new() };
-        for row in ROWS.iter().filter(|it| !it.is_step() && !matches!(it.kind, Kind::Cluster(..))) {
-            let is_needed = match row.name {
-                "plain" => history.topics().is_empty(),
-                "acks-all" => !history.has_producer(),
-                _ => false,
-            };
-            if is_needed || (row.fits(&history.rows) && dice(row.name).between(0, 100) < row.chance)
-            {
-                history.rows.push(row);
-            }
-        }
-        let mut dice = dice("steps");
-        let mut kinds =
-            by_weight(ROWS.iter().filter(|row| row.is_step() && row.fits(&history.rows)).collect());
-        kinds.truncate(*dice.pick(&[2, 3, 4, 5, 6, 8]));
-        // Under many faults at once, Apache Kafka promises little. So most runs have a few bursts, and rest between them.
-        if dice.one_in(6) {
-            let count = dice.between(5, 11);
-            history.add_burst(&mut dice, &kinds, count, Duration::ZERO);
-            return history;
-        }
-        let mut rest = Duration::ZERO;
-        for _ in 0..dice.between(2, 5) {
-            let count = *dice.pick(&[1, 2, 2, 3, 3, 4]);
-            rest = history.add_burst(&mut dice, &kinds, count, rest);
-        }
-        history
-    }
-
-    /// Adds steps that overlap, after a rest. Returns how long their faults last after the last step.
-    fn add_burst(
-        &mut self,
-        dice: &mut Random,
-        kinds: &[&'static Row],
-        count: u64,
-        rest: Duration,
-    ) -> Duration {
-        let (topics, scale) = (self.topics(), self.session().as_millis() as u64);
-        let long = (scale + 9_000, scale + 13_000);
-        let lengths =
-            [(scale / 6, scale / 2), (scale / 3, scale / 2), (scale / 2, 2 * scale), long, long];
-        // The next step meets the fault itself, its detection, or the reaction to it.
-        let delays = [(0, 100), (0, 1_500), (scale, scale + 2_000)];
-        let time = |dice: &mut Random, ranges: &[(u64, u64)]| {
-            let (low, high) = *dice.pick(ranges);
-            Duration::from_millis(dice.between(low, high))
-        };
-        let mut left = Duration::ZERO;
-        for index in 0..count {
-            let is_first = index == 0;
-            let step = Step {
-                after: if is_first {
-                    rest + time(dice, &[(0, scale)])
-                } else {
-                    time(dice, &delays)
-                },
-                row: kinds[dice.below(kinds.len())],
-                target: *dice.pick(&DRAWN_TARGETS),
-                topic: topics[dice.below(topics.len())],
-                length: time(dice, &lengths[usize::from(is_first)..]),
-            };
-            self.steps.push(step);
-            left = left.saturating_sub(step.after);
-            if matches!(step.row.kind, Kind::Fault(_)) {
-                left = left.max(step.length);
-            }
-            // The same again is a kind of history of its own.
-            if step.length < self.session() && dice.one_in(4) {
-                self.steps.push(Step { after: step.length + time(dice, &[(0, 2_000)]), ..step });
-            }
-        }
-        left
+        draw::history(World::new(seed).random())
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
@@ -182,7 +79,7 @@ impl History {
         Duration::from_secs(if self.has("short-timeouts") { 3 } else { 9 })
     }
 
-    fn has_producer(&self) -> bool {
+    pub(super) fn has_producer(&self) -> bool {
         self.rows.iter().any(|row| matches!(row.kind, Kind::Producer(_)))
     }
 

@@ -102,6 +102,19 @@ impl Kafka {
         Self::has_quorum(run) && spared > usize::from(needs_two) && !(is_cut && acks == Acks::All)
     }
 
+    /// The leader of a topic, if it has no fault, but hears neither the quorum nor an in-sync follower. With racks, only the
+    /// followers of the other rack count.
+    pub fn lone_leader(run: &Run, topic: &str) -> Option<i32> {
+        let (told, image) = (run.site().partition(topic)?, run.site().image());
+        let leader = run.site().leader(topic).filter(|id| run.faults.spare(*id))?;
+        let is_heard = |id: &NodeId| {
+            let is_beside = image.rack(*id).is_some() && image.rack(*id) == image.rack(told.leader);
+            *id != told.leader && run.faults.spare(id.0) && !is_beside
+        };
+        let is_alone = told.isr.len() > 1 && !told.isr.iter().any(is_heard);
+        (is_alone && !has_majority(run)).then_some(leader)
+    }
+
     /// The replicas that it would have in the ISR, and that are not there. All faults since the cluster was calm have been brief.
     pub fn missed_in_isr(&self, run: &Run, topic: &str) -> Vec<i32> {
         let is_certain = self.troubled_at < run.calm_at.get()
@@ -113,8 +126,12 @@ impl Kafka {
 
     /// Whether a majority of the voters works, and no node is half dead.
     pub fn has_quorum(run: &Run) -> bool {
-        let spared = run.site().voters().filter(|it| run.faults.spare(it.id)).count();
-        2 * spared > run.site().voters().count()
+        has_majority(run)
             && run.faults.all().iter().all(|it| it.node.is_none() || it.harm.is_silence())
     }
+}
+
+fn has_majority(run: &Run) -> bool {
+    let spared = run.site().voters().filter(|it| run.faults.spare(it.id)).count();
+    2 * spared > run.site().voters().count()
 }

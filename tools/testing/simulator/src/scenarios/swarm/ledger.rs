@@ -96,6 +96,8 @@ pub enum Service {
     InSync(&'static str, i32),
     /// The part that this node has in the cluster.
     Node(i32),
+    /// An answer of the tiered store.
+    Store,
 }
 
 /// Why a service is expected.
@@ -319,6 +321,11 @@ impl Ledger {
             None => {}
         }
         Ok(())
+    }
+
+    /// A service that Apache Kafka would give is not expected, for this reason.
+    pub fn waive(&mut self, name: &'static str) {
+        self.used.insert(name);
     }
 
     /// A client has got a service.

@@ -3,13 +3,13 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `table.rs` | the rows from which a seed chooses |
-//! | `history.rs` | what one seed has chosen, also as text |
+//! | `draw.rs`, `history.rs` | how a seed chooses, and what it has chosen, also as text |
 //! | `ledger.rs` | the rules Kept, Gone, Live and Honest. It knows no feature |
 //! | `kafka.rs` | when Apache Kafka would serve a partition |
 //! | `run.rs`, `site.rs` | the state of a run, and its clusters |
 //! | `watch.rs` | restarts nodes, and tells the ledger what happens to the cluster |
 //! | `clients.rs`, `groups.rs`, `guests.rs` | the work |
-//! | `audit.rs`, `monitor.rs` | the reads and the reports that the ledger judges |
+//! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
 //! | `faults.rs` | faults, which overlap |
 //! | `commands.rs`, `disasters.rs`, `copies.rs` | the operator: changes, lost and restored disks, the mirror and the backup |
 //! | `shrink.rs`, `report.rs` | the shortest history that still fails, and what the seeds have not reached |
@@ -19,6 +19,7 @@ mod clients;
 mod commands;
 mod copies;
 mod disasters;
+mod draw;
 mod faults;
 mod groups;
 mod guests;
@@ -61,7 +62,7 @@ pub fn play(world: &World) -> Stats {
 /// The world's first random number chooses the history, unless one is given.
 fn play_history(world: &World, given: Option<&History>) -> Stats {
     let seed = world.random();
-    let run = Run::new(world, given.cloned().unwrap_or_else(|| History::draw(seed)));
+    let run = Run::new(world, given.cloned().unwrap_or_else(|| draw::history(seed)));
     report::begin(&run.history);
     world.run(async move {
         run.control.set_time_limit(now().after(STEP_MAX));

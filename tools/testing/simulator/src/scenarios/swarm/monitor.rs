@@ -1,84 +1,161 @@
-//! Asks the active site how it is, so that the ledger can judge its answers.
+//! Asks the active site how it is, and lets the rules of the `flowstone` command judge the answers. The ledger then judges their verdicts.
+//!
+//! The command asks with blocking calls, which cannot run here. So only its requests are written twice.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_runtime::{random_u64, sleep, wall_clock};
-use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
-use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeQuorumRequest};
+use flowstone_client::{Error, check};
+use flowstone_health::quorum::Description;
+use flowstone_health::{
+    Broker, ClusterFacts, Disk, Finding, Quorum, State, Topic, can_stop, diagnose_cluster, health,
+    log_directories_of,
+};
+use flowstone_runtime::{random_u64, sleep};
+use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest};
 use flowstone_wire::symptoms::Symptoms;
-use flowstone_wire::topic_name;
+use flowstone_wire::tiered::TieredStatus;
+use futures_lite::future::zip;
 
-use super::clients::metadata;
 use super::ledger::Service;
 use super::run::{Client, Run};
 
-/// What a broker has last reported.
+/// The pause between two checks, and between two changes of the metadata.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a change that has failed.
+const RETRY_AFTER: Duration = Duration::from_millis(300);
+
+/// What the commands that end with 0 have last claimed.
 #[derive(Clone, Copy, Default)]
-pub struct Reports {
-    /// The quorum has a leader, which hears a majority.
+pub struct Claims {
+    /// All nodes do their work.
+    pub nodes_work: bool,
+    /// Each partition takes records.
+    pub takes_records: bool,
+    /// The quorum commits changes.
     pub has_quorum: bool,
-    /// It hears all voters, all brokers answer, and all replicas are in sync and take records.
-    pub is_healthy: bool,
+    /// The brokers can use the tiered store.
+    pub has_store: bool,
 }
 
-/// Asks what monitoring tools ask, and changes a config to see whether the quorum works.
+impl Claims {
+    /// Those of `flowstone cluster health`, `doctor` and `cluster can-stop` for each of the `nodes`.
+    fn of(facts: &ClusterFacts, mut nodes: impl Iterator<Item = i32>) -> Self {
+        let passes = |all: Vec<Finding>| all.iter().all(|it| it.state == State::Good);
+        let is_healthy = passes(health(facts));
+        let one_can_stop = nodes.any(|id| can_stop(facts, &[id], false).is_some_and(passes));
+        // `doctor` ends with 0 in spite of warnings. If it has missed an answer, it says so.
+        let diagnosis = diagnose_cluster(facts);
+        let is_sound = diagnosis.iter().all(|it| matches!(it.state, State::Good | State::Warning));
+        let finds_good = |check: &str| {
+            is_sound && diagnosis.iter().any(|it| it.check == check && it.state == State::Good)
+        };
+        Self {
+            nodes_work: is_healthy,
+            takes_records: is_healthy || finds_good("writable"),
+            has_quorum: is_healthy || one_can_stop || finds_good("controllers"),
+            has_store: finds_good("tiered store"),
+        }
+    }
+}
+
+/// Runs the checks again and again, and changes a config to see whether the quorum works.
 pub async fn monitor(run: &Run) {
+    zip(keep_checking(run), keep_changing(run)).await;
+}
+
+async fn keep_checking(run: &Run) {
     loop {
-        sleep(Duration::from_secs(1)).await;
-        let check = async {
-            let mut client = run.client();
-            run.clients.reports.set(reports(run, &mut client).await.unwrap_or_default());
+        sleep(INTERVAL).await;
+        let checks = async {
+            let facts = ask(&mut run.client()).await;
+            let nodes = run.site().members.iter().map(|it| it.id);
+            run.clients.claims.set(facts.map(|it| Claims::of(&it, nodes)).unwrap_or_default());
+        };
+        run.clients.turn(checks).await;
+    }
+}
+
+async fn keep_changing(run: &Run) {
+    loop {
+        let mut pause = RETRY_AFTER;
+        let change = async {
             let limit = (1_000_000 + random_u64() % 1_000_000).to_string();
             let configs = [("max.message.bytes".to_owned(), limit)].into();
-            if client.alter_topic_configs(run.topics[0], &configs, &[]).await.is_ok() {
+            if run.client().alter_topic_configs(run.topics[0], &configs, &[]).await.is_ok() {
                 run.ledger.borrow_mut().served(Service::Change);
+                pause = INTERVAL;
             }
         };
-        run.clients.turn(check).await;
+        run.clients.turn(change).await;
+        sleep(pause).await;
     }
 }
 
-/// The brokers' answers on which `flowstone cluster health` and `can-stop` rest. The commands themselves block, so they cannot run here.
-async fn reports(run: &Run, client: &mut Client) -> Option<Reports> {
-    /// A voter that runs is heard twice a second.
-    const SILENCE_MS_MAX: i64 = 2_000;
-    let topic = TopicData::default().with_topic_name(topic_name("__cluster_metadata"));
-    let topics = vec![topic.with_partitions(vec![PartitionData::default()])];
-    let quorum =
-        client.call_any(|_| DescribeQuorumRequest::default().with_topics(topics)).await.ok()?;
-    let asked_at = wall_clock().0;
-    let quorum = quorum.topics.first()?.partitions.first().filter(|it| it.error_code == 0)?;
-    let mut stuck = Vec::new();
-    let mut has_broken_replica = false;
-    for broker in run.site().brokers().map(|it| it.id) {
-        let request =
-            Symptoms::ask(DescribeLogDirsRequest::default().with_topics(Some(Vec::new())));
-        let symptoms = client.call(broker, |_| request).await.ok().and_then(|it| Symptoms::of(&it));
-        has_broken_replica |= symptoms.as_ref().is_some_and(|it| !it.broken.is_empty());
-        stuck.extend(symptoms.is_none_or(|it| !it.metadata_problem.is_empty()).then_some(broker));
+/// Fails if the brokers or the topics cannot be listed.
+async fn ask(client: &mut Client) -> Result<ClusterFacts, Error> {
+    client.refresh(None).await?;
+    let mut facts = ClusterFacts {
+        brokers: brokers(client).await?,
+        topics: topics(client).await?,
+        ..ClusterFacts::default()
+    };
+    let described = client.call_any(|_| Description::request()).await;
+    facts.quorum = Some(match described.and_then(|it| Description::of(&it)) {
+        Ok(description) => description.facts(|_| false),
+        Err(_) => Quorum { leader: -1, voters: Vec::new() },
+    });
+    for broker in facts.serving() {
+        if let Err(error) = ask_broker(client, broker, &mut facts).await {
+            facts.unanswered.push(format!("{}: {error}", log_directories_of(broker)));
+        }
     }
-    let heard = quorum.current_voters.iter().filter(|it| {
-        let is_leader = it.replica_id == quorum.leader_id;
-        let at = if is_leader { it.last_caught_up_timestamp } else { it.last_fetch_timestamp };
-        asked_at - at < SILENCE_MS_MAX && !stuck.contains(&it.replica_id.0)
-    });
-    let (heard, voters) = (heard.count(), quorum.current_voters.len());
-    let told = client.call_any(|_| metadata(&run.topics)).await.ok()?;
-    let mut partitions = told.topics.iter().map(|it| it.partitions.first());
-    let is_whole = partitions.all(|it| {
-        it.is_some_and(|it| {
-            it.error_code == 0
-                && it.leader_id.0 >= 0
-                && it.isr_nodes.len() == it.replica_nodes.len()
-        })
-    });
-    let has_brokers = told.brokers.len() == run.site().brokers().count();
-    Some(Reports {
-        has_quorum: 2 * heard > voters,
-        is_healthy: heard == voters
-            && is_whole
-            && has_brokers
-            && stuck.is_empty()
-            && !has_broken_replica,
-    })
+    Ok(facts)
+}
+
+async fn brokers(client: &mut Client) -> Result<Vec<Broker>, Error> {
+    let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
+    let response = client.call_any(|_| request).await?;
+    check(|| "cluster".to_owned(), response.error_code, None)?;
+    let mut brokers = Vec::new();
+    for told in response.brokers {
+        let id = told.broker_id.0;
+        let reached = if told.is_fenced { Ok(()) } else { client.node(id).await.map(drop) };
+        brokers.push(Broker {
+            id,
+            address: format!("{}:{}", &*told.host, told.port),
+            rack: told.rack.map(|it| it.to_string()),
+            fenced: told.is_fenced,
+            reached: reached.map_err(|error| error.to_string()),
+            settings: BTreeMap::new(),
+        });
+    }
+    Ok(brokers)
+}
+
+async fn topics(client: &mut Client) -> Result<Vec<Topic>, Error> {
+    let mut topics = Vec::new();
+    for told in client.topics().clone().into_values() {
+        topics.push(Topic {
+            settings: client.topic_config(&told.name).await?.effective,
+            name: told.name,
+            internal: told.internal,
+            partitions: told.partitions,
+        });
+    }
+    Ok(topics)
+}
+
+async fn ask_broker(
+    client: &mut Client,
+    broker: i32,
+    facts: &mut ClusterFacts,
+) -> Result<(), Error> {
+    let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
+    let response = client.call(broker, |_| TieredStatus::ask(Symptoms::ask(request))).await?;
+    check(|| format!("broker {broker}"), response.error_code, None)?;
+    facts.disks.extend(Disk::all_of(broker, &response));
+    facts.add_symptoms(broker, Symptoms::of(&response).unwrap_or_default());
+    facts.tiered.extend(TieredStatus::of(&response).map(|status| (broker, status)));
+    Ok(())
 }

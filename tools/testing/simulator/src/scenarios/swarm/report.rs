@@ -22,6 +22,8 @@ pub(super) enum Irreversible {
     LogStartRaised,
     LocalRetention,
     ObjectDeletion,
+    EndOfTiering,
+    ReplicaRemoval,
     TopicDeletion,
     MetadataRepair,
     Promotion,
@@ -29,7 +31,7 @@ pub(super) enum Irreversible {
 }
 
 impl Irreversible {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::Fencing,
         Self::IsrShrink,
         Self::Election,
@@ -37,6 +39,8 @@ impl Irreversible {
         Self::LogStartRaised,
         Self::LocalRetention,
         Self::ObjectDeletion,
+        Self::EndOfTiering,
+        Self::ReplicaRemoval,
         Self::TopicDeletion,
         Self::MetadataRepair,
         Self::Promotion,

@@ -10,7 +10,7 @@ use flowstone_bucket::Bucket;
 use flowstone_client::{Broker, Cluster, Error};
 use flowstone_runtime::sim::{Control, MachineId, NetFaults, World};
 use flowstone_runtime::{now, random_u64, sleep};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, NodeId};
 
 use super::clients::Clients;
 use super::copies::Copies;
@@ -119,12 +119,13 @@ impl Run {
         self.excuse(Excuse { times, ..excuse });
     }
 
-    /// A broker without a fault, if there is one. A real client would try one after the other.
+    /// An active broker without a fault, if there is one. A real client would try one after the other.
     pub fn any_broker(&self) -> i32 {
+        let image = self.site().image();
+        let rank = |id: &i32| (self.faults.spare(*id), image.is_active(NodeId(*id)));
         let mut ids: Vec<i32> = self.site().brokers().map(|it| it.id).collect();
-        if ids.iter().any(|id| self.faults.spare(*id)) {
-            ids.retain(|id| self.faults.spare(*id));
-        }
+        let best = ids.iter().map(rank).max();
+        ids.retain(|id| Some(rank(id)) == best);
         ids[random_u64() as usize % ids.len()]
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use flowstone_broker::{Probe, ReplicaState};
 use flowstone_log::{MetaProperties, names};
-use flowstone_metadata::{Image, Partition};
+use flowstone_metadata::{ConfigResource, Image, Partition};
 use flowstone_runtime::fs;
 use flowstone_runtime::sim::{Control, World};
 use flowstone_types::{NodeId, Offset, Uuid};
@@ -20,6 +20,7 @@ use super::history::{History, Target};
 use super::table::Kind;
 use crate::scenarios::cluster::stalls::at_its_site;
 use crate::scenarios::cluster::{CLUSTER_ID, DATA, Layout, Member};
+use crate::workload::pause;
 
 /// Kafka's defaults where [`Layout`] has short times, and short times for tasks that no fault depends on.
 const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\n\
@@ -101,13 +102,17 @@ impl Site {
         }
     }
 
-    /// Formats the nodes, and starts them.
+    /// Formats the nodes, and starts them. The first voters wait a while for the others.
     pub async fn install(&self) {
         for member in &self.members {
             member.format(&self.control).await;
             if self.has_two_disks && member.is_broker() {
                 member.on_disk(&self.control, format_second_disk(member.id)).await;
             }
+        }
+        for voter in self.voters() {
+            self.boot(voter);
+            pause(1_500).await;
         }
         self.start();
     }
@@ -171,6 +176,10 @@ impl Site {
     /// The only partition of a topic.
     pub fn partition(&self, topic: &str) -> Option<Partition> {
         Some(Partition::clone(self.image().topics.named(topic)?.partition(0)?))
+    }
+
+    pub fn is_tiered(&self, topic: &str) -> bool {
+        self.image().config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true")
     }
 
     pub fn leader(&self, topic: &str) -> Option<i32> {

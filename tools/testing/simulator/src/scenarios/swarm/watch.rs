@@ -4,10 +4,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_metadata::ConfigResource;
 use flowstone_runtime::{now, sleep};
 use flowstone_segments::{Part, names};
-use flowstone_types::NodeId;
+use flowstone_types::{Instant, NodeId};
 
 use super::faults::{Fault, Harm};
 use super::kafka::Kafka;
@@ -21,6 +20,9 @@ use super::table::Kind;
 const CALM_AFTER: Duration = Duration::from_secs(1);
 /// What a failover adds to a session: the election of a controller, and two timeouts of a client.
 const FAILOVER: Duration = Duration::from_secs(8);
+/// Here Flowstone is meant to serve less than Apache Kafka. Such a leader cannot know whether it is the one that is
+/// cut off, and whether others lead by now. Kafka takes the records, and loses them in that case. Flowstone refuses them in both.
+const LONE_LEADER: &str = "a leader that hears no other node refuses acks=0 and acks=1";
 
 pub async fn watch(run: Rc<Run>) {
     loop {
@@ -29,6 +31,9 @@ pub async fn watch(run: Rc<Run>) {
         let site = run.site();
         for member in site.members.iter().filter(|it| !site.runs(it.id)) {
             if site.is_supervised.get() && !run.faults.keep_down(member.id) {
+                let is_over =
+                    |it: &Fault| it.node == Some(member.id) && it.harm.ends_with_process();
+                run.faults.end(&run, is_over);
                 site.boot(member);
             }
         }
@@ -45,6 +50,13 @@ pub async fn watch(run: Rc<Run>) {
             note_deletions(&run);
         }
         run.kafka.borrow_mut().follow(&run);
+        for topic in &run.topics {
+            if let broker @ Some(_) = Kafka::lone_leader(&run, topic) {
+                let times = now().before(2 * TICK)..Instant::NEVER;
+                let excuse = Excuse::of(topic, LONE_LEADER);
+                run.excuse(Excuse { broker, acks: Acks::Zero, times, ..excuse });
+            }
+        }
         let expected = expected(&run);
         run.judge(|ledger| ledger.expect(&expected, now(), run.history.session() + FAILOVER));
     }
@@ -116,13 +128,13 @@ fn may_delete(run: &Run, node: i32) -> bool {
     let first = format!("{}{:020}-", names::partition_prefix(topic, state.id), state.local_start.0);
     let is_manifest =
         |key: &String| key.starts_with(&first) && key.ends_with(Part::Manifest.suffix());
-    site.image().config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true")
-        && run.bucket.objects.borrow().keys().any(is_manifest)
+    site.is_tiered(topic) && run.bucket.objects.borrow().keys().any(is_manifest)
 }
 
 /// The services for which a client waits, and which it must get.
 fn expected(run: &Run) -> Vec<(Service, Expected)> {
-    let (mut all, reports) = (Vec::new(), run.clients.reports.get());
+    let mut all = Vec::new();
+    let claims = run.clients.claims.get();
     if run.clients.is_held() {
         return all;
     }
@@ -131,9 +143,13 @@ fn expected(run: &Run) -> Vec<(Service, Expected)> {
         let Some(acks) = style.awaited_acks() else { continue };
         for topic in &run.topics {
             let service = Service::Write(topic, row.name);
-            let is_due = run.kafka.borrow().serves(run, topic, acks);
+            let mut is_due = run.kafka.borrow().serves(run, topic, acks);
+            if is_due && Kafka::lone_leader(run, topic).is_some() {
+                run.ledger.borrow_mut().waive(LONE_LEADER);
+                is_due = false;
+            }
             all.extend(is_due.then_some((service, Expected::Live)));
-            all.extend(reports.is_healthy.then_some((service, Expected::Honest)));
+            all.extend(claims.takes_records.then_some((service, Expected::Honest)));
         }
     }
     if let [Fault { harm: Harm::FullDisk, node: Some(node), .. }] = run.faults.all()[..] {
@@ -143,13 +159,18 @@ fn expected(run: &Run) -> Vec<(Service, Expected)> {
         let missed = run.kafka.borrow().missed_in_isr(run, topic);
         all.extend(missed.into_iter().map(|id| (Service::InSync(topic, id), Expected::Live)));
     }
-    if reports.is_healthy {
+    // A leader with new records has something to upload.
+    if claims.has_store && !run.clients.is_quiet.get() && run.site().is_tiered("tiered") {
+        let fails = run.faults.all().iter().any(|it| it.harm == Harm::FailingStore);
+        all.extend(fails.then_some((Service::Store, Expected::Honest)));
+    }
+    if claims.nodes_work {
         let stopped = run.faults.all().into_iter().filter(|it| it.harm.stops_node());
         all.extend(stopped.filter_map(|it| Some((Service::Node(it.node?), Expected::Honest))));
     }
     if run.has("monitoring") {
         all.extend(Kafka::has_quorum(run).then_some((Service::Change, Expected::Live)));
-        all.extend(reports.has_quorum.then_some((Service::Change, Expected::Honest)));
+        all.extend(claims.has_quorum.then_some((Service::Change, Expected::Honest)));
     }
     all
 }

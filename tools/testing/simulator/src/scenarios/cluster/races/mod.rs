@@ -28,7 +28,7 @@ use crate::seeds::Stats;
 use crate::workload::{Plan, TOPIC, Workload};
 use faults::Faults;
 
-pub(super) use admin::alteration;
+pub(crate) use admin::alteration;
 
 /// How many stories a run has.
 const ROUNDS: u32 = 8;
