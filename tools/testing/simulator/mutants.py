@@ -57,7 +57,7 @@ def build() -> None:
     STORE_TESTS.symlink_to(tests)
 
 
-def find(scenario: str, seeds: int, number: int, first: int = 0) -> str | None:
+def find(scenario: str, seeds: int, number: int, first: int = 0, history: str | None = None) -> str | None:
     """Plays the seeds from `first` on with the mutant of this number, or with none for 0. Returns the first rule that is broken."""
     if scenario == STORE_SCENARIO:
         command = [str(STORE_TESTS), f"{scenario}::"]
@@ -67,6 +67,7 @@ def find(scenario: str, seeds: int, number: int, first: int = 0) -> str | None:
         command = [str(TARGET / "mutants" / "flowstone-simulator"), "--scenario", scenario, "--seeds", str(seeds), "--trace", "0", "--shrink", "0"]
         # A mutant ends at its first failure. Without one, all seeds are played, and CPU_SECONDS_MAX applies to each process.
         command += ["--one-process", "--from", str(first)] if number else []
+        command += ["--history", history] if history else []
     env = os.environ | {VARIABLE: str(number)}
     done = subprocess.run(["prlimit", f"--cpu={CPU_SECONDS_MAX}", *command], env=env, capture_output=True, text=True, check=False)
     if done.returncode in (-signal.SIGXCPU, -signal.SIGKILL):
@@ -84,7 +85,7 @@ def play(name: str) -> bool:
         is_right, expected = broken is None, f"nothing in {max(of_scenario)} seeds"
     else:
         ((number, mutant),) = ((number, mutant) for number, mutant in enumerate(MUTANTS, 1) if mutant["name"] == name)
-        broken = find(mutant["scenario"], mutant["seeds"], number, mutant.get("from", 0))
+        broken = find(mutant["scenario"], mutant["seeds"], number, mutant.get("from", 0), mutant.get("history"))
         is_right, expected = bool(broken and re.search(mutant["rule"], broken)), f"{mutant['rule']!r} within {mutant['seeds']} seeds"
     print(f"{'passed' if is_right else 'FAILED'}: {name}\n   expected {expected}; found: {broken or 'nothing'}", flush=True)
     return is_right

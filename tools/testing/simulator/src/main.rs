@@ -41,8 +41,8 @@ struct Arguments {
     /// How many runs to spend on making a failed history of `swarm` shorter.
     #[arg(long, default_value_t = 40)]
     shrink: usize,
-    /// Plays this history of `swarm`, as a failure prints it.
-    #[arg(long, requires = "seed")]
+    /// Plays this history of `swarm`, as a failure prints it. The seeds then decide only the order of events.
+    #[arg(long)]
     history: Option<History>,
     /// Prints the history of `swarm` for each seed, and plays none.
     #[arg(long)]
@@ -64,7 +64,8 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if let Some(history) = &arguments.history {
-        return ExitCode::from(u8::from(!play_history(history, seeds.start, detail)));
+        let passed = seeds.into_iter().all(|seed| play_history(history, seed, detail));
+        return ExitCode::from(u8::from(!passed));
     }
     let wanted = |name: &str| arguments.scenario.as_deref().is_none_or(|only| only == name);
     let mut chosen = SCENARIOS.iter().filter(|scenario| wanted(scenario.name));
