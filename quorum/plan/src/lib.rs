@@ -73,6 +73,8 @@ pub enum Subject {
     Acls,
     /// The offsets of all its groups.
     Offsets,
+    /// All that the topic has.
+    All,
 }
 
 impl fmt::Display for Subject {
@@ -86,6 +88,7 @@ impl fmt::Display for Subject {
             Self::Offset(group, index) => write!(f, "group {group} in partition {index}"),
             Self::Acls => f.write_str("ACLs"),
             Self::Offsets => f.write_str("offsets of groups"),
+            Self::All => f.write_str("all"),
         }
     }
 }

@@ -10,14 +10,16 @@ use flowstone_plan::{Difference, TopicState, differences};
 
 use crate::compare::Pair;
 use crate::flow::Flow;
-use crate::fork::fork_access;
+use crate::fork::fork_state;
+use crate::fork_access::fork_access;
 use crate::gaps::lacks_offsets;
 use crate::groups::{groups_in, has_members};
 use crate::lane::resume::{EARLIEST, LATEST};
-use crate::mark::Stage;
+use crate::mark::{Mark, Stage};
 use crate::names::fork_topic;
 use crate::promotion::open_transaction;
 use crate::reader::Reader;
+use crate::return_steps::ForkTopic;
 use crate::survey::{Step, Surveyed};
 use crate::topic_configs::is_compacted;
 
@@ -27,6 +29,8 @@ pub type Forks = BTreeMap<i32, (i64, i64)>;
 /// What a return would do with a topic.
 #[derive(Default, Debug)]
 pub struct ReturnPlan {
+    /// An earlier attempt has begun to move the records into the fork topic.
+    pub has_begun: bool,
     /// The records that the promoted topic lacks.
     pub forks: Forks,
     /// The topic has keys that the promoted topic has deleted. It is filled again without them.
@@ -49,7 +53,7 @@ pub struct ReturnPlan {
 impl ReturnPlan {
     /// Whether the topic must be deleted and created again.
     pub fn recreates(&self) -> bool {
-        self.has_deleted_keys || self.has_clear_keys || !self.forks.is_empty()
+        self.has_begun || self.has_deleted_keys || self.has_clear_keys || !self.forks.is_empty()
     }
 }
 
@@ -87,7 +91,7 @@ impl Surveyed {
         }
     }
 
-    /// Whether the promoted topic's records below `end` can replace those of a compacted original: no rule has changed them.
+    /// Whether the promoted topic's records below `end` can complete those of a compacted original: no rule has changed them.
     pub(crate) async fn can_refill(
         &self,
         pair: &mut Pair<'_, impl Network>,
@@ -99,12 +103,25 @@ impl Surveyed {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// Compares the target's topic with the promoted topic. Nothing is changed.
+    /// Compares the target's topic with the promoted topic. Nothing is changed. If an earlier attempt has deleted the original,
+    /// the plan has the warnings which that attempt has stored.
     pub async fn plan_return(&self, topic: &Surveyed) -> Result<ReturnPlan, Error> {
-        let Some(original) = &topic.target else { return Ok(ReturnPlan::default()) };
         let (mut source, mut target) = self.clients();
         let name = &topic.name;
+        let mut fork = (ForkTopic::Absent, None);
+        if topic.is_half_returned() || Mark::was_saved(&topic.target_configs.own) {
+            target.refresh(None).await?;
+            fork = fork_state(&mut target, &fork_topic(name)).await?;
+        }
+        let is_whole = topic.target_mark.stage != Some(Stage::Filling);
+        let Some(original) = topic.target.as_ref().filter(|_| is_whole) else {
+            let Mark { gaps, stale_keys, .. } =
+                Mark::of(fork.1.as_ref().unwrap_or(&topic.target_configs.own)).1;
+            let has_begun = topic.is_half_returned();
+            return Ok(ReturnPlan { has_begun, gaps, stale_keys, ..ReturnPlan::default() });
+        };
         let mut plan = self.compare_records(topic, original).await?;
+        plan.has_begun = fork.0 == ForkTopic::Receiving;
         if topic.is_unrelated() && original.partitions.len() > topic.source.partitions.len() {
             plan.obstacles.push(format!(
                 "{name} has never had the promoted topic's records, and has more partitions. Delete it, and the mirror creates it again"
@@ -165,6 +182,7 @@ impl<N: Network + Clone> Flow<N> {
             // Without numbers, only the control record tells which of two promoted topics is in use.
             if let Some(fork) = fork
                 && topic.source_mark.promotion == topic.target_mark.promotion
+                && !Mark::was_saved(&topic.target_configs.own)
                 && is_promotion(pair.1.seek(fork)).await?
             {
                 return Err(Error::Invalid(format!(
@@ -242,12 +260,12 @@ impl<N: Network + Clone> Flow<N> {
             && !(target.rule.is_empty() || target.is_original)
     }
 
-    /// Makes the target's topic a mirror topic. It is deleted and created again only if it `may_recreate`. Returns the
+    /// Makes the target's topic a mirror topic. It is deleted and created again only if the `plan` says so. Returns the
     /// offsets that its fork topic keeps. `progress` is told the bytes of each write.
     pub async fn give_back(
         &self,
         topic: &Surveyed,
-        may_recreate: bool,
+        plan: &ReturnPlan,
         progress: &dyn Fn(usize),
     ) -> Result<Forks, Error> {
         let mut target = self.clients().1;
@@ -265,7 +283,7 @@ impl<N: Network + Clone> Flow<N> {
             self.deny_readers(&[topic]).await?;
             return self.create_copy(&mut target, topic).await.map(|()| Forks::new());
         }
-        Box::pin(self.perform_return(target, topic, may_recreate, progress)).await
+        Box::pin(self.perform_return(target, topic, plan, progress)).await
     }
 
     /// The offsets that `original` in the target has, and that the promoted topic has not.

@@ -2,33 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_batch::gap_batch;
+use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, marking};
 use flowstone_client::topic_configs::fit;
-use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic, check};
-use flowstone_plan::{Access, Rule};
-use flowstone_types::Offset;
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
-use flowstone_wire::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic};
 
-use crate::acl_steps::{access, digests, on};
+use crate::acl_steps::{digests, on};
 use crate::compare::Pair;
-use crate::failback::{Forks, has_records};
+use crate::deletion::{delete_records, delete_topic, keep_starts, new_topic_soon};
+use crate::failback::{Forks, ReturnPlan, has_records};
+use crate::filling::Filling;
 use crate::flow::Flow;
+use crate::fork_access::fork_access;
 use crate::groups::carry_offsets;
 use crate::keys::View;
-use crate::lane::batches::Fetched;
 use crate::lane::resume::{EARLIEST, LATEST};
-use crate::mark::{Mark, Stage};
+use crate::mark::{Mark, Stage, WARNINGS_MAX};
 use crate::names::fork_topic;
 use crate::promotion::close;
-use crate::reader::{Reader, end_of};
+use crate::reader::{Reader, offset_of};
 use crate::return_steps::{Action, ForkTopic, Obstacle, Original, Steps, must_fill_again};
-use crate::state::Position;
 use crate::survey::Surveyed;
 use crate::topic_configs::is_compacted;
 
@@ -40,18 +33,6 @@ const KEEPING: [(&str, &str); 5] = [
     ("retention.ms", "-1"),
     ("segment.bytes", "1073741824"),
 ];
-const COPIED_BYTES_AT_ONCE: usize = 4 << 20;
-
-/// A partition of a mirror topic that is being filled.
-struct Filling<'a, N: Network> {
-    cluster: &'a mut Cluster<N>,
-    partition: (&'a str, i32),
-    mark: String,
-    /// The log start of the original. It gets no earlier record.
-    start: i64,
-    view: View<'a>,
-    progress: &'a dyn Fn(usize),
-}
 
 /// One attempt of a return.
 struct Attempt<'a, N: Network> {
@@ -157,35 +138,40 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
                 .await?;
         }
         let mut reading = flow.clients().1;
+        let mark = saving.to_string();
         for (&index, &end) in &*ends {
-            let mut to = Filling {
-                cluster: target,
-                partition: (fork_name, index),
-                mark: saving.to_string(),
-                start: 0,
-                view: View::Stored,
-                progress: *progress,
-            };
-            flow.copy_all(&mut Reader::new(&mut reading, &topic.name, index), &mut to, end).await?;
+            let to = Filling::new(target, ((fork_name, index), &mark), 0, *progress).await?;
+            let mut from = Reader::new(&mut reading, &topic.name, index);
+            to.copy(flow, (&mut from, View::Stored), end).await?;
         }
         let starts = target.offsets(&topic.name, &saved.indices(), EARLIEST).await?;
         keep_starts(target, fork_name, starts, ends).await?;
         carry_offsets(target, &topic.name, &saved, ends).await
     }
 
-    /// An operator may have opened the original during the copy, and an unclean election may have cut the fork topic.
+    /// During the copy, an operator may have opened the original or trimmed the fork topic, and an unclean election may have
+    /// cut the fork topic.
     async fn delete_original(&mut self) -> Result<(), Error> {
         let original = self.original().clone();
-        let saved = self.end_offsets(&self.fork_name.clone()).await?;
-        let ends = self.end_offsets(&original.name).await?;
-        let is_saved = |(index, end)| saved.get(index) >= Some(end);
-        if ends.len() < original.partitions.len() || !ends.iter().all(is_saved) {
-            return Err(Error::Invalid(format!(
-                "{} lacks records of {}",
-                self.fork_name, original.name
-            )));
+        let Self { target, fork_name, name, saving, .. } = self;
+        let mark = saving.to_string();
+        target.forget(name);
+        for index in target.topic_soon(name).await?.indices() {
+            // Only a leader with the mark takes these writes. So the original is still closed, and the fork topic is its copy.
+            let end = target.write_mirrored((name, index), &mark, 0, &Bytes::new()).await?;
+            let saved_end =
+                target.write_mirrored((fork_name, index), &mark, 0, &Bytes::new()).await?;
+            let saved_start = offset_of(target, fork_name, index, EARLIEST).await?;
+            let mut reader = Reader::new(target, name, index);
+            let lacks_first = reader.start().await? < saved_start
+                && has_records(&mut reader, saved_start).await?;
+            if saved_end < end || lacks_first {
+                return Err(Error::Invalid(format!(
+                    "{fork_name} lacks records of {name}-{index}, so {name} is not deleted. If that happens again, delete {fork_name}"
+                )));
+            }
         }
-        delete_topic(&mut self.target, &original).await
+        delete_topic(target, &original).await
     }
 
     async fn end_offsets(&mut self, topic: &str) -> Result<BTreeMap<i32, i64>, Error> {
@@ -217,30 +203,19 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         for (&index, &end) in &*ends {
             let until = forks.get(&index).map_or(end, |(fork, _)| *fork);
             let tokens = |from| View::Tokens(&*flow.host, &promoted, from);
-            let mut to = Filling {
-                cluster: target,
-                partition: (name, index),
-                mark: mark.clone(),
-                start: starts.get(&index).copied().unwrap_or(0),
-                view: saving.promoted_at(index).map_or(View::Stored, tokens),
-                progress: *progress,
-            };
+            let start = starts.get(&index).copied().unwrap_or(0);
+            let to = Filling::new(target, ((name, index), &mark), start, *progress).await?;
             let mut pair = Pair(
                 Reader::new(&mut source, &promoted, index),
                 Reader::new(&mut reading, fork_name, index),
             );
-            // Records beyond the fork may have replaced values of the original, and the promoted topic may have
-            // deleted keys without a trace. So the promoted topic has the right records.
             if let Some(topic) = topic.filter(|_| until > 0 && saving.is_compacted)
                 && topic.can_refill(&mut pair, until).await?
             {
-                let start = pair.0.start().await?;
-                let next = pair.1.seek(start).next().await?.filter(|it| it.0.base_offset.0 < start);
-                to.copy(flow, &mut pair.1, next.map_or(start, |it| end_of(&it.0)).min(until))
-                    .await?;
-                flow.copy_all(&mut pair.0, &mut to, until).await?;
+                Box::pin(flow.refill(&mut pair, to, until)).await?;
             } else {
-                flow.copy_all(&mut pair.1, &mut to, until).await?;
+                let view = saving.promoted_at(index).map_or(View::Stored, tokens);
+                to.copy(flow, (&mut pair.1, view), until).await?;
             }
             filled.insert(index, until);
         }
@@ -308,15 +283,20 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         mut target: Cluster<N>,
         topic: &Surveyed,
-        may_recreate: bool,
+        plan: &ReturnPlan,
         progress: &dyn Fn(usize),
     ) -> Result<Forks, Error> {
+        let may_recreate = plan.recreates();
         let fork_name = fork_topic(&topic.name);
         let (fork, of_fork) = fork_state(&mut target, &fork_name).await?;
         let original = match topic.target_mark.stage {
             _ if topic.target.is_none() => Original::Deleted,
             Some(Stage::Saving) => Original::Closed,
             Some(Stage::Filling) => Original::Filling,
+            // The fork topic may have only a part of an original that an operator has opened again.
+            None if fork == ForkTopic::Receiving && Mark::was_saved(&topic.target_configs.own) => {
+                Original::Closed
+            }
             Some(Stage::Closing | Stage::Fenced) | None => Original::Open,
         };
         let steps = Steps::new(original, fork, may_recreate).adopting(topic.is_unrelated());
@@ -325,7 +305,7 @@ impl<N: Network + Clone> Flow<N> {
             let own = of_fork.unwrap_or_else(|| topic.target_configs.own.clone());
             (Mark::of(&own).1.at(Stage::Saving), own)
         } else {
-            self.first_mark(&mut target, topic).await?
+            self.first_mark(&mut target, topic, plan).await?
         };
         let attempt = Attempt {
             flow: self,
@@ -399,6 +379,7 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         target: &mut Cluster<N>,
         topic: &Surveyed,
+        plan: &ReturnPlan,
     ) -> Result<(Mark, Configs), Error> {
         let mut configs = topic.target_configs.clone();
         if topic.is_unrelated() {
@@ -413,6 +394,8 @@ impl<N: Network + Clone> Flow<N> {
             configs: Some(overridden(own.clone())),
             is_compacted: is_compacted(&configs),
             is_unrelated: topic.is_unrelated(),
+            gaps: plan.gaps.iter().take(WARNINGS_MAX).cloned().collect(),
+            stale_keys: plan.stale_keys.iter().take(WARNINGS_MAX).cloned().collect(),
             ..topic.mark_of_copy().at(Stage::Saving)
         };
         if self.has_token_keys(topic) {
@@ -424,101 +407,10 @@ impl<N: Network + Clone> Flow<N> {
         }
         Ok((mark, own))
     }
-
-    /// Copies the batches before `until`. The partition then ends there, also if the last of these batches are removed.
-    async fn copy_all(
-        &self,
-        from: &mut Reader<'_, N>,
-        to: &mut Filling<'_, N>,
-        until: i64,
-    ) -> Result<(), Error> {
-        let end = to.copy(self, from, until).await?;
-        if end < until {
-            if from.seek(end).next().await?.is_none() && from.start().await? < until {
-                let (topic, index) = to.partition;
-                return Err(Error::Invalid(format!(
-                    "the records for {topic}-{index} end at offset {end} instead of {until}"
-                )));
-            }
-            to.write(end, &gap_batch(Offset(until), self.host.wall_clock())).await?;
-        }
-        Ok(())
-    }
-}
-
-impl<N: Network + Clone> Filling<'_, N> {
-    /// Appends the batches that end before `until`. Returns the end offset.
-    async fn copy(
-        &mut self,
-        flow: &Flow<N>,
-        from: &mut Reader<'_, N>,
-        until: i64,
-    ) -> Result<i64, Error> {
-        let mut end = self.write(0, &bytes::Bytes::new()).await?;
-        let first = Position { offset: from.start().await?.max(end).max(self.start), epoch: -1 };
-        let mut read = Vec::new();
-        from.seek(first.offset);
-        loop {
-            let next = from.next().await?.filter(|it| end_of(&it.0) <= until);
-            if next.is_none() || read.len() >= COPIED_BYTES_AT_ONCE {
-                let fetched = Fetched {
-                    records: &std::mem::take(&mut read).into(),
-                    from: first,
-                    protect: None,
-                };
-                let mut at = first;
-                // After a damaged batch, only the next call has the error.
-                while let (chunks, after) =
-                    (Fetched { from: at, ..fetched }).exact().map_err(Error::Invalid)?
-                    && let Some(chunk) = chunks.first()
-                {
-                    (end, at) = (self.write(end, &chunk.bytes).await?, after);
-                }
-            }
-            let Some(batch) = next else { return Ok(end) };
-            read.extend_from_slice(&flow.viewed(from, &batch, self.view).await?);
-        }
-    }
-
-    async fn write(&mut self, from: i64, batches: &bytes::Bytes) -> Result<i64, Error> {
-        (self.progress)(batches.len());
-        self.cluster.write_mirrored(self.partition, &self.mark, from, batches).await
-    }
-}
-
-/// Who may use an original and its fork topic.
-pub(crate) struct ForkAccess {
-    pub original: Access,
-    /// The rules that the fork topic needs, so that it refuses the readers whom the original refuses.
-    missing: Vec<Rule>,
-    /// The fork topic with these rules.
-    pub after: Access,
-}
-
-/// `None` if the cluster has no authorizer, or does not show its ACLs.
-pub(crate) async fn fork_access(
-    target: &mut Cluster<impl Network>,
-    topic: &str,
-) -> Result<Option<ForkAccess>, Error> {
-    let mut found = Vec::new();
-    for name in [topic, &fork_topic(topic)] {
-        match target.acls_if_enabled(Some(name)).await {
-            Ok(Some(acls)) => found.push(access(&acls, name)),
-            Err(error) if error.may_pass() => return Err(error),
-            Ok(None) | Err(_) => return Ok(None),
-        }
-    }
-    let [original, mut after] = <[Access; 2]>::try_from(found).expect("both were read");
-    let is_open = target.is_open_without_acls().await?;
-    let mut missing = original.for_copy(&after, is_open.unwrap_or(true));
-    missing.retain(|rule| rule.allows() || rule.is_about_reading());
-    after.0.extend(missing.iter().cloned());
-    let [original, after] = [original, after].map(|it| it.in_cluster(is_open == Some(true)));
-    Ok(Some(ForkAccess { original, missing, after }))
 }
 
 /// The state of a fork topic, and its configs if it exists. `target` knows all topics.
-async fn fork_state(
+pub(crate) async fn fork_state(
     target: &mut Cluster<impl Network>,
     name: &str,
 ) -> Result<(ForkTopic, Option<Configs>), Error> {
@@ -532,23 +424,6 @@ async fn fork_state(
         MirrorState::Promoted | MirrorState::None => ForkTopic::Kept,
     };
     Ok((state, Some(configs)))
-}
-
-/// Gives a topic these log starts, but none beyond its `ends`.
-async fn keep_starts(
-    cluster: &mut Cluster<impl Network>,
-    topic: &str,
-    mut starts: BTreeMap<i32, i64>,
-    ends: &BTreeMap<i32, i64>,
-) -> Result<(), Error> {
-    for (index, start) in &mut starts {
-        *start = ends.get(index).map_or(0, |end| (*end).min(*start));
-    }
-    if starts.values().all(|start| *start == 0) {
-        return Ok(());
-    }
-    let trim = async |cluster: &mut _| delete_records(cluster, topic, &starts).await;
-    cluster.retry(cluster.timeout, trim).await
 }
 
 fn next(steps: &Steps, name: &str) -> Result<Option<Action>, Error> {
@@ -576,22 +451,6 @@ fn overridden(mut configs: Configs) -> Configs {
     configs
 }
 
-/// Waits for a topic that was created again. A broker may still list the `deleted` one.
-async fn new_topic_soon(
-    cluster: &mut Cluster<impl Network>,
-    name: &str,
-    deleted: Option<&Topic>,
-) -> Result<Topic, Error> {
-    let find = async |cluster: &mut Cluster<_>| {
-        cluster.forget(name);
-        let topic = cluster.topic_soon(name).await?;
-        let is_old = deleted.is_some_and(|it| it.id == topic.id);
-        let code = if is_old { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::None };
-        check(|| format!("topic {name}"), code as i16, None).map(|()| topic)
-    };
-    cluster.retry(cluster.timeout, find).await
-}
-
 fn like(topic: &Topic, name: &str, configs: &Configs, mark: &Mark) -> NewTopic {
     NewTopic {
         name: name.to_owned(),
@@ -599,40 +458,4 @@ fn like(topic: &Topic, name: &str, configs: &Configs, mark: &Mark) -> NewTopic {
         replication_factor: topic.partitions[0].replicas.len() as i16,
         configs: configs.clone().into_iter().chain(marking(&mark.to_string())).collect(),
     }
-}
-
-/// By its id, so that no other topic of this name is deleted.
-async fn delete_topic(cluster: &mut Cluster<impl Network>, topic: &Topic) -> Result<(), Error> {
-    let wanted = DeleteTopicState::default().with_name(None).with_topic_id(topic.id);
-    let request = DeleteTopicsRequest::default()
-        .with_topics(vec![wanted])
-        .with_timeout_ms((cluster.timeout.as_millis() / 2) as i32);
-    cluster.forget(&topic.name);
-    cluster.call_any(|_| request).await?.responses.iter().try_for_each(|it| {
-        check(|| format!("deletion of {}", topic.name), it.error_code, it.error_message.as_deref())
-    })
-}
-
-async fn delete_records(
-    cluster: &mut Cluster<impl Network>,
-    topic: &str,
-    before: &BTreeMap<i32, i64>,
-) -> Result<(), Error> {
-    cluster.forget(topic);
-    let layout = cluster.topic(topic).await?;
-    for (leader, indices) in layout.by_leader(&layout.indices())? {
-        let partitions = indices.into_iter().filter_map(|index| {
-            let wanted = DeleteRecordsPartition::default().with_partition_index(index);
-            Some(wanted.with_offset(*before.get(&index)?))
-        });
-        let wanted = DeleteRecordsTopic::default().with_name(topic_name(topic));
-        let request = DeleteRecordsRequest::default()
-            .with_topics(vec![wanted.with_partitions(partitions.collect())])
-            .with_timeout_ms((cluster.timeout.as_millis() / 2) as i32);
-        let response = cluster.call(leader, |_| request).await?;
-        for it in response.topics.iter().flat_map(|it| &it.partitions) {
-            check(|| format!("trim of {topic}-{}", it.partition_index), it.error_code, None)?;
-        }
-    }
-    Ok(())
 }

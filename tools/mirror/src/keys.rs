@@ -18,7 +18,7 @@ use crate::reader::{Batch, Reader};
 use crate::state::Route;
 
 /// Keys that are compared in one pass over both partitions: about 32 MiB.
-const KEYS_AT_ONCE: usize = 1 << 20;
+pub(crate) const KEYS_AT_ONCE: usize = 1 << 20;
 /// How long a field rule waits for a schema. It is longer than the default of `schema.registry.unknown.wait.ms`.
 const SCHEMA_WITHIN: Duration = Duration::from_mins(4);
 
@@ -195,7 +195,7 @@ impl<N: Network + Clone> Flow<N> {
         for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
             let record = record.map_err(|it| reader.damaged(&it))?;
             if let Some(key) = &record.key {
-                visit(BuildHasherDefault::<DefaultHasher>::default().hash_one(key), &record);
+                visit(hash_of(key), &record);
             }
         }
         Ok(())
@@ -237,6 +237,10 @@ impl<N: Network + Clone> Flow<N> {
             "the field rule of {topic} has not got its schemas. Check the schema registry"
         )))
     }
+}
+
+pub(crate) fn hash_of(key: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
 /// The records of `batch` at whose offsets `other` has a record.

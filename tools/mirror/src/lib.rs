@@ -20,6 +20,7 @@
 //!
 //! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it, and `plan.rs`
 //! what they would lose, expose or revive. `return_steps.rs` decides the steps of a return, and `fork.rs` performs them.
+//! It copies batches with `filling.rs`, and those of a compacted topic with `refill.rs`.
 
 mod acl_steps;
 mod acls;
@@ -27,10 +28,13 @@ mod agreement;
 mod compare;
 mod config;
 mod copied_acls;
+mod deletion;
 mod exclusions;
 mod failback;
+mod filling;
 mod flow;
 mod fork;
+mod fork_access;
 mod gaps;
 mod groups;
 mod heartbeats;
@@ -45,6 +49,7 @@ mod progress;
 mod promotion;
 mod reader;
 mod records;
+mod refill;
 mod reports;
 mod return_steps;
 mod rights;

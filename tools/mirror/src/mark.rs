@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 
 /// Kafka's limit for the value of a config, less some room for a stage.
 const BYTES_MAX: usize = 32_000;
+/// The most warnings of each kind in a mark. Each has up to two names of topics.
+pub const WARNINGS_MAX: usize = 4;
 const STAGES: [(Stage, &str); 4] = [
     (Stage::Closing, "/closing"),
     (Stage::Fenced, "/fenced"),
@@ -59,6 +61,10 @@ pub struct Mark {
     pub configs: Option<Configs>,
     /// While a fork is saved: whether the topic is compacted.
     pub is_compacted: bool,
+    /// During a return: the first warnings of its plan about offsets that the promoted topic has deleted.
+    pub gaps: Vec<String>,
+    /// During a return: the first warnings of its plan about keys that keep an old value.
+    pub stale_keys: Vec<String>,
     /// While it is filled: a forced promotion gives it all its former records, so the return cannot continue.
     pub is_given_up: bool,
 }
@@ -69,6 +75,11 @@ impl Mark {
         let (state, text) = state_of(configs);
         let mark = Self::parse(text);
         (state, Self { stage: mark.stage.filter(|_| !state.is_writable()), ..mark })
+    }
+
+    /// Whether a return has closed the topic with these configs, also if an operator has made it writable since.
+    pub fn was_saved(configs: &Configs) -> bool {
+        Self::parse(state_of(configs).1).stage == Some(Stage::Saving)
     }
 
     fn parse(text: &str) -> Self {
@@ -94,6 +105,8 @@ impl Mark {
             is_unrelated: fields["unrelated"] == true,
             configs: serde_json::from_value(fields["configs"].clone()).ok(),
             is_compacted: fields["compacted"] == true,
+            gaps: serde_json::from_value(fields["gaps"].clone()).unwrap_or_default(),
+            stale_keys: serde_json::from_value(fields["stale_keys"].clone()).unwrap_or_default(),
             is_given_up: fields["given_up"] == true,
         }
     }
@@ -125,6 +138,8 @@ impl Mark {
             configs: None,
             is_compacted: false,
             is_unrelated: false,
+            gaps: Vec::new(),
+            stale_keys: Vec::new(),
             is_given_up: false,
             ..self.clone()
         }
@@ -146,7 +161,8 @@ impl fmt::Display for Mark {
         let offsets: Value =
             self.offsets.iter().map(|(at, next)| json!([at, (next - at).max(0)])).collect();
         let revoked = json!(self.revoked);
-        let others = self.alias.len() + self.rule.len() + revoked.to_string().len();
+        let texts = [&self.alias, &self.rule].into_iter().chain(&self.gaps).chain(&self.stale_keys);
+        let others = texts.map(String::len).sum::<usize>() + revoked.to_string().len();
         let fits = offsets.to_string().len() + others < BYTES_MAX;
         let fields = [
             ("promotion", json!(self.promotion), self.promotion > 0),
@@ -160,6 +176,8 @@ impl fmt::Display for Mark {
             ("unrelated", json!(true), self.is_unrelated),
             ("configs", json!(self.configs), self.configs.is_some()),
             ("compacted", json!(true), self.is_compacted),
+            ("gaps", json!(self.gaps), !self.gaps.is_empty()),
+            ("stale_keys", json!(self.stale_keys), !self.stale_keys.is_empty()),
             ("given_up", json!(true), self.is_given_up),
         ];
         let fields: Vec<_> = fields.into_iter().filter(|it| it.2).map(|it| (it.0, it.1)).collect();
@@ -186,13 +204,14 @@ mod tests {
     #[test]
     fn a_promotion_is_read_as_it_was_written() {
         let mark = Mark::parse(
-            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"original":true,"revoked":["0a"],"unrelated":true,"configs":{}}"#,
+            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"original":true,"revoked":["0a"],"unrelated":true,"configs":{},"gaps":["g"],"stale_keys":["k"]}"#,
         );
         assert_eq!(
             (mark.promotion, mark.is_original, &*mark.offsets),
             (2, true, &[(50, 51), (0, 0)][..])
         );
         assert_eq!([0, 2].map(|index| mark.promoted_at(index)), [Some(50), Some(0)]);
+        assert_eq!([&mark.gaps, &mark.stale_keys].map(|it| it.concat()), ["g", "k"]);
         assert_eq!(Mark::parse(&mark.to_string()), mark);
         let wide = Mark { offsets: vec![(1 << 40, 1 << 40); 5000], ..mark.clone() };
         assert_eq!(Mark::parse(&wide.to_string()), Mark { offsets: Vec::new(), ..mark });

@@ -83,8 +83,8 @@ pub enum Obstacle {
     NewFork,
 }
 
-/// Whether a forced promotion must fill the original with this mark from its start. A return fills a compacted topic from the
-/// promoted topic, whose cleaner may have removed values that only the fork topic still has.
+/// Whether a forced promotion must fill the original with this mark from its start. A return gives a compacted topic the
+/// promoted topic's keys, and only the fork topic has the original as it was.
 pub fn must_fill_again(mark: &Mark, fork: ForkTopic) -> bool {
     let is_filled_by_return = mark.stage == Some(Stage::Filling) && !mark.is_given_up;
     is_filled_by_return && mark.is_compacted && fork == ForkTopic::Receiving

@@ -13,6 +13,7 @@ from harness import transactions
 from harness.broker import Flowstone
 from harness.command import PATIENT, Command
 from harness.mirror import Mirror, committed, produce
+from harness.places import free_port
 from harness.secured import is_kafka
 from harness.until import HANG_SECONDS, until
 
@@ -134,6 +135,54 @@ def test_a_return_continues_after_a_failure(sites: Sites, new_mirror: NewMirror,
     a.cli(f"acls remove {deny} --yes")
     assert [row["fork"] for row in mirror.rows("return --to a --all --yes")] == [1]
     assert (a.configs(name), a.read(name), a.read(f"mm2-fork.{name}.internal")) == ({"retention.ms": "7200000"}, ["one"], ["forked"])
+
+
+@pytest.mark.parametrize("stage", ["saving", "reopened", "filling"])
+def test_a_return_that_continues_ends_with_the_warnings_of_its_plan(sites: Sites, new_mirror: NewMirror, name: str, stage: str) -> None:
+    (a, b), fork = sites, f"mm2-fork.{name}.internal"
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "forked")
+    b.write(name, "trimmed", "last")
+    b.cli(f"topics trim {name} --before 3 --yes")
+    topic = fork if stage == "filling" else name
+    deny = f"--principal User:ANONYMOUS --operation Delete --deny --topic {topic}"
+    a.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {topic}")
+    a.cli(f"acls add {deny}")
+    assert "has deleted offsets 2 to 2" in mirror.fails("return --to a --all --yes", 4)
+    a.cli(f"acls remove {deny} --yes")
+    if stage == "reopened":
+        for state in ("promoting", "promoted"):
+            a.cli(f"configs set --topic {name} flowstone.mirror.state={state}")
+    assert "has deleted offsets 2 to 2" in mirror.fails("return --to a --all --yes", 1)
+    assert (a.read(name), a.read(fork)) == (["one"], ["forked"])
+
+
+def test_an_original_is_not_deleted_while_its_fork_topic_lacks_its_first_records(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, deny = sites[0], f"--principal User:ANONYMOUS --operation Delete --deny --topic {name}"
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "forked")
+    a.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
+    a.cli(f"acls add {deny}")
+    mirror.fails("return --to a --all --yes", 4)
+    a.cli(f"acls remove {deny} --yes")
+    a.cli(f"topics trim mm2-fork.{name}.internal --before 1 --yes")
+    assert f"so {name} is not deleted" in mirror.fails("return --to a --all --yes", 2)
+    a.cli(f"topics delete mm2-fork.{name}.internal")
+    mirror.rows("return --to a --all --yes")
+    assert a.read(name) == ["one"]
+
+
+def test_the_plan_of_a_forced_promotion_needs_no_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    sites[0].cli(f"topics create {name}")
+    catch_up(new_mirror({}))
+    lost = new_mirror({"a.bootstrap.servers": f"127.0.0.1:{free_port()}"})
+    assert [(row["topic"], row["effect"]) for row in lost.rows("promote --to b --all --force --dry-run")] == [(f"a.{name}", "unknown")]
 
 
 @pytest.mark.parametrize("stage", ["filling", "deleted"])
@@ -317,6 +366,20 @@ def test_a_return_neither_revives_nor_loses_a_key(sites: Sites, new_mirror: NewM
     catch_up(mirror)
     assert (a.table(name), a.table(forked)) == (["kept=1", "last=1"], ["kept=1", "deleted=1"])
     assert a.table(f"mm2-fork.{forked}.internal") == ["kept=2", "last=2"]
+
+
+def test_an_original_has_all_its_keys_before_the_mirror_has_caught_up(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name} {COMPACTED}")
+    assert a.cli.run(f"produce {name} --key-separator =", "here=1\nthere=1\ndeleted=1\nkept=1\n").returncode == 0
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "here=2", "last=1")
+    b.write(name, "there=2", "deleted=", "last=2")
+    until(lambda: "here=1" not in a.table(name) and b.table(name) == ["here=1", "kept=1", "there=2", "last=2"], pause=0.3)
+    mirror.rows("return --to a --all --yes")
+    mirror.rows("promote --to a --all --force")
+    assert (a.table(name), a.table(f"mm2-fork.{name}.internal")) == (["here=1", "there=1", "kept=1"], ["here=2", "last=1"])
 
 
 @pytest.mark.parametrize("keys", [{}, pytest.param(COPY, marks=pytest.mark.whole)], ids=["exact", "copy"])

@@ -41,14 +41,7 @@ pub struct Return {
 struct Planned<'a> {
     flow: &'a Flow,
     topic: Surveyed,
-    /// `None` if an earlier attempt has begun.
-    plan: Option<ReturnPlan>,
-}
-
-impl Planned<'_> {
-    fn recreates(&self) -> bool {
-        self.plan.as_ref().is_none_or(ReturnPlan::recreates)
-    }
+    plan: ReturnPlan,
 }
 
 /// The chosen topics of all flows.
@@ -78,7 +71,7 @@ impl Return {
             for it in &mut wanted {
                 plan(it, &mut table).await?;
             }
-            let plans = || wanted.iter().filter_map(|it| it.plan.as_ref());
+            let plans = || wanted.iter().map(|it| &it.plan);
             if self.is_confirmed(&wanted, &table)? {
                 let mut obstacles: Vec<String> =
                     plans().flat_map(|it| it.obstacles.clone()).collect();
@@ -90,8 +83,7 @@ impl Return {
                 }
                 table = new_table();
                 for it in &wanted {
-                    let forks =
-                        give_back(it.flow, &it.topic, it.recreates()).await.map_err(Failure::from);
+                    let forks = give_back(it).await.map_err(Failure::from);
                     let forks = forks.with_context(|| {
                         format!("{} has not returned. The same command continues. If the other cluster is lost, run `flowstone mirror promote --force`", it.topic.name)
                     })?;
@@ -129,7 +121,7 @@ impl Return {
             for topic in topics.into_iter().filter(is_due) {
                 match topic.step {
                     _ if topic.can_return() => {
-                        found.wanted.push(Planned { flow, topic, plan: None });
+                        found.wanted.push(Planned { flow, topic, plan: ReturnPlan::default() });
                     }
                     _ if topic.has_returned() => found.mirrored.push(topic),
                     Step::Unknown(error) => {
@@ -161,11 +153,10 @@ impl Return {
 
     /// Shows the differences, and asks if a topic is created again or a row needs consent.
     fn is_confirmed(&self, wanted: &[Planned<'_>], table: &Table) -> anyhow::Result<bool> {
-        let plans = wanted.iter().filter_map(|it| it.plan.as_ref());
-        let rows: Vec<_> = plans.flat_map(|it| it.differences.clone()).collect();
+        let rows: Vec<_> = wanted.iter().flat_map(|it| it.plan.differences.clone()).collect();
         eprint!("{}", plan_text(&rows));
         let mut consequences = Vec::new();
-        if wanted.iter().any(Planned::recreates) {
+        if wanted.iter().any(|it| it.plan.recreates()) {
             consequences.push("Each forked topic is copied, deleted and created again without the records beyond its fork.");
         }
         if needs_consent(&rows) {
@@ -180,22 +171,23 @@ impl Return {
 
 /// Compares the two topics, adds their rows, and tells what the rows do not show.
 async fn plan(
-    Planned { flow, topic, plan }: &mut Planned<'_>,
+    Planned { flow, topic, plan: found }: &mut Planned<'_>,
     table: &mut Table,
 ) -> Result<(), Error> {
-    if topic.is_half_returned() {
-        push_rows(table, topic, "half returned", &Forks::new());
-        return Ok(());
-    }
     let mut target = flow.clients().1;
     let name = &topic.name;
-    let found = plan.insert(flow.plan_return(topic).await?);
+    *found = flow.plan_return(topic).await?;
     let open = topic.open_transaction(&mut target).await?;
     for why in open.iter().chain(&found.obstacles) {
         note(format!("{name} cannot return now: {why}"));
     }
-    let unforked = if open.is_some() { "open transaction" } else { "can return" };
-    push_rows(table, topic, if found.recreates() { "forked" } else { unforked }, &found.forks);
+    let state = match open {
+        _ if topic.is_half_returned() => "half returned",
+        _ if found.recreates() => "forked",
+        Some(_) => "open transaction",
+        None => "can return",
+    };
+    push_rows(table, topic, state, &found.forks);
     if found.has_deleted_keys {
         note(format!(
             "{name} has keys that the promoted topic has deleted. It is created again without them"
@@ -219,12 +211,12 @@ async fn plan(
 }
 
 /// Makes an original a mirror topic. Returns the offsets that are saved in its fork topic.
-async fn give_back(flow: &Flow, topic: &Surveyed, is_forked: bool) -> Result<Forks, Error> {
+async fn give_back(Planned { flow, topic, plan }: &Planned<'_>) -> Result<Forks, Error> {
     let style = ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes} copied");
     let bar = ProgressBar::new_spinner()
         .with_style(style.expect("the template is right"))
         .with_message(topic.name.clone());
-    let saved = flow.give_back(topic, is_forked, &|bytes| bar.inc(bytes as u64)).await;
+    let saved = flow.give_back(topic, plan, &|bytes| bar.inc(bytes as u64)).await;
     bar.finish_and_clear();
     saved
 }

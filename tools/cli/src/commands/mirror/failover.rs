@@ -6,7 +6,7 @@ use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use flowstone_client::{Cluster, Network};
 use flowstone_mirror::{Promotion, Step, Surveyed};
-use flowstone_plan::Difference;
+use flowstone_plan::{Difference, Subject};
 use flowstone_runtime::block_on;
 use flowstone_types::Instant;
 use serde_json::json;
@@ -162,8 +162,15 @@ impl Promote {
         let (mut plan, mut result) = (Vec::new(), Ok(()));
         for (flow, mut names) in wanted {
             self.check_deleted(flow, &mut names).await;
-            let mut promotion = Promotion::new(flow, names, &note);
-            let others = promotion.survey().await?;
+            let mut promotion = Promotion::new(flow, names.clone(), &note);
+            let others = match promotion.survey().await {
+                Err(error) if self.force => {
+                    let why = format!("cannot be compared: {error}");
+                    plan.extend(names.iter().map(|it| Difference::unknown(it, Subject::All, &why)));
+                    continue;
+                }
+                surveyed => surveyed?,
+            };
             plan.extend(promotion.plan(true).await?);
             if !self.keep_source_writable {
                 promotion.open_transaction().await?.into_iter().for_each(note);

@@ -227,13 +227,10 @@ pub(crate) async fn give_back(
     show: &dyn Fn(&[Difference]),
 ) -> Result<(), Error> {
     for topic in returning(flow).await? {
-        let recreates = topic.is_half_returned() || {
-            let plan = flow.plan_return(&topic).await?;
-            assert!(plan.gaps.is_empty(), "no record has expired: {plan:?}");
-            show(&plan.differences);
-            plan.recreates()
-        };
-        flow.give_back(&topic, recreates, &drop).await?;
+        let plan = flow.plan_return(&topic).await?;
+        assert!(plan.gaps.is_empty(), "no record has expired: {plan:?}");
+        show(&plan.differences);
+        flow.give_back(&topic, &plan, &drop).await?;
     }
     Ok(())
 }
