@@ -12,9 +12,11 @@
 extern crate alloc;
 
 mod access;
+mod acl;
 mod resources;
 
 pub use access::{Access, Rule, matches_topic};
+pub use acl::Acl;
 pub use resources::{Acls, Resource};
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -24,10 +24,10 @@ mod writer;
 
 pub use archive::{Archive, MANIFESTS_KEPT};
 pub use error::{CommandError, Error};
+pub use flowstone_plan::Acl;
 pub use host::{Event, Host};
 pub use manifest::{
-    Acl, Compacted, Compaction, Entry, GroupOffset, Manifest, Partition, PartitionKey, Replaced,
-    Topic,
+    Compacted, Compaction, Entry, GroupOffset, Manifest, Partition, PartitionKey, Replaced, Topic,
 };
 pub use segments::{Segment, Segments, Unreadable};
 pub use store::{

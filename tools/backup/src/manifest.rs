@@ -1,13 +1,11 @@
 //! The manifest: everything that a backup has, at one time. Times are milliseconds since 1970.
 //!
-//! These types are the stored format. A new field needs `#[serde(default)]`; any other change needs a new version.
+//! These types and [`Acl`] are the stored format. A new field needs `#[serde(default)]`; any other change needs a new version.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use flowstone_batch::BatchHeader;
-use flowstone_plan::{Resource, Rule, matches_topic};
-use flowstone_types::{AclPattern, AclResource};
+use flowstone_plan::Acl;
 use serde::{Deserialize, Serialize};
 
 use crate::CommandError;
@@ -146,95 +144,6 @@ pub struct GroupOffset {
     pub metadata: String,
     /// When the source last had it.
     pub seen: i64,
-}
-
-/// An ACL, with Kafka's numbers.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Acl {
-    /// The type of the resource.
-    pub resource_type: i8,
-    /// The name of the resource, or its prefix.
-    pub resource_name: String,
-    /// Literal or prefixed.
-    pub pattern_type: i8,
-    /// The principal.
-    pub principal: String,
-    /// The client's address.
-    pub host: String,
-    /// The operation.
-    pub operation: i8,
-    /// Allow or deny.
-    pub permission: i8,
-}
-
-impl Acl {
-    /// The rule for the literal name of a topic.
-    pub(crate) fn on(topic: &str, Rule { permission, principal, operation, host }: Rule) -> Self {
-        Self {
-            resource_type: AclResource::Topic.number(),
-            resource_name: topic.to_owned(),
-            pattern_type: AclPattern::Literal.number(),
-            principal,
-            host,
-            operation,
-            permission,
-        }
-    }
-
-    pub(crate) fn rule(&self) -> Rule {
-        let Self { permission, principal, operation, host, .. } = self.clone();
-        Rule { permission, principal, operation, host }
-    }
-
-    pub(crate) fn resource(&self) -> Resource {
-        let Self { resource_type, pattern_type, .. } = *self;
-        Resource { resource_type, pattern_type, name: self.resource_name.clone() }
-    }
-
-    pub(crate) fn applies_to(&self, topic: &str) -> bool {
-        matches_topic(self.resource_type, self.pattern_type, &self.resource_name, topic)
-    }
-
-    /// Whether it has the literal name of this topic.
-    pub(crate) fn is_of_topic(&self, topic: &str) -> bool {
-        self.pattern_type == AclPattern::Literal.number()
-            && self.resource_name == topic
-            && self.applies_to(topic)
-    }
-}
-
-impl fmt::Display for Acl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} on {}", self.rule(), self.resource())
-    }
-}
-
-impl From<flowstone_client::Acl> for Acl {
-    fn from(acl: flowstone_client::Acl) -> Self {
-        Self {
-            resource_type: acl.resource_type,
-            resource_name: acl.resource_name,
-            pattern_type: acl.pattern_type,
-            principal: acl.principal,
-            host: acl.host,
-            operation: acl.operation,
-            permission: acl.permission,
-        }
-    }
-}
-
-impl From<Acl> for flowstone_client::Acl {
-    fn from(acl: Acl) -> Self {
-        Self {
-            resource_type: acl.resource_type,
-            resource_name: acl.resource_name,
-            pattern_type: acl.pattern_type,
-            principal: acl.principal,
-            host: acl.host,
-            operation: acl.operation,
-            permission: acl.permission,
-        }
-    }
 }
 
 /// Names a partition of a backed-up topic.

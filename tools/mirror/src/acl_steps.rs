@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::Acl;
-use flowstone_plan::{Access, Rule, matches_topic};
+use flowstone_plan::{Access, Rule};
 use flowstone_tls::{hex, sha256};
 use flowstone_types::{AclOperation, AclPattern, AclResource};
 
@@ -37,7 +37,7 @@ impl ClusterAcls {
         let all = acls.into_iter().flatten();
         for acl in all.filter(|it| it.resource_type == AclResource::Topic.number()) {
             if acl.pattern_type == AclPattern::Literal.number() && acl.resource_name != "*" {
-                let rule = rule_of(&acl);
+                let rule = acl.rule();
                 literal.entry(acl.resource_name).or_default().0.insert(rule);
             } else {
                 patterns.push(acl);
@@ -54,7 +54,7 @@ impl ClusterAcls {
 
     /// All rules that apply to it.
     pub fn access(&self, topic: &str) -> Access {
-        self.literal(topic).cloned().chain(access(&self.patterns, topic).0).collect()
+        self.literal(topic).cloned().chain(Access::of(&self.patterns, topic).0).collect()
     }
 
     /// Whether it is known that some client may not read the topic.
@@ -106,7 +106,7 @@ impl Copying<'_> {
             steps.remove = target.literal(self.copy).filter(is_revoked).cloned().collect();
         }
         let kept = target.literal(self.copy).filter(|it| !steps.remove.contains(it)).cloned();
-        let of_patterns = access(&target.patterns, self.copy).0;
+        let of_patterns = Access::of(&target.patterns, self.copy).0;
         let mut after: Access = kept.chain(of_patterns).chain(wanted.iter().cloned()).collect();
         if self.must_refuse(source) {
             let mut denies = self.denies(source);
@@ -154,7 +154,7 @@ impl Copying<'_> {
             && self.must_refuse(source)
             && !rules.iter().chain(of_others).any(Rule::allows);
         let (allows, denies): (Vec<_>, Vec<_>) =
-            access(&source.patterns, self.source).0.into_iter().partition(Rule::allows);
+            Access::of(&source.patterns, self.source).0.into_iter().partition(Rule::allows);
         let stays = |it: &Rule| !self.is_protected && self.has_copied(it);
         rules.extend(
             allows.into_iter().filter(|it| (would_be_open || stays(it)) && !is_revoked(it)),
@@ -179,7 +179,7 @@ impl Copying<'_> {
     fn denies(&self, source: &ClusterAcls) -> Vec<Rule> {
         let denies_reading = |it: &Rule| !it.allows() && it.is_about_reading();
         let of_patterns =
-            access(&source.patterns, self.source).0.into_iter().filter(denies_reading);
+            Access::of(&source.patterns, self.source).0.into_iter().filter(denies_reading);
         let literal = source.literal(self.source).filter(|it| denies_reading(it)).cloned();
         literal
             .chain(of_patterns.map(|it| Rule { operation: AclOperation::Read.number(), ..it }))
@@ -211,31 +211,6 @@ fn digest(rule: &Rule) -> String {
     hex(&sha256(text.as_bytes())[..8])
 }
 
-pub(crate) fn access<'a>(acls: impl IntoIterator<Item = &'a Acl>, topic: &str) -> Access {
-    let applies =
-        |acl: &&Acl| matches_topic(acl.resource_type, acl.pattern_type, &acl.resource_name, topic);
-    acls.into_iter().filter(applies).map(rule_of).collect()
-}
-
-pub(crate) fn rule_of(acl: &Acl) -> Rule {
-    let Acl { permission, principal, operation, host, .. } = acl.clone();
-    Rule { permission, principal, operation, host }
-}
-
-/// The rule for this topic alone.
-pub(crate) fn on(topic: &str, rule: &Rule) -> Acl {
-    let Rule { permission, principal, operation, host } = rule.clone();
-    Acl {
-        resource_type: AclResource::Topic.number(),
-        resource_name: topic.to_owned(),
-        pattern_type: AclPattern::Literal.number(),
-        principal,
-        host,
-        operation,
-        permission,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -255,13 +230,13 @@ mod tests {
                 operation: 2 + index as i8,
                 host: "*".to_owned(),
             };
-            Acl { pattern_type: if word.ends_with('*') { 4 } else { 3 }, ..on("pay", &rule) }
+            Acl { pattern_type: if word.ends_with('*') { 4 } else { 3 }, ..Acl::on("pay", rule) }
         };
         text.split_whitespace().map(acl).collect()
     }
 
     fn rules(text: &str) -> Vec<Rule> {
-        access(&acls(text), "pay").0.into_iter().collect()
+        Access::of(&acls(text), "pay").0.into_iter().collect()
     }
 
     /// The source is open. `copied` has the ALLOWs of the target that are the mirror's.

@@ -16,7 +16,7 @@ use flowstone_wire::messages::DeleteAclsRequest;
 use flowstone_wire::messages::delete_acls_request::DeleteAclsFilter;
 use flowstone_wire::string;
 
-use crate::acl_steps::{AclSteps, ClusterAcls, Copying, as_copied, on, rule_of};
+use crate::acl_steps::{AclSteps, ClusterAcls, Copying, as_copied};
 use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
 use crate::flow::{Flow, STOPPED_FOR};
@@ -152,12 +152,14 @@ impl<N: Network + Clone> Flow<N> {
             let names = following(target, all.iter().map(|it| &it.0).collect()).await?;
             all.retain(|(name, _)| names.contains(name));
         }
-        let missing = all.iter().flat_map(|(name, it)| it.create.iter().map(|rule| on(name, rule)));
+        let missing = all
+            .iter()
+            .flat_map(|(name, it)| it.create.iter().map(|rule| Acl::on(name, rule.clone())));
         self.create_acls(target, missing.collect()).await?;
         let mut changed = CopiedAcls::new();
         for (name, steps) in all {
             self.tell_if_closed(&name, &steps, &theirs);
-            for acl in steps.remove.iter().map(|rule| on(&name, rule)) {
+            for acl in steps.remove.iter().map(|rule| Acl::on(&name, rule.clone())) {
                 delete(target, &acl).await?;
                 self.log(format_args!("removed the ACL {}", shown(&acl)));
             }
@@ -215,7 +217,7 @@ impl<N: Network + Clone> Flow<N> {
         acls: BTreeSet<Acl>,
     ) -> Result<(), Error> {
         let (allowing, denying): (Vec<_>, Vec<_>) =
-            acls.into_iter().partition(|acl| rule_of(acl).allows());
+            acls.into_iter().partition(|acl| acl.rule().allows());
         for acls in [denying, allowing].iter().filter(|acls| !acls.is_empty()) {
             target.create_acls(acls).await?;
             for acl in acls {
@@ -276,7 +278,10 @@ impl<N: Network + Clone> Flow<N> {
         for topic in topics {
             let (ours, theirs) = (source.access(&topic.source.name), target.access(&topic.name));
             let mut name = |alias: &str, rule: &Rule| {
-                lines.push(format!("only {alias} has the ACL {}", shown(&on(&topic.name, rule))));
+                lines.push(format!(
+                    "only {alias} has the ACL {}",
+                    shown(&Acl::on(&topic.name, rule.clone()))
+                ));
             };
             if topic.is_to_original {
                 self.revoked(topic, acls).iter().for_each(|it| name(&self.config.target.alias, it));
@@ -307,7 +312,7 @@ async fn read(
 fn shown(acl: &Acl) -> String {
     let operation = AclOperation::from_number(acl.operation)
         .map_or_else(|| acl.operation.to_string(), |it| format!("{it:?}"));
-    let permission = if rule_of(acl).allows() { "ALLOW" } else { "DENY" };
+    let permission = if acl.rule().allows() { "ALLOW" } else { "DENY" };
     format!(
         "{permission} {} {operation} on {} from host {}",
         acl.principal, acl.resource_name, acl.host

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, marking};
 use flowstone_client::topic_configs::fit;
-use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic};
+use flowstone_client::{Acl, Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic};
 
-use crate::acl_steps::{digests, on};
+use crate::acl_steps::digests;
 use crate::compare::Pair;
 use crate::deletion::{delete_records, delete_topic, keep_starts, new_topic_soon};
 use crate::failback::{Forks, ReturnPlan, has_records};
@@ -134,8 +134,11 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let Self { flow, target, fork_name, saving, ends, progress, .. } = self;
         let saved = target.topic_soon(fork_name).await?;
         if let Some(fork) = fork_access(target, &topic.name).await? {
-            flow.create_acls(target, fork.missing.iter().map(|it| on(fork_name, it)).collect())
-                .await?;
+            flow.create_acls(
+                target,
+                fork.missing.iter().map(|it| Acl::on(fork_name, it.clone())).collect(),
+            )
+            .await?;
         }
         let mut reading = flow.clients().1;
         let mark = saving.to_string();

@@ -3,7 +3,6 @@
 use flowstone_client::{Cluster, Error, Network};
 use flowstone_plan::{Access, Rule};
 
-use crate::acl_steps::access;
 use crate::names::fork_topic;
 
 /// Who may use an original and its fork topic.
@@ -23,7 +22,7 @@ pub(crate) async fn fork_access(
     let mut found = Vec::new();
     for name in [topic, &fork_topic(topic)] {
         match target.acls_if_enabled(Some(name)).await {
-            Ok(Some(acls)) => found.push(access(&acls, name)),
+            Ok(Some(acls)) => found.push(Access::of(&acls, name)),
             Err(error) if error.may_pass() => return Err(error),
             Ok(None) | Err(_) => return Ok(None),
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flowstone_client::{Cluster, Error, Network, check};
-use flowstone_plan::Rule;
+use flowstone_plan::{Access, Rule};
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::{
@@ -11,7 +11,6 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
-use crate::acl_steps::access;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::survey::{Step, Surveyed};
@@ -88,7 +87,7 @@ impl<N: Network + Clone> Flow<N> {
         let copies = topics.iter().filter(|it| !it.is_to_original);
         let copies = copies.filter(|it| matches!(it.step, Step::Create | Step::Copy));
         let warning = |topic: &Surveyed| {
-            let rules = access(&acls, &topic.name).0.into_iter();
+            let rules = Access::of(&acls, &topic.name).0.into_iter();
             let (allows, denies): (Vec<_>, Vec<_>) =
                 rules.filter(|it| writing.contains(&it.operation)).partition(Rule::allows);
             let mut writers: BTreeSet<&str> = allows.iter().map(|it| &*it.principal).collect();

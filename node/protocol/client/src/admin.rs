@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flowstone_plan::Acl;
 use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -74,25 +75,6 @@ pub struct Committed {
     pub offset: i64,
     /// The consumer's text.
     pub metadata: String,
-}
-
-/// An ACL, with Kafka's numbers.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Acl {
-    /// The type of the resource: 2 is a topic.
-    pub resource_type: i8,
-    /// The name of the resource, or its prefix.
-    pub resource_name: String,
-    /// 3 is literal, and 4 is prefixed.
-    pub pattern_type: i8,
-    /// The principal, such as `User:anna`.
-    pub principal: String,
-    /// The client's address, or `*`.
-    pub host: String,
-    /// The operation.
-    pub operation: i8,
-    /// 2 denies, and 3 allows.
-    pub permission: i8,
 }
 
 /// Whether configs have passed a validation.

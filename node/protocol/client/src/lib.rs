@@ -19,11 +19,12 @@ mod sasl;
 mod tests;
 pub mod topic_configs;
 
-pub use admin::{Acl, Committed, Configs, GroupOffsets, NewTopic, TopicConfigs};
+pub use admin::{Committed, Configs, GroupOffsets, NewTopic, TopicConfigs};
 pub use cluster::{Cluster, LAYOUT_AGE_MAX, RETRY_EVERY};
 pub use connection::Connection;
 pub use error::{Error, check, code_name, is_retriable, refusal};
 pub use fetch::{Fetched, Fetcher, OffsetReset};
+pub use flowstone_plan::Acl;
 pub use isolation::{AbortedTransactions, IsolationLevel};
 pub use layout::{Broker, Partition, Topic, addresses};
 pub use partitioner::partition_of;

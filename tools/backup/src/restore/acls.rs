@@ -48,8 +48,8 @@ impl Authorizer {
         has_original: bool,
     ) -> RestoredAcls {
         let patterns = topic.patterns(&manifest.acls).chain(topic.last_patterns.iter().flatten());
-        let backed_up = access(patterns.chain(&topic.acls), &topic.name);
-        let present = access(self.acls.iter().filter(|_| self.is_source), &topic.name);
+        let backed_up = Access::of(patterns.chain(&topic.acls), &topic.name);
+        let present = Access::of(self.acls.iter().filter(|_| self.is_source), &topic.name);
         // If a deleted topic has none of its ACLs, they may have been revoked, or only removed with the topic.
         let is_current = self.is_source && (has_original || !topic.acls.is_disjoint(&self.acls));
         let (allows, denies): (Vec<_>, Vec<_>) = backed_up.0.into_iter().partition(Rule::allows);
@@ -70,8 +70,10 @@ impl Authorizer {
             }
             let later: Vec<&Acl> =
                 manifest.acls.iter().filter(|it| options.all_acls && it.applies_to(name)).collect();
-            let copy =
-                access(self.acls.iter().chain(&restored.new).chain(later.iter().copied()), name);
+            let copy = Access::of(
+                self.acls.iter().chain(&restored.new).chain(later.iter().copied()),
+                name,
+            );
             let limits = original.for_copy(&copy, self.is_open.unwrap_or(true));
             restored.new.extend(limits.into_iter().map(|rule| Acl::on(name, rule)));
             // `--all-acls` comes last. A DENY cannot wait, and must not come without the ALLOWs that it limits.
@@ -81,7 +83,7 @@ impl Authorizer {
             restored.new.retain(|acl| !self.acls.contains(acl));
         }
         let later = manifest.acls.iter().filter(|_| options.all_acls);
-        let after = access(self.acls.iter().chain(&restored.new).chain(later), name);
+        let after = Access::of(self.acls.iter().chain(&restored.new).chain(later), name);
         // Without evidence, the restored topic may be open to all, and its original may not.
         let may_be_open = self.is_open.unwrap_or(!original.0.is_empty());
         restored.after = after.in_cluster(may_be_open);
@@ -107,7 +109,7 @@ impl Authorizer {
         let mut rows = Vec::new();
         for name in existing.difference(restored) {
             let [before, after] = [&self.acls, &all].map(|acls| TopicState {
-                access: access(acls, name).in_cluster(is_open),
+                access: Access::of(acls, name).in_cluster(is_open),
                 ..TopicState::default()
             });
             rows.extend(differences(name, &before, &after));
@@ -125,8 +127,4 @@ impl Authorizer {
         }
         rows
     }
-}
-
-fn access<'a>(acls: impl IntoIterator<Item = &'a Acl>, topic: &str) -> Access {
-    acls.into_iter().filter(|acl| acl.applies_to(topic)).map(Acl::rule).collect()
 }

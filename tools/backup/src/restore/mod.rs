@@ -117,7 +117,7 @@ impl Options {
         }
         if !acls.is_empty() {
             let present = target.retry(async |cluster| cluster.acls().await).await;
-            let present = present.unwrap_or_default().into_iter().map(Into::into).collect();
+            let present = present.unwrap_or_default();
             target.create_acls(&(&acls - &present)).await?;
         }
         Ok(restored)

@@ -89,7 +89,6 @@ impl<N: Network> Target<'_, N> {
                 let code = ErrorCode::SecurityDisabled as i16;
                 return Err(Error::Refused { what: "ACLs".to_owned(), code, message: None });
             };
-            let acls = acls.into_iter().map(Into::into).collect();
             Ok(Authorizer { acls, is_open: cluster.is_open_without_acls().await?, is_source })
         });
         match read.await {

@@ -151,12 +151,10 @@ impl<N: Network> Target<'_, N> {
 
     /// Creates and prints them, each DENY first.
     pub(super) async fn create_acls(&mut self, acls: &BTreeSet<Acl>) -> Result<(), CommandError> {
-        let mut acls: Vec<&Acl> = acls.iter().collect();
+        let mut acls: Vec<Acl> = acls.iter().cloned().collect();
         acls.sort_by_key(|acl| acl.permission);
         for acls in acls.chunks(ACLS_PER_REQUEST) {
-            let new: Vec<flowstone_client::Acl> =
-                acls.iter().map(|it| (*it).clone().into()).collect();
-            let created = self.retry(async |cluster| cluster.create_acls(&new).await).await;
+            let created = self.retry(async |cluster| cluster.create_acls(acls).await).await;
             let effect = "the ACLs are not restored. Add --no-acls to restore without them";
             created.map_err(|cause| CommandError::caused(effect, cause))?;
             for acl in acls {

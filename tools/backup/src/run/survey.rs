@@ -144,7 +144,7 @@ pub async fn configs(
 }
 
 pub async fn acls(cluster: &mut Cluster<impl Network>, writer: &mut Writer) -> Result<(), Error> {
-    writer.see_acls(cluster.acls().await?.into_iter().map(Into::into).collect());
+    writer.see_acls(cluster.acls().await?);
     Ok(())
 }
 

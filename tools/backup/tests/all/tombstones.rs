@@ -15,12 +15,26 @@ fn may_miss(writer: &Writer, now: i64) -> bool {
     writer.may_miss_tombstones(FIRST, &[batch(4), batch(8)].concat(), now)
 }
 
-/// The next process after one that has caught up at 1000.
-fn restarted(policy: &str) -> Writer {
+/// A new backup of a topic whose tombstones expire after 100 ms.
+fn with_policy(policy: &str) -> (Memory, Writer) {
     let store = Memory::default();
     let mut writer = store.writer().unwrap();
     see(&mut writer, "a", 0);
     see_policy(&mut writer, policy, "100", 0);
+    (store, writer)
+}
+
+/// A first copy that began at 1000, and has 4 of 10 offsets.
+fn first_copy() -> (Memory, Writer) {
+    let (store, mut writer) = with_policy("compact");
+    writer.see_source_end(FIRST, 10, 1000);
+    copy(&mut writer, FIRST, 4, 1000).unwrap();
+    (store, writer)
+}
+
+/// The next process after one that has caught up at 1000.
+fn restarted(policy: &str) -> Writer {
+    let (store, mut writer) = with_policy(policy);
     writer.see_caught_up(FIRST, 1000);
     copy(&mut writer, FIRST, 4, 1000).unwrap();
     store.writer().unwrap()
@@ -91,12 +105,7 @@ fn a_generation_takes_records_once_its_configs_were_read() {
 
 #[test]
 fn a_first_copy_that_another_process_continues_may_miss_tombstones() {
-    let store = Memory::default();
-    let mut writer = store.writer().unwrap();
-    see(&mut writer, "a", 0);
-    see_policy(&mut writer, "compact", "100", 0);
-    writer.see_source_end(FIRST, 10, 1000);
-    copy(&mut writer, FIRST, 4, 1000).unwrap();
+    let (store, writer) = first_copy();
     let next = store.writer().unwrap();
     assert_eq!(
         [may_miss(&writer, 1100), may_miss(&next, 1099), may_miss(&next, 1100)],
@@ -106,12 +115,7 @@ fn a_first_copy_that_another_process_continues_may_miss_tombstones() {
 
 #[test]
 fn a_slow_first_copy_continues_and_the_manifest_keeps_the_doubt() {
-    let store = Memory::default();
-    let mut writer = store.writer().unwrap();
-    see(&mut writer, "a", 0);
-    see_policy(&mut writer, "compact", "100", 0);
-    writer.see_source_end(FIRST, 10, 1000);
-    copy(&mut writer, FIRST, 4, 1000).unwrap();
+    let (store, mut writer) = first_copy();
     assert_eq!(writer.see_slow_first_copy(FIRST, &log(4..10), 1100), None, "nothing is missing");
     let seen = [1099, 1100].map(|now| writer.see_slow_first_copy(FIRST, &batch(8), now));
     assert_eq!(seen, [None, Some(Doubt { end: 4, records: 4 })]);
@@ -121,10 +125,7 @@ fn a_slow_first_copy_continues_and_the_manifest_keeps_the_doubt() {
 
 #[test]
 fn a_first_copy_without_the_time_of_its_beginning_may_miss_tombstones() {
-    let store = Memory::default();
-    let mut writer = store.writer().unwrap();
-    see(&mut writer, "a", 0);
-    see_policy(&mut writer, "compact", "100", 0);
+    let (store, mut writer) = with_policy("compact");
     copy(&mut writer, FIRST, 4, 1000).unwrap();
     let mut next = store.writer().unwrap();
     next.see_source_end(FIRST, 10, 1100);
@@ -141,10 +142,7 @@ fn a_compacted_topic_does_not_continue_after_deleted_offsets() {
 #[test]
 fn a_restore_that_ends_before_the_successors_of_compacted_records_may_have_wrong_keys() {
     for is_noted in [true, false] {
-        let store = Memory::default();
-        let mut writer = store.writer().unwrap();
-        see(&mut writer, "a", 0);
-        see_policy(&mut writer, "compact", "100", 0);
+        let (store, mut writer) = with_policy("compact");
         for (offsets, high_watermark) in [(0..4, 4), (8..12, 12), (12..16, 16)] {
             if is_noted {
                 writer.see_compacted(FIRST, &log(offsets.clone()), high_watermark);
