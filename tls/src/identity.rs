@@ -59,6 +59,10 @@ impl Identity {
         let chain = found.chain.into_iter().map(CertificateDer::from).collect();
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, key)), certificate, issuers, ends, names })
     }
+
+    pub fn subject(&self) -> String {
+        x509::shown_subject(&self.certificate)
+    }
 }
 
 fn signing_key(secret: &[u8]) -> Option<Arc<dyn SigningKey>> {

@@ -128,6 +128,8 @@ pub struct ServerTls {
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     config: Arc<ClientConfig>,
+    /// The subject of our own certificate, if there is one.
+    pub subject: Option<String>,
     /// When our own certificate ends, if there is one.
     pub certificate_ends: Option<Timestamp>,
     /// Settings that have no effect, for the log.
@@ -243,6 +245,7 @@ impl ClientTls {
             .dangerous() // rustls calls every verifier but its own so.
             .with_custom_certificate_verifier(Arc::new(servers));
         let certificate_ends = identities.as_ref().map(|all| all.preferred().ends);
+        let subject = identities.as_ref().map(|all| all.preferred().subject());
         let mut config = match identities {
             Some(identities) => builder.with_client_cert_resolver(Arc::new(identities)),
             None => builder.with_no_client_auth(),
@@ -251,7 +254,7 @@ impl ClientTls {
         config.require_ems = fips::IS_BUILD;
         config.enable_secret_extraction = true; // The session encrypts its records itself.
         assert_eq!(config.fips(), fips::IS_BUILD);
-        Ok(Self { config: Arc::new(config), certificate_ends, warnings })
+        Ok(Self { config: Arc::new(config), subject, certificate_ends, warnings })
     }
 
     /// A connection to a server with this host name or address.

@@ -49,6 +49,11 @@ impl Rule {
         Self::new(AclPermission::Deny, NOBODY, AclOperation::Read)
     }
 
+    /// The rule that allows a principal everything.
+    pub fn all_for(principal: &str) -> Self {
+        Self::new(AclPermission::Allow, principal, AclOperation::All)
+    }
+
     /// Whether its principal is the wildcard.
     pub fn is_for_everybody(&self) -> bool {
         self.principal == EVERYBODY
@@ -121,7 +126,7 @@ impl Access {
     #[must_use]
     pub fn in_cluster(mut self, is_open: bool) -> Self {
         if is_open && self.0.is_empty() {
-            self.0.insert(Rule::new(AclPermission::Allow, EVERYBODY, AclOperation::All));
+            self.0.insert(Rule::all_for(EVERYBODY));
         }
         self
     }

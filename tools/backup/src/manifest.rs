@@ -97,7 +97,7 @@ impl Topic {
     }
 
     /// Whether it is known to have existed at this time or before.
-    fn has_begun(&self, time: i64) -> bool {
+    pub(crate) fn has_begun(&self, time: i64) -> bool {
         let began = self.partitions.iter().filter_map(|it| it.began);
         began.chain(self.sum().oldest).any(|it| it <= time)
     }

@@ -5,17 +5,21 @@
 //! - A copy refuses each reader whom its source denies.
 //! - If its source refuses any reader, a copy never lacks an ACL in a cluster that would then open it to all.
 //! - Nobody gets the right to write to a copy, unless everybody had that right.
+//! - The mirror removes only a DENY that it has created, and only if the source allows what it denies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::Acl;
 use flowstone_plan::{Access, Rule};
 use flowstone_tls::{hex, sha256};
-use flowstone_types::{AclOperation, AclPattern, AclResource};
+use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 
 /// The most ACLs that a mark lists as revoked. With more, it has only [`ALL_REVOKED`], and no ALLOW is copied.
 const REVOKED_MAX: usize = 200;
 const ALL_REVOKED: &str = "*";
+/// In the list of a copy's ACLs, these precede the digest of a DENY, and that of the mirror's ALLOW for itself.
+const DENY: &str = "-";
+const OWN: &str = "=";
 
 /// What a cluster tells about the ACLs of its topics.
 #[derive(Debug)]
@@ -73,11 +77,11 @@ pub(crate) struct Copying<'a> {
     pub is_protected: bool,
     /// The digests of the ALLOWs that the copy must not get again.
     pub revoked: &'a [String],
-    /// The digests of the ALLOWs that the mirror has given it.
+    /// The digests of the ACLs that the mirror has given it.
     pub copied: Option<&'a BTreeSet<String>>,
 }
 
-/// The changes of a copy's literal ACLs. All creations come before the removals.
+/// The changes of a copy's literal ACLs. All creations come before the removals, which are in their order.
 #[derive(Debug, Default)]
 pub(crate) struct AclSteps {
     pub create: Vec<Rule>,
@@ -86,6 +90,28 @@ pub(crate) struct AclSteps {
     pub copied: BTreeSet<String>,
     /// The rules that apply to the copy after the steps.
     pub after: Access,
+    /// Whether the steps give the first ACL to a copy that may be open to all. That ACL would also refuse the mirror.
+    pub closes: bool,
+}
+
+impl AclSteps {
+    /// The lists to store before the steps and after them, if they differ from the `stored` one. Each ACL that the mirror has
+    /// created is listed at all times.
+    pub fn lists(&self, stored: &BTreeSet<String>) -> [Option<BTreeSet<String>>; 2] {
+        let both = stored | &self.copied;
+        let last = (both != self.copied).then(|| self.copied.clone());
+        [(both != *stored).then_some(both), last]
+    }
+
+    /// Lets the mirror keep the rights that everybody has on a copy which the steps close.
+    pub fn keep_access(&mut self, principal: &str) {
+        assert!(self.closes, "nobody gets a new right");
+        let (own, placeholder) = (Rule::all_for(principal), Rule::placeholder());
+        self.create.retain(|it| *it != own && *it != placeholder);
+        self.copied.remove(&entry(&placeholder));
+        self.copied.insert(own_entry(&own));
+        self.create.insert(0, own);
+    }
 }
 
 impl Copying<'_> {
@@ -97,15 +123,20 @@ impl Copying<'_> {
     }
 
     pub fn steps(&self, source: &ClusterAcls, target: &ClusterAcls) -> AclSteps {
-        let (present, mut steps) = (target.access(self.copy), AclSteps::default());
-        let mut wanted = BTreeSet::new();
+        let present = target.access(self.copy);
+        let (mut wanted, mut remove) = (BTreeSet::new(), Vec::new());
         if self.gets_allows {
             wanted = self.copied_rules(source, target);
-            steps.copied = wanted.iter().filter(|it| it.allows()).map(digest).collect();
-            let is_revoked = |it: &&Rule| self.has_copied(it) && !wanted.contains(*it);
-            steps.remove = target.literal(self.copy).filter(is_revoked).cloned().collect();
+            let is_revoked = |it: &&Rule| {
+                self.has_copied(it)
+                    && !self.is_own(it)
+                    && !wanted.contains(*it)
+                    && (it.allows() || self.is_lifted(it, source))
+            };
+            remove = target.literal(self.copy).filter(is_revoked).cloned().collect();
+            remove.reverse(); // No ALLOW is in force without its DENY.
         }
-        let kept = target.literal(self.copy).filter(|it| !steps.remove.contains(it)).cloned();
+        let kept = target.literal(self.copy).filter(|it| !remove.contains(it)).cloned();
         let of_patterns = Access::of(&target.patterns, self.copy).0;
         let mut after: Access = kept.chain(of_patterns).chain(wanted.iter().cloned()).collect();
         if self.must_refuse(source) {
@@ -116,20 +147,45 @@ impl Copying<'_> {
             denies.extend(is_open.then(Rule::placeholder));
             after.0.extend(denies.iter().cloned());
             wanted.extend(denies);
+        } else if self.gets_allows
+            && target.is_open == Some(true)
+            && after.0.iter().all(|it| self.is_own(it) && !wanted.contains(it))
+        {
+            // Without the mirror's own ACL, the copy is open again.
+            remove.extend(std::mem::take(&mut after.0));
         }
+        let mut copied = BTreeSet::new();
+        let mut create = wanted.clone();
         for rule in target.literal(self.copy) {
-            wanted.remove(rule);
+            create.remove(rule);
+            if !remove.contains(rule) {
+                copied.extend(self.is_own(rule).then(|| own_entry(rule)));
+                copied.extend((!rule.allows() && self.has_copied(rule)).then(|| entry(rule)));
+            }
         }
-        AclSteps { create: wanted.into_iter().collect(), after, ..steps }
+        let is_listed = |it: &&Rule| self.gets_allows && (it.allows() || create.contains(*it));
+        copied.extend(wanted.iter().filter(is_listed).map(entry));
+        let may_be_open = target.has_authorizer && target.is_open != Some(false);
+        let closes = may_be_open && present.0.is_empty() && !create.is_empty();
+        AclSteps { create: create.into_iter().collect(), remove, copied, after, closes }
     }
 
-    /// Whether the steps close a copy that is open to all, although its source has no literal ACL to copy.
-    pub fn closes_open_copy(&self, source: &ClusterAcls, target: &ClusterAcls) -> bool {
-        target.has_authorizer
-            && target.is_open != Some(false)
-            && target.access(self.copy).0.is_empty()
-            && source.literal(self.source).all(|it| as_copied(it).is_none())
-            && !self.steps(source, target).create.is_empty()
+    /// Whether the source has a literal ACL that MirrorMaker 2 copies too.
+    pub fn has_literal_acls(&self, source: &ClusterAcls) -> bool {
+        source.literal(self.source).any(|it| as_copied(it).is_some())
+    }
+
+    /// Whether the source allows what this DENY of the copy refuses.
+    fn is_lifted(&self, deny: &Rule, source: &ClusterAcls) -> bool {
+        if *deny == Rule::placeholder() {
+            return !self.must_refuse(source);
+        }
+        let access = source.access(self.source).in_cluster(source.is_open == Some(true));
+        let operation =
+            if deny.is_about_reading() { AclOperation::Read.number() } else { deny.operation };
+        let deny = Rule { operation, ..deny.clone() };
+        !access.includes(&deny)
+            && access.includes(&Rule { permission: AclPermission::Allow.number(), ..deny })
     }
 
     fn must_refuse(&self, source: &ClusterAcls) -> bool {
@@ -137,7 +193,12 @@ impl Copying<'_> {
     }
 
     fn has_copied(&self, rule: &Rule) -> bool {
-        rule.allows() && self.copied.is_some_and(|it| it.contains(&digest(rule)))
+        self.copied.is_some_and(|it| it.contains(&entry(rule)))
+    }
+
+    /// Whether it is the ALLOW that the mirror has given itself.
+    fn is_own(&self, rule: &Rule) -> bool {
+        rule.allows() && self.copied.is_some_and(|it| it.contains(&own_entry(rule)))
     }
 
     /// The literal ACLs, as in MirrorMaker 2, and each DENY of a prefix or of `*` that limits one of them.
@@ -149,7 +210,7 @@ impl Copying<'_> {
         let literal = source.literal(self.source).filter_map(as_copied);
         let mut rules: BTreeSet<Rule> = literal.filter(|it| !is_revoked(it)).collect();
         let in_target = target.access(self.copy).0;
-        let of_others = in_target.iter().filter(|it| !self.has_copied(it));
+        let of_others = in_target.iter().filter(|it| !self.has_copied(it) && !self.is_own(it));
         let would_be_open = target.is_open == Some(true)
             && self.must_refuse(source)
             && !rules.iter().chain(of_others).any(Rule::allows);
@@ -206,6 +267,15 @@ pub(crate) fn digests(revoked: &[Rule]) -> Vec<String> {
     revoked.iter().map(digest).collect()
 }
 
+/// How the list of a copy's ACLs names a rule.
+fn entry(rule: &Rule) -> String {
+    [if rule.allows() { "" } else { DENY }, &digest(rule)].concat()
+}
+
+fn own_entry(rule: &Rule) -> String {
+    [OWN, &digest(rule)].concat()
+}
+
 fn digest(rule: &Rule) -> String {
     let text = format!("{} {} {}", rule.operation, rule.host, rule.principal);
     hex(&sha256(text.as_bytes())[..8])
@@ -239,14 +309,16 @@ mod tests {
         Access::of(&acls(text), "pay").0.into_iter().collect()
     }
 
-    /// The source is open. `copied` has the ALLOWs of the target that are the mirror's.
+    /// The source is open. `copied` has the ACLs that the mirror has created in the target. The mirror is `User:mirror`.
     fn steps(
         source: &str,
         (target, is_open): (&str, Option<bool>),
         copied: &str,
         gets_allows: bool,
     ) -> AclSteps {
-        let copied = rules(copied).iter().map(digest).collect();
+        let listed =
+            |it: &Rule| if it.principal == "User:mirror" { own_entry(it) } else { entry(it) };
+        let copied = rules(copied).iter().map(listed).collect();
         let copying = Copying {
             source: "pay",
             copy: "pay",
@@ -312,27 +384,57 @@ mod tests {
     }
 
     #[test]
-    fn the_first_acl_of_an_open_copy_is_foreseen() {
-        let copying = Copying {
-            source: "pay",
-            copy: "pay",
-            gets_allows: true,
-            is_protected: false,
-            revoked: &[],
-            copied: None,
-        };
-        for (source, target, is_open, closes) in [
-            ("+anna:read*", "", Some(true), true),
-            ("+anna:read*", "", None, true),
-            ("+shop:write", "", Some(true), true),
-            ("+anna:read*", "", Some(false), false),
-            ("+anna:read*", "+mirror:all*", Some(true), false),
-            ("+anna:read", "", Some(true), false),
-            ("+*:all*", "", Some(true), false),
+    fn the_mirror_keeps_its_access_to_an_open_copy_that_it_closes() {
+        for (source, target, is_open, create) in [
+            ("+anna:read*", "", Some(true), Some("+anna:read")),
+            ("+anna:read", "", Some(true), Some("+anna:read")),
+            ("+anna:read*", "", None, Some("")),
+            ("+shop:write", "", Some(true), Some("")),
+            ("+mirror:all*", "", Some(true), Some("")),
+            ("+anna:read", "", Some(false), None),
+            ("+anna:read", "+ops:all*", Some(true), None),
+            ("+*:all*", "", Some(true), None),
         ] {
-            let ours = ClusterAcls::new(Some(acls(source)), Some(false));
-            let theirs = ClusterAcls::new(Some(acls(target)), is_open);
-            assert_eq!(copying.closes_open_copy(&ours, &theirs), closes, "{source} / {target}");
+            let mut it = steps(source, (target, is_open), "", true);
+            assert_eq!(it.closes, create.is_some(), "{source} / {target}");
+            if let Some(create) = create {
+                it.keep_access("User:mirror");
+                assert_eq!(it.create, [rules("+mirror:all"), rules(create)].concat(), "{source}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_acl_is_listed_from_before_its_creation_until_after_its_removal() {
+        let list = |text| rules(text).iter().map(entry).collect::<BTreeSet<_>>();
+        let it = steps("+bob:read", ("+anna:read", Some(false)), "+anna:read", true);
+        let lists = [list("+anna:read +bob:read"), list("+bob:read")];
+        assert_eq!(it.lists(&list("+anna:read")), lists.map(Some));
+        assert_eq!(it.lists(&list("+bob:read")), [None, None]);
+    }
+
+    #[test]
+    fn a_copy_follows_a_source_that_allows_more() {
+        const BILLING: &str = "+*:read -billing:read";
+        for (source, target, copied, create, remove) in [
+            ("+*:read", BILLING, BILLING, "", "-billing:read"),
+            ("+*:read -billing:all*", BILLING, BILLING, "", ""),
+            // An operator has created the DENY.
+            ("+*:read", BILLING, "+*:read", "", ""),
+            // The source refuses billing without a DENY.
+            ("+anna:read", "+anna:read +*:read* -billing:read", "+anna:read -billing:read", "", ""),
+            ("", CLOSED, CLOSED, "", CLOSED),
+            ("+shop:write", CLOSED, CLOSED, "", ""),
+            ("", "+mirror:all", "+mirror:all", "", "+mirror:all"),
+            ("", "+mirror:all +ops:read", "+mirror:all", "", ""),
+            ("+anna:read*", "+mirror:all", "+mirror:all", "+anna:read", ""),
+        ] {
+            let it = steps(source, (target, Some(true)), copied, true);
+            assert_eq!(
+                (it.create, it.remove),
+                (rules(create), rules(remove)),
+                "{source} / {target}"
+            );
         }
     }
 }

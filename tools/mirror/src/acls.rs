@@ -4,6 +4,8 @@
 //!
 //! - A topic that owns its ACLs gets no ALLOW: a reader of the protected copy must not read the original.
 //! - An ACL that a promoted topic has lost is not created there again.
+//! - The mirror lists an ACL before it creates it, so a revocation arrives also after a crash.
+//! - The first ACL of a copy in an open cluster does not refuse the mirror. `principal.rs` finds its principal.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -21,6 +23,7 @@ use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::groups::following;
+use crate::principal::Principal;
 use crate::state::Route;
 use crate::survey::{Step, Surveyed};
 use crate::tasks::race;
@@ -141,73 +144,98 @@ impl<N: Network + Clone> Flow<N> {
             return Ok(());
         }
         let theirs = read(target, None).await?;
-        let is_listed = |name: &String, steps: &AclSteps| {
-            !is_exact || copied.get(name).map_or(steps.copied.is_empty(), |it| *it == steps.copied)
-        };
-        let mut all: Vec<_> =
-            topics.iter().map(|it| (it.copy.to_owned(), it.steps(&ours, &theirs))).collect();
-        all.retain(|(name, it)| !(it.create.is_empty() && is_listed(name, it)));
+        let listed = |name: &str| copied.get(name).cloned().unwrap_or_default();
+        let mut all: Vec<_> = topics.iter().map(|it| (it, it.steps(&ours, &theirs))).collect();
+        all.retain(|(topic, it)| {
+            !it.create.is_empty() || (is_exact && listed(topic.copy) != it.copied)
+        });
         if is_exact && !are_new && !all.is_empty() {
             // This process may not have seen a promotion yet.
-            let names = following(target, all.iter().map(|it| &it.0).collect()).await?;
-            all.retain(|(name, _)| names.contains(name));
+            let names: Vec<String> = all.iter().map(|it| it.0.copy.to_owned()).collect();
+            let names = following(target, names.iter().collect()).await?;
+            all.retain(|(topic, _)| names.contains(topic.copy));
         }
-        let missing = all
-            .iter()
-            .flat_map(|(name, it)| it.create.iter().map(|rule| Acl::on(name, rule.clone())));
-        self.create_acls(target, missing.collect()).await?;
-        let mut changed = CopiedAcls::new();
-        for (name, steps) in all {
-            self.tell_if_closed(&name, &steps, &theirs);
-            for acl in steps.remove.iter().map(|rule| Acl::on(&name, rule.clone())) {
+        let mut due = Vec::new();
+        for (topic, mut steps) in all {
+            let may_stay_open = !are_new && !topic.has_literal_acls(&ours);
+            if !steps.closes
+                || self.keep_access(target, topic.copy, &mut steps, may_stay_open).await?
+            {
+                due.push((topic.copy, steps));
+            }
+        }
+        let (mut before, mut after) = (CopiedAcls::new(), CopiedAcls::new());
+        for (name, steps) in due.iter().filter(|_| is_exact) {
+            let [first, last] = steps.lists(&listed(name));
+            before.extend(first.map(|it| ((*name).to_owned(), it)));
+            after.extend(last.map(|it| ((*name).to_owned(), it)));
+        }
+        self.store_copied_acls(target, before).await?;
+        let mut missing = BTreeSet::new();
+        for (name, steps) in &due {
+            let acls = steps.create.iter().map(|rule| Acl::on(name, rule.clone()));
+            if steps.closes {
+                // One request, so that the copy refuses none of its future readers meanwhile. None of them gains a right.
+                self.create_at_once(target, &acls.collect::<Vec<_>>()).await?;
+            } else {
+                missing.extend(acls);
+            }
+        }
+        self.create_acls(target, missing).await?;
+        for (name, steps) in due {
+            for acl in steps.remove.into_iter().map(|rule| Acl::on(name, rule)) {
                 delete(target, &acl).await?;
                 self.log(format_args!("removed the ACL {}", shown(&acl)));
             }
-            if !is_listed(&name, &steps) {
-                changed.insert(name, steps.copied);
-            }
         }
-        self.store_copied_acls(target, changed).await
+        self.store_copied_acls(target, after).await
     }
 
-    /// A message for each existing copy that is open to all, and that the mirror would close.
-    pub async fn copies_to_close(&self, topics: &[Surveyed]) -> Result<Vec<String>, Error> {
+    /// Adds the mirror's own ALLOW to steps that close a copy. Returns whether they are to be performed: a copy that
+    /// `may_stay_open` does so if the mirror would stop itself.
+    async fn keep_access(
+        &self,
+        target: &mut Cluster<N>,
+        name: &str,
+        steps: &mut AclSteps,
+        may_stay_open: bool,
+    ) -> Result<bool, Error> {
+        let alias = &self.config.target.alias;
+        match Box::pin(self.own_principal(target, name)).await? {
+            Principal::Unaffected => {}
+            Principal::Named(principal) => steps.keep_access(&principal),
+            Principal::Unknown if may_stay_open => {
+                self.warn(format_args!(
+                    "{name} stays open to all in {alias}, although its source is not: its first ACL would refuse the mirror, which cannot find its own principal. Allow that principal All on {name}"
+                ));
+                return Ok(false);
+            }
+            Principal::Unknown => self.warn(format_args!(
+                "{name} gets its first ACL in {alias}, and the mirror cannot find its own principal there. Allow that principal All on {name}"
+            )),
+        }
+        Ok(true)
+    }
+
+    /// A message for each existing copy that is open to all, and that the mirror will close.
+    pub async fn copies_to_close(&self, topics: &[Surveyed]) -> Vec<String> {
         let copies: Vec<_> =
             topics.iter().filter(|it| it.step == Step::Copy && !it.is_to_original).collect();
         if self.config.every.acls.is_none() || copies.is_empty() {
-            return Ok(Vec::new());
+            return Vec::new();
         }
-        let (mut source, mut target) = self.clients();
-        let both = async {
-            Ok::<_, Error>((read(&mut source, None).await?, read(&mut target, None).await?))
+        let acls = Box::pin(self.both_acls(None)).await;
+        let Some((ours, theirs)) = acls.as_ref().ok().and_then(|it| it.both().ok()) else {
+            return Vec::new();
         };
-        let (ours, theirs) = match Box::pin(both).await {
-            Ok(both) => both,
-            Err(error) if error.may_pass() => return Err(error),
-            // The mirror then copies no ACLs.
-            Err(_) => return Ok(Vec::new()),
-        };
-        let closed = copies.into_iter().filter(|it| it.copying().closes_open_copy(&ours, &theirs));
+        let closed = copies.into_iter().filter(|it| it.copying().steps(ours, theirs).closes);
         let message = |topic: &Surveyed| {
             format!(
-                "{} is open to all in {}, but its source is not. The mirror would give it its first ACL, which can refuse its consumers and the mirror. Add ACLs for them, or set sync.topic.acls.enabled = false",
+                "{} has no ACL in {}, but its source has. The mirror will give it ACLs for the source's clients and for itself. Its other consumers then need an ACL too",
                 topic.name, self.config.target.alias
             )
         };
-        Ok(closed.map(message).collect())
-    }
-
-    /// The first ACL of a topic in an open cluster also refuses the mirror.
-    fn tell_if_closed(&self, name: &str, steps: &AclSteps, before: &ClusterAcls) {
-        if before.is_open != Some(false)
-            && !steps.create.is_empty()
-            && before.access(name).0.is_empty()
-        {
-            self.log(format_args!(
-                "{name} has its first ACL, so allow.everyone.if.no.acl.found does not apply to it. Unless the mirror is a super user in {}, it needs an ACL for {name}",
-                self.config.target.alias
-            ));
-        }
+        closed.map(message).collect()
     }
 
     /// No ALLOW is in force before each DENY is.
@@ -219,10 +247,15 @@ impl<N: Network + Clone> Flow<N> {
         let (allowing, denying): (Vec<_>, Vec<_>) =
             acls.into_iter().partition(|acl| acl.rule().allows());
         for acls in [denying, allowing].iter().filter(|acls| !acls.is_empty()) {
-            target.create_acls(acls).await?;
-            for acl in acls {
-                self.log(format_args!("created the ACL {}", shown(acl)));
-            }
+            self.create_at_once(target, acls).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_at_once(&self, target: &mut Cluster<N>, acls: &[Acl]) -> Result<(), Error> {
+        target.create_acls(acls).await?;
+        for acl in acls {
+            self.log(format_args!("created the ACL {}", shown(acl)));
         }
         Ok(())
     }
@@ -293,6 +326,16 @@ impl<N: Network + Clone> Flow<N> {
                 let only = has.0.iter().filter(|it| it.allows() && !lacks.includes(it));
                 only.for_each(|it| name(&cluster.alias, it));
             }
+            let denies = theirs.0.iter().filter(|it| !it.allows() && **it != Rule::placeholder());
+            denies
+                .filter(|it| !ours.includes(it))
+                .for_each(|it| name(&self.config.target.alias, it));
+            let is_open =
+                source.has_authorizer && source.is_open == Some(true) && ours.0.is_empty();
+            if is_open && target.refuses_readers(&topic.name) {
+                let alias = &self.config.source.alias;
+                lines.push(format!("only {alias} lets everybody read {}", topic.name));
+            }
         }
         lines
     }
@@ -319,7 +362,7 @@ fn shown(acl: &Acl) -> String {
     )
 }
 
-async fn delete(target: &mut Cluster<impl Network>, acl: &Acl) -> Result<(), Error> {
+pub(crate) async fn delete(target: &mut Cluster<impl Network>, acl: &Acl) -> Result<(), Error> {
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(acl.resource_type)
         .with_resource_name_filter(Some(string(&acl.resource_name)))

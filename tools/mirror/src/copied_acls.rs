@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::flow::Flow;
 use crate::topics::{read_internal, write_internal};
 
-/// The digests of the copied ALLOWs, by the name of the mirror topic.
+/// The digests of the copied ACLs, by the name of the mirror topic.
 pub(crate) type CopiedAcls = BTreeMap<String, BTreeSet<String>>;
 
 impl<N: Network + Clone> Flow<N> {

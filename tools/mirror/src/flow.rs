@@ -16,6 +16,7 @@ use flowstone_types::{Instant, Timestamp};
 use crate::config::{FlowConfig, Mode};
 use crate::copied_acls::CopiedAcls;
 use crate::exclusions::Exclusions;
+use crate::principal::Principal;
 use crate::selection::LeftOut;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
@@ -99,6 +100,8 @@ pub struct Flow<N> {
     pub(crate) exclusions: RefCell<Exclusions>,
     /// The copied ACLs that the target has refused to store.
     pub(crate) unstored_acls: RefCell<CopiedAcls>,
+    /// The mirror's principal in the target, once it was needed.
+    pub(crate) principal: RefCell<Option<Principal>>,
     /// Why the flow has stopped itself.
     pub(crate) disagreement: RefCell<Option<Error>>,
     /// Until then, the coordinator lets no process with another file into the group.
@@ -130,6 +133,7 @@ impl<N: Network + Clone> Flow<N> {
             left_out: RefCell::default(),
             exclusions: RefCell::default(),
             unstored_acls: RefCell::default(),
+            principal: RefCell::default(),
             disagreement: RefCell::default(),
             member_until: Cell::new(Instant(0)),
             share: Cell::new(None),

@@ -45,6 +45,7 @@ mod mark;
 mod names;
 pub mod operations;
 mod plan;
+mod principal;
 mod progress;
 mod promotion;
 mod reader;

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, state_of};
-use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, Topic, check};
+use flowstone_client::{Cluster, Configs, Error, Network, Topic, check};
 use flowstone_plan::Difference;
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;
@@ -359,6 +359,12 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 && mark.rule.is_empty()
                 && !config.policy.has_passed(&config.source.label, name);
             let ends = close(target, name, &mark.at(Stage::Closing)).await?;
+            target
+                .transactions_to_abort(name)
+                .await
+                .unwrap_or_default()
+                .into_iter()
+                .for_each(self.note);
             mark = Mark {
                 stage: None,
                 promotion: mark.promotion.max(topic.map_or(0, |it| it.source_mark.promotion)) + 1,
@@ -505,12 +511,8 @@ pub(crate) async fn open_transaction(
     cluster: &mut Cluster<impl Network>,
     topic: &Topic,
 ) -> Result<Option<String>, Error> {
-    let (name, indices) = (&topic.name, topic.indices());
-    let ends = cluster.offsets(name, &indices, LATEST).await?;
-    let stable =
-        cluster.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
-    let open = stable.into_iter().zip(ends.into_values()).find(|((_, stable), end)| stable < end);
-    Ok(open.map(|((index, offset), _)| format!(
+    let name = &topic.name;
+    Ok(cluster.open_transactions(topic).await?.pop_first().map(|(index, offset)| format!(
         "{name}-{index} has an open transaction from offset {offset} on. Stop its producer, and wait for transaction.timeout.ms or run `flowstone transactions abort`"
     )))
 }

@@ -1,4 +1,4 @@
-//! What each running process tells about itself: its stopped partitions, and which topics it copies.
+//! What each running process tells about itself: its stopped partitions and topics, and which topics it copies.
 //!
 //! A report is the process's metadata in its group. So it ends with the process, and needs no further permission.
 
@@ -26,6 +26,8 @@ const STOPS_BYTES_MAX: usize = 32 << 10;
 const STOP_BYTES: usize = 16;
 /// The reason of a stop that is left out. That of a field rule could tell the target about a clear record.
 const SEE_LOG: &str = "the mirror's log has the reason";
+/// The partition of a stop that is about a topic: the target refuses its creation, its new partitions or its configs.
+const WHOLE_TOPIC: i32 = -1;
 /// A coordinator tells no metadata during a rebalance, which takes one heartbeat.
 const STABLE_WITHIN: Duration = Duration::from_secs(2);
 /// No command waits longer for the reports.
@@ -40,7 +42,11 @@ impl<N: Network + Clone> Flow<N> {
             let why = partition.problem.as_ref()?;
             Some((name, if partition.route.is_protected { String::new() } else { why.clone() }))
         });
-        let (stopped, unlisted) = listed(stops);
+        let refused = state.refused_topics.iter();
+        let refused: Vec<(Name, &String)> =
+            refused.map(|(topic, why)| ((topic.clone(), WHOLE_TOPIC), why)).collect();
+        let refused = refused.iter().map(|(name, why)| (name, (*why).clone()));
+        let (stopped, unlisted) = listed(stops.chain(refused));
         let flow = self.config.to_report();
         json!({ "source": source_id, "flow": flow, "stopped": stopped, "unlisted": unlisted })
             .to_string()
@@ -52,30 +58,41 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         topics: &[Surveyed],
         partitions: &mut [Vec<PartitionStatus>],
-    ) -> Option<String> {
-        if topics.iter().all(|it| it.step != Step::Copy) {
-            return None;
+    ) -> Vec<String> {
+        if !topics.iter().any(|it| matches!(it.step, Step::Create | Step::Copy)) {
+            return Vec::new();
         }
         let name = &self.config.group;
         let group = match self.in_time(Box::pin(self.own_group())).await {
             Ok(group) if group.members.is_empty() => {
-                return Some(format!("no mirror runs: the group {name} has no members"));
+                return vec![format!("no mirror runs: the group {name} has no members")];
             }
             Ok(group) if is_stable(&group) => group,
-            Ok(_) => return Some(format!("stops are not known while the group {name} rebalances")),
-            Err(error) => return Some(format!("stops are not known: {error}")),
+            Ok(_) => return vec![format!("stops are not known while the group {name} rebalances")],
+            Err(error) => return vec![format!("stops are not known: {error}")],
         };
         let (mut stops, mut unlisted) = (BTreeMap::new(), 0_u64);
         for report in reports(&group) {
             stops.extend(stops_of(&report));
             unlisted = unlisted.saturating_add(report["unlisted"].as_u64().unwrap_or(0));
         }
+        let mut unshown = Vec::new();
         for (topic, partitions) in topics.iter().zip(partitions) {
+            let name = &topic.source.name;
+            let refusal = stops.remove(&(name.clone(), WHOLE_TOPIC));
+            let copied = topic.target.as_ref().map_or(0, |it| it.partitions.len());
             for it in partitions.iter_mut().filter(|it| it.problem.is_none()) {
-                it.problem = stops.remove(&(topic.source.name.clone(), it.index));
+                let missing = refusal.clone().filter(|_| it.index as usize >= copied);
+                it.problem = stops.remove(&(name.clone(), it.index)).or(missing);
+            }
+            if topic.step == Step::Copy && copied >= partitions.len() {
+                unshown.extend(refusal.map(|why| format!("topic {name}: {why}")));
             }
         }
-        (unlisted > 0).then(|| format!("{unlisted} further partitions are stopped; {SEE_LOG}"))
+        unshown.extend(
+            (unlisted > 0).then(|| format!("{unlisted} further stops are not listed; {SEE_LOG}")),
+        );
+        unshown
     }
 
     /// Why these topics would circle: a running mirror of any file copies them back from the target. A mirror whose group

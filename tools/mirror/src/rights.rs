@@ -18,6 +18,38 @@ use crate::survey::{Step, Surveyed};
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
 
+/// What a client may do with a topic: a bit for each operation.
+#[derive(Clone, Copy)]
+pub(crate) struct Operations(i32);
+
+impl Operations {
+    pub const fn has(self, operation: AclOperation) -> bool {
+        self.0 & (1 << operation.number()) != 0
+    }
+}
+
+/// The topic need not exist. `None` if the cluster does not tell, and an error if the client may not describe the topic.
+pub(crate) async fn operations_on(
+    cluster: &mut Cluster<impl Network>,
+    name: &str,
+) -> Result<Option<Operations>, Error> {
+    if cluster.any().await?.version::<MetadataRequest>()? < OPERATIONS_SINCE {
+        return Ok(None);
+    }
+    let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+    let request = MetadataRequest::default()
+        .with_topics(Some(vec![wanted]))
+        .with_allow_auto_topic_creation(false)
+        .with_include_topic_authorized_operations(true);
+    let Some(topic) = cluster.call_any(|_| request).await?.topics.pop() else { return Ok(None) };
+    if topic.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
+        check(|| format!("topic {name}"), topic.error_code, None)?;
+    }
+    // The topic was described, so a broker whose list lacks Describe does not fill that list.
+    let operations = Operations(topic.topic_authorized_operations);
+    Ok(operations.has(AclOperation::Describe).then_some(operations))
+}
+
 impl<N: Network + Clone> Flow<N> {
     /// Checks the rights on a topic of the target, which need not exist.
     pub(crate) async fn check_rights_on_copy(
@@ -25,30 +57,12 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         name: &str,
     ) -> Result<(), Error> {
-        if target.any().await?.version::<MetadataRequest>()? < OPERATIONS_SINCE {
-            return Ok(());
-        }
-        let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-        let request = MetadataRequest::default()
-            .with_topics(Some(vec![wanted]))
-            .with_allow_auto_topic_creation(false)
-            .with_include_topic_authorized_operations(true);
+        let Some(operations) = operations_on(target, name).await? else { return Ok(()) };
         let reads = (self.config.mode == Mode::Exact).then_some(AclOperation::Read);
-        for topic in target.call_any(|_| request).await?.topics {
-            if topic.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
-                check(|| format!("topic {name}"), topic.error_code, None)?;
-            }
-            let allows =
-                |it: AclOperation| topic.topic_authorized_operations & (1 << it.number()) != 0;
-            let mut needed = [AclOperation::Write].into_iter().chain(reads);
-            // The topic was described, so a broker whose list lacks Describe does not fill that list.
-            if allows(AclOperation::Describe)
-                && let Some(missing) = needed.find(|it| !allows(*it))
-            {
-                return Err(Error::Invalid(self.lacks(missing, &format!("topic {name}"))));
-            }
+        match [AclOperation::Write].into_iter().chain(reads).find(|it| !operations.has(*it)) {
+            Some(missing) => Err(Error::Invalid(self.lacks(missing, &format!("topic {name}")))),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// A message for the flow's group, and for its first transactional id, if the mirror may not even describe them.

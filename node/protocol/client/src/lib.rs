@@ -63,6 +63,11 @@ pub trait Network {
 
     /// The monotonic clock.
     fn now(&self) -> Instant;
+
+    /// The principals that a broker may make of the credentials of these connections, the likeliest first.
+    fn likely_principals(&self) -> impl Future<Output = Vec<String>> {
+        std::future::ready(vec!["User:ANONYMOUS".to_owned()])
+    }
 }
 
 /// The result of a call whose I/O never waits, such as that of a test.

@@ -13,7 +13,10 @@ use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
 use flowstone_wire::{ErrorCode, topic_name};
 
-use crate::{Cluster, Configs, Error, Network, check};
+use crate::{Cluster, Configs, Error, IsolationLevel, Network, Topic, check};
+
+/// The timestamp of ListOffsets for the end of a log.
+const LATEST: i64 = -1;
 
 /// The configs that make a topic a mirror of `source`. Apache Kafka refuses them, and so does a cluster with an older broker.
 pub fn marking(source: &str) -> Configs {
@@ -51,6 +54,27 @@ impl<N: Network> Cluster<N> {
     ) -> Result<i64, Error> {
         let write = MirrorWrite::Batches { source: source.to_owned(), from: Offset(from) };
         self.write_until_taken((topic, partition), &write, batches).await
+    }
+
+    /// The last stable offset of each partition that has an open transaction.
+    pub async fn open_transactions(&mut self, topic: &Topic) -> Result<BTreeMap<i32, i64>, Error> {
+        let (name, indices) = (&topic.name, topic.indices());
+        let ends = self.offsets(name, &indices, LATEST).await?;
+        let mut stable =
+            self.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
+        stable.retain(|index, offset| ends.get(index).is_some_and(|end| *offset < *end));
+        Ok(stable)
+    }
+
+    /// A sentence for each partition of a mirror topic whose promotion would abort transactions.
+    pub async fn transactions_to_abort(&mut self, topic: &str) -> Result<Vec<String>, Error> {
+        let layout = self.topic(topic).await?;
+        let sentence = |(index, offset)| {
+            format!(
+                "{topic}-{index} has open transactions from offset {offset} on. They are aborted, although other partitions may have them as committed"
+            )
+        };
+        Ok(self.open_transactions(&layout).await?.into_iter().map(sentence).collect())
     }
 
     /// Makes a mirror topic writable, and aborts its open transactions. Returns the offset at which the source's records

@@ -217,6 +217,12 @@ impl Token {
         Ok(Self::new(text.ok_or("the token endpoint answered without a token")?.to_owned(), now))
     }
 
+    /// One of its claims, if that is a text. The signature is not checked.
+    pub fn claim(&self, name: &str) -> Option<String> {
+        let claims = Jwt::read(&self.text).ok()?.claims().ok()?;
+        Some(claims.get(name)?.as_str()?.to_owned())
+    }
+
     /// The value of the HTTP header `Authorization`.
     pub fn authorization(&self) -> String {
         format!("Bearer {}", self.text)

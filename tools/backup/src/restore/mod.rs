@@ -149,6 +149,14 @@ impl Options {
                 };
                 host.warn(format!("--all omits generation {generation} of {name}, {why}"));
             }
+            for topic in chosen.iter().map(|it| &manifest.topics[it]) {
+                if self.until.is_some_and(|time| !topic.has_begun(time)) {
+                    host.warn(format!(
+                        "--all restores {} without records. The cluster may have got it after --until",
+                        topic.name
+                    ));
+                }
+            }
             return Ok(chosen.into_iter().collect());
         }
         if self.topics.len() > 1 && (self.new_name.is_some() || self.generation.is_some()) {

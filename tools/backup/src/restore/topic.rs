@@ -35,6 +35,9 @@ impl<N: Network> Target<'_, N> {
                 }
                 self.warn_of_missing_records(plan);
                 ends = self.records(plan).await?;
+                for line in self.cluster.transactions_to_abort(name).await.unwrap_or_default() {
+                    self.host.warn(line);
+                }
                 if !self.options.no_groups {
                     self.groups(plan, &ends).await?;
                 }

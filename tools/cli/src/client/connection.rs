@@ -136,6 +136,10 @@ impl Network for Sockets {
     fn now(&self) -> Instant {
         now()
     }
+
+    async fn likely_principals(&self) -> Vec<String> {
+        Box::pin(self.security.likely_principals()).await
+    }
 }
 
 /// Waits longer for responses than for the connection: a JoinGroup takes as long as the group's rebalance.

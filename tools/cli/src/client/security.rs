@@ -13,6 +13,7 @@ use flowstone_config::properties::Property;
 use flowstone_config::{
     JaasFile, SaslMechanism, SecurityProtocol, hide, properties, resolve_references,
 };
+use flowstone_links::Tokens;
 use flowstone_security_settings::tls::load::read_store;
 use flowstone_tls::account::{Account, Mechanism};
 use flowstone_tls::credentials::Credentials;
@@ -26,6 +27,8 @@ use crate::outside::OUTSIDE;
 #[derive(Clone, Default)]
 pub struct Security {
     has_tls: bool,
+    /// The subject of the client's certificate.
+    subject: Option<String>,
     account: Option<Rc<Credentials>>,
     links: flowstone_links::Security,
 }
@@ -91,8 +94,9 @@ impl Security {
         }
         let tls = ClientTls::new(settings, cas).map_err(|error| error.to_string())?;
         warn(path, &tls.warnings);
+        let subject = tls.subject.clone();
         plain.links.use_tls(Ok(tls));
-        Ok(Self { has_tls: true, ..plain })
+        Ok(Self { has_tls: true, subject, ..plain })
     }
 
     /// Whether it is for listeners with this protocol.
@@ -103,6 +107,31 @@ impl Security {
     /// Who logs in on a new connection.
     pub fn account(&self) -> Option<&Credentials> {
         self.account.as_deref()
+    }
+
+    /// The principal by Kafka's default rules, and those that the usual other rules give.
+    pub async fn likely_principals(&self) -> Vec<String> {
+        let names: Vec<String> = match self.account() {
+            Some(Credentials::Password(account)) => vec![account.user.clone()],
+            Some(Credentials::Token(client)) => {
+                let token = Tokens::default().get(&client.source).await.ok();
+                let claims = ["sub", "preferred_username", "client_id", "azp"].into_iter();
+                claims.filter_map(|claim| token.as_ref()?.claim(claim)).collect()
+            }
+            Some(Credentials::Kerberos(identity, _)) => {
+                let whole = identity.principal.as_deref();
+                let short = whole.and_then(|it| it.split(['/', '@']).next());
+                short.into_iter().chain(whole).map(str::to_owned).collect()
+            }
+            None => {
+                let subject = self.subject.as_deref();
+                let common =
+                    subject.and_then(|it| it.split(',').find_map(|it| it.strip_prefix("CN=")));
+                let names = subject.into_iter().chain(common).map(str::to_owned);
+                names.chain(common.map(str::to_lowercase)).chain(["ANONYMOUS".to_owned()]).collect()
+            }
+        };
+        names.iter().filter(|name| *name != "*").map(|name| format!("User:{name}")).collect()
     }
 
     /// Whether connections have TLS.

@@ -273,6 +273,15 @@ def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):
     assert [row["committed"] for row in offsets if row["topic"] == f"{name}-old"] == [2]
 
 
+def test_a_restore_names_a_later_topic_and_the_transactions_that_it_aborts(node, admin, name, place):
+    producer = fill(node, admin, name)
+    do(admin, f"backup run {place} --once --topics {name}")
+    producer.abort_transaction(120)
+    assert f"{name}-copy-0 has open transactions from offset" in admin.fails(f"backup restore {place} {name} --as {name}-copy", 0)
+    delete(admin, name)
+    assert f"--all restores {name} without records" in admin.fails(f"backup restore {place} --all --until 2020-01-01T00:00Z", 0)
+
+
 def test_a_running_backup_is_killed_and_continued(admin, name, place):
     def start():
         line = f"backup run {place} --topics {name} --interval 10ms --expire-after 0s"

@@ -21,7 +21,7 @@ from harness.command import PATIENT, Command
 from harness.mirror import Mirror, Node, committed, produce
 from harness.places import REPO
 from harness.registry import USER_INFO, Registry
-from harness.secured import is_kafka
+from harness.secured import HOSTS, Secured, is_kafka
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(is_kafka(), reason="both clusters are Flowstone")
@@ -286,6 +286,60 @@ def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name
         mirror.stop(signal.SIGKILL)
     copied = sorted((row["principal"], row["operation"].lower()) for row in b(f"acls list --topic a.{name}"))
     assert copied == [("User:ANONYMOUS", "all"), ("User:ANONYMOUS", "read"), ("User:reader", "describe")]
+
+
+@pytest.mark.parametrize(
+    ("mode", "rules", "principal"),
+    [("exact", "DEFAULT", "CN=Mirror,O=Acme"), ("copy", "RULE:^CN=([^,]*),.*$/$1/L", "mirror"), ("exact", "RULE:^.*$/other/", None)],
+)
+def test_a_mirror_continues_when_it_closes_an_open_copy(
+    with_acls: list[brokers.Broker], name: str, tmp_path: Path, mode: str, rules: str, principal: str | None
+) -> None:
+    topic, source, authority = f"{name}-x", with_acls[0], Authority(tmp_path / "ca")
+    settings = {key: source.settings[key] for key in ("authorizer.class.name", "allow.everyone.if.no.acl.found")}
+    settings |= {"super.users": "User:ANONYMOUS", "listener.name.mutual.ssl.principal.mapping.rules": rules}
+    target = Secured(tmp_path / "target", authority, settings)
+    a, b = (Command(node.bootstrap, *PATIENT) for node in (source, target))
+    a(f"topics create {topic}")
+    for user, operation in (("ANONYMOUS", "All"), ("anna", "Read")):
+        a(f"acls add --principal User:{user} --operation {operation} --topic {name} --prefixed")
+    keys = {"bootstrap.servers": f"127.0.0.1:{target.mutual}", "security.protocol": "SSL", "ssl.truststore.type": "PEM"}
+    keys |= {"ssl.truststore.location": str(authority.certificate)} | authority.sign("mirror", "/O=Acme/CN=Mirror", HOSTS).keys()
+    clusters = {"a": {"bootstrap.servers": source.bootstrap}, "b": keys}
+    flow = {"a->b.enabled": "true", "topics": topic, "mode": mode, "emit.heartbeats.enabled": "false", "offset.storage.partitions": "1"}
+    earlier = Mirror(tmp_path / "earlier.properties", clusters, flow | {"sync.topic.acls.enabled": "false"})
+    mirror = Mirror(tmp_path / "mirror.properties", clusters, flow)
+    try:
+        target.start()
+        produce(source, topic, ["one"])
+        earlier.start()
+        until(earlier.has_caught_up)
+        earlier.stop()
+        assert "for the source's clients and for itself" in mirror.fails("plan", 0)
+        mirror.start()
+        until(lambda: mirror.has_logged("created the ACL" if principal else "stays open to all"))
+        expected = {f"User:{it}" for it in ("ANONYMOUS", "anna", principal) if principal}
+        until(lambda: {row["principal"] for row in b("acls list")} == expected)
+        assert {row["name"] for row in b("acls list")} <= {f"a.{topic}"}
+        produce(source, topic, ["two"])
+        until(lambda: transactions.read(target.bootstrap, f"a.{topic}") == ["one", "two"])
+        assert not mirror.has_logged("is stopped")
+    finally:
+        for it in (earlier, mirror):
+            it.stop(signal.SIGKILL)
+        target.close()
+
+
+def test_the_status_shows_a_topic_that_the_mirror_cannot_create(with_acls: list[brokers.Broker], name: str) -> None:
+    (a, b), mirror = (Command(node.bootstrap, *PATIENT) for node in with_acls), mirror_with_acls(with_acls, name, "exact", {"replication.factor": "2"})
+    a(f"topics create {name}")
+    mirror.start()
+    try:
+        until(lambda: [row["state"] for row in mirror.rows("status")] == ["stopped"], pause=0.3)
+        assert "INVALID_REPLICATION_FACTOR" in mirror.fails("status", 0)
+        assert name not in b.run("topics list").stdout
+    finally:
+        mirror.stop(signal.SIGKILL)
 
 
 def test_the_status_shows_each_stop_and_a_mirror_that_does_not_run(with_acls: list[brokers.Broker], name: str) -> None:

@@ -643,6 +643,30 @@ def test_copied_acls_allow_no_more_than_the_source(sites: Sites, new_mirror: New
     until(lambda: b.acls(copy) == [("User:intern", "deny")])
 
 
+def test_a_copy_loses_a_deny_that_the_source_has_lifted(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), deny = sites, f"--principal User:billing --operation Read --deny --topic {name}"
+    a.cli(f"topics create {name}")
+    for site in sites:
+        site.cli(f"acls add --principal User:* --operation All --topic {name} --prefixed")
+    a.cli(f"acls add {deny} --prefixed")
+    b.cli(f"acls add {deny.replace('billing', 'intern')}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    assert ("User:billing", "deny") in b.acls(name)
+    a.cli(f"acls remove {deny} --prefixed --yes")
+    assert "only b has the ACL DENY User:intern" in mirror.fails("promote --to b --all", 0)
+    assert [it for it in b.acls(name) if it[1] == "deny"] == [("User:intern", "deny")]
+
+
+def test_a_forced_promotion_names_the_transactions_that_it_aborts(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    producer = transactions.begin(a.bootstrap, name)
+    transactions.write(producer, name, "open")
+    assert f"{name}-0 has open transactions from offset 1 on" in catch_up(new_mirror(IDENTITY)).fails("promote --to b --all --force", 0)
+    producer.abort_transaction()
+
+
 def test_the_copy_of_a_deleted_topic_is_named_and_left(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a = sites[0]
     for topic in (name, f"{name}-deleted"):

@@ -88,11 +88,11 @@ impl Plan {
             problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
             let missing = block_on(flow.missing_rights(&mut target))?;
             problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
-            let closed = block_on(flow.copies_to_close(&topics))?;
-            problems.extend(closed.iter().map(|why| format!("{name}: {why}")));
             let ring = block_on(flow.running_ring(&target, &topics));
             problems.extend(ring.map(|why| format!("{name}: {why}")));
-            for why in block_on(flow.other_writers(&mut target, &topics)) {
+            let closed = block_on(flow.copies_to_close(&topics));
+            for why in closed.into_iter().chain(block_on(flow.other_writers(&mut target, &topics)))
+            {
                 super::note(format!("{name}: {why}"));
             }
             for mut topic in topics {
@@ -112,12 +112,14 @@ impl Plan {
                 for line in block_on(flow.config_notes(&mut target, &topic))? {
                     super::note(format!("{name}: {}: {line}", topic.name));
                 }
-                if let Some(why) = block_on(flow.check_promoted(&mut source, &topic, false))? {
-                    if flow.config.names(&topic.source.name) {
-                        problems.push(format!("{name}: {why}"));
-                    } else {
-                        super::note(format!("{name}: {why}"));
-                    }
+                // A promoted topic that has all records of its source is only named.
+                let mut check = |may_stay_writable| {
+                    let checked = flow.check_promoted(&mut source, &topic, may_stay_writable);
+                    block_on(checked).ok().flatten().map(|why| format!("{name}: {why}"))
+                };
+                match check(true) {
+                    Some(why) if flow.config.names(&topic.source.name) => problems.push(why),
+                    other => other.or_else(|| check(false)).into_iter().for_each(super::note),
                 }
                 let why = problem(&topic.step);
                 problems
