@@ -109,9 +109,22 @@ pub fn place(
     }
     in_sync.sort_by_key(|broker| *broker != told.leader);
     let absent = |brokers: &[NodeId]| brokers.iter().copied().filter(|it| is_absent(*it)).collect();
-    // Records below a local start were committed. A log that ends before it is behind, whatever its epoch.
-    let start = found.iter().map(|it| it.log.local_start()).max().unwrap_or(0);
-    let mut ranked = found.to_vec();
+    let may_be_old = found.iter().any(|it| it.may_be_newer);
+    let is_in_sync = |it: &Found<'_>| in_sync.contains(&it.broker);
+    // Records below a local start were committed. A log that ends before it is behind, unless an unclean election has made it
+    // the leader's. An empty log has no epoch, so only the latest metadata can show that.
+    let replaces = |short: &Found<'_>, other: &Found<'_>| {
+        let is_later = short.log.last_epoch > other.log.last_epoch;
+        let is_elected = if other.log.start < other.log.end {
+            is_in_sync(short) || short.log.last_epoch > told.leader_epoch.0
+        } else {
+            is_in_sync(short) && !is_in_sync(other) && !may_be_old
+        };
+        is_later && is_elected && short.log.end < other.log.local_start()
+    };
+    let (mut ranked, replaced): (Vec<Found<'_>>, Vec<Found<'_>>) =
+        found.iter().partition(|other| !found.iter().any(|short| replaces(short, other)));
+    let start = ranked.iter().map(|it| it.log.local_start()).max().unwrap_or(0);
     ranked.sort_by_key(|it| core::cmp::Reverse((it.log.end >= start, it.rank())));
     let Some(longest) = ranked.first() else {
         let replicas = told.replicas.to_vec();
@@ -124,16 +137,17 @@ pub fn place(
     };
     // The ISR says nothing about records of a later epoch.
     let is_current = longest.log.last_epoch <= told.leader_epoch.0;
-    let trusted = ranked.iter().find(|it| in_sync.contains(&it.broker)).filter(|_| is_current);
+    let trusted = ranked.iter().find(|it| is_in_sync(it)).filter(|_| is_current);
     // A former leader may have records of a higher epoch that were never committed, while a later leader has committed
     // records of a lower epoch without writing any of its own.
     let best = trusted.filter(|it| it.log.end >= start && !longest.contains(it)).unwrap_or(longest);
     let lost = |logs| told.replicas.len().saturating_sub(logs);
     let holders_min = |logs| min_isr.min(told.replicas.len()).saturating_sub(lost(logs));
     let (best, is_in_doubt) = committed_branch(&ranked, best, start, holders_min(found.len()));
-    let mut replicas = replicas(told, &ranked, best, &is_absent);
+    let is_in_doubt = is_in_doubt || (!replaced.is_empty() && !is_in_sync(best));
+    let mut replicas = replicas(told, &[&ranked[..], &replaced].concat(), best, &is_absent);
     let is_complete = |it: &&Found<'_>| it.rank() == best.rank() && replicas.contains(&it.broker);
-    let known_epoch = |it: &Found<'_>| in_sync.contains(&it.broker).then_some(told.leader_epoch);
+    let known_epoch = |it: &Found<'_>| is_in_sync(it).then_some(told.leader_epoch);
     let log_start = highest_start(&ranked, best, known_epoch);
     let mut complete: Vec<&Found<'_>> = ranked.iter().filter(is_complete).collect();
     // The followers adopt the leader's log start. If no complete log has it, the command raises their starts.
@@ -144,7 +158,6 @@ pub fn place(
     let awaited: Vec<NodeId> = absent(&in_sync);
     let may_lack = is_current && trusted.is_none();
     let needs_absent = may_lack && !awaited.is_empty();
-    let may_be_old = found.iter().any(|it| it.may_be_newer);
     let has_moved = *replicas != *told.replicas;
     // A log of an earlier epoch on another broker was left by an earlier reassignment.
     let has_moved_since = has_moved && best.log.last_epoch >= told.leader_epoch.0;

@@ -230,6 +230,34 @@ fn an_empty_log_trims_no_records_of_an_unclean_election() {
     assert_eq!(raised(&[4, 5], 1, 1), [(5, 60)]);
 }
 
+/// Broker 4 has deleted its records below offset 1,000. Broker 5 has then led in epoch 2, from offset 40 to 100.
+#[test]
+fn the_leader_of_an_unclean_election_may_end_below_the_start_of_another_log() {
+    let elected: Log<'_> = (5, &[(0, 0), (2, 40)], 100);
+    let (empty, trimmed): (Log<'_>, Log<'_>) = ((4, &[], 1_000), (4, &[(1, 1_000)], 1_100));
+    let latest = cluster(&[4, 5], &[5], 2);
+    for outdated in [empty, trimmed] {
+        let mut nodes = nodes();
+        for node in &mut nodes {
+            node.metadata = metadata(&latest, 2, 20);
+        }
+        for log in [outdated, elected] {
+            add_log(&mut nodes, "t", T, log);
+        }
+        let plan = plan(None, &nodes, &[]).unwrap();
+        let image = image_of(&plan);
+        let partition = image.topics.partition(PartitionId { topic: T, index: 0 }).unwrap();
+        assert_eq!((raw(&partition.replicas), raw(&partition.eligible)), (vec![4, 5], vec![5]));
+        assert!(plan.log_starts.is_empty(), "{:?}", plan.log_starts);
+    }
+    // The metadata is older than the election.
+    let earlier = cluster(&[4, 5], &[4], 1);
+    assert_eq!(
+        placed(&earlier, &[trimmed, elected], &[]),
+        (vec![4, 5], vec![5], Outcome::Diverged)
+    );
+}
+
 /// Figure 8 of the Raft paper, and no metadata knows the last election. Broker 4 wrote a record in epoch 2. Broker 5 may have led
 /// after that, and committed its records of epoch 1.
 #[test]
