@@ -20,7 +20,7 @@ use flowstone_types::{NodeId, Timestamp, Uuid};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI16, AtomicI32, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI16, AtomicI32, AtomicI64, AtomicU32, Ordering};
 
 /// The shard that accepts connections, and opens and closes the node.
 pub const LISTENER_SHARD: usize = 0;
@@ -104,6 +104,8 @@ pub struct Status {
     pub is_shut_out: AtomicBool,
     /// Whether a shard has uploaded a segment since the broker last wrote its object there.
     pub has_uploaded: AtomicBool,
+    /// How many leaders have yet to compare their log with that store before they take records.
+    pub comparing_leaders: AtomicU32,
     /// The throttles of replication.
     pub throttles: Arc<Throttles>,
     /// The limits of log compaction.
@@ -126,6 +128,7 @@ impl Default for Status {
             holds_store: AtomicBool::new(false),
             is_shut_out: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
+            comparing_leaders: AtomicU32::new(0),
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),

@@ -25,9 +25,13 @@ pub async fn gather(shard: &Rc<Shard>) -> Option<TieredStatus> {
         ..TieredStatus::default()
     };
     let mut problems = Vec::new();
-    for (problem, partitions) in
-        shard.survey(|shard: Rc<Shard>| async move { of_shard(&shard) }).await
-    {
+    let ask = |shard: Rc<Shard>| async move {
+        if let Some(tier) = &shard.replicas.tier {
+            tier.until_known().await;
+        }
+        of_shard(&shard)
+    };
+    for (problem, partitions) in shard.survey(ask).await {
         problems.extend(problem);
         status.partitions.extend(partitions);
     }

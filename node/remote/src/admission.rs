@@ -4,10 +4,13 @@
 //! Invariant: a store that is down or hangs delays the first record by at most [`WAIT_MAX`].
 
 use crate::log::{RemoteLog, Term};
+use crate::tier::Tier;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 use flowstone_wire::ErrorCode;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tracing::{error, info};
 
@@ -33,6 +36,22 @@ pub(crate) enum Admission {
         /// Whether the store has other records than the log.
         has_diverged: bool,
     },
+}
+
+/// Counts a leader in `Status::comparing_leaders`, so that the other shards know when to ask for [`RemoteLog::is_comparing`].
+pub(crate) struct Comparing(Rc<Tier>);
+
+impl Comparing {
+    pub fn new(tier: &Rc<Tier>) -> Self {
+        tier.base.node.status.comparing_leaders.fetch_add(1, Relaxed);
+        Self(Rc::clone(tier))
+    }
+}
+
+impl Drop for Comparing {
+    fn drop(&mut self) {
+        self.0.base.node.status.comparing_leaders.fetch_sub(1, Relaxed);
+    }
 }
 
 impl Admission {
@@ -76,6 +95,15 @@ impl RemoteLog {
     #[inline]
     pub fn admit(&self, retries: bool) -> Result<(), Refusal> {
         if self.is_open() { Ok(()) } else { self.admit_in_doubt(retries) }
+    }
+
+    /// Whether a request must wait for the comparison, because its producer would not send it again.
+    pub fn is_comparing(&self) -> bool {
+        self.term().is_ok() && self.admit(true).is_err() && self.is_unchecked()
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
+        matches!(*self.admission.borrow(), Admission::Unchecked { .. })
     }
 
     /// Why the leader refuses records.
@@ -190,7 +218,7 @@ impl RemoteLog {
             }
         };
         // An empty log has the most to lose, so it also waits for a store that is down.
-        // A refusal would lose the records of a producer with acks=0.
+        // A refusal would lose the records of a producer with acks=0 whose request has not waited.
         let cannot_wait = self.tier.is_down() || (!retries && !self.is_unclean.get());
         let is_hopeless = cannot_wait && log_end > Offset::ZERO;
         if (is_hopeless || now() >= until) && self.continued_in.get() != Some(epoch) {

@@ -10,7 +10,7 @@
 //! An unclean election also leaves other records in the store. They count only with a lasting reason for doubt: the store is
 //! newer than the cluster, or the log has taken records before a comparison.
 
-use crate::admission::Admission;
+use crate::admission::{Admission, Comparing};
 use crate::error::RemoteError;
 use crate::log::{RemoteLog, Term, first_base};
 use crate::unconfirmed::CONFIRMED;
@@ -46,6 +46,7 @@ pub(crate) struct Reconciler {
     compared: BTreeSet<SegmentId>,
     /// Whether the broker was shut out at the last comparison.
     was_shut_out: bool,
+    comparing: Option<Comparing>,
 }
 
 /// What the last comparison has found.
@@ -72,6 +73,7 @@ struct Pass<'a> {
 
 impl Reconciler {
     pub async fn round(&mut self, remote: &Rc<RemoteLog>) -> Result<Instant, RemoteError> {
+        self.count_if_comparing(remote)?;
         remote.sync_unconfirmed().await;
         let (term, log_end) = (remote.term()?, remote.log()?.log_end());
         let led_epoch = term.led_epoch.filter(|_| term.is_tiered);
@@ -80,7 +82,7 @@ impl Reconciler {
             if self.epoch.and(led_epoch).is_some() && log_end == Offset::ZERO && remote.is_open() {
                 remote.opened(log_end);
             }
-            *self = Self { epoch: led_epoch, ..Self::default() };
+            *self = Self { epoch: led_epoch, comparing: self.comparing.take(), ..Self::default() };
             remote.findings.take();
         }
         let Some(epoch) = led_epoch else {
@@ -91,6 +93,7 @@ impl Reconciler {
             return Ok(Instant::NEVER);
         };
         remote.open_if_current(epoch, log_end);
+        self.count_if_comparing(remote)?;
         let unlisted = remote.unlisted_upload();
         let overdue = unlisted.map(|(end, at)| (end, at.after(LISTED_WITHIN)));
         let local_start = remote.log()?.local_start();
@@ -102,7 +105,7 @@ impl Reconciler {
         if log_end == Offset::ZERO && remote.is_open() {
             return Ok(Instant::NEVER);
         }
-        let is_unchecked = matches!(*remote.admission.borrow(), Admission::Unchecked { .. });
+        let is_unchecked = remote.is_unchecked();
         let is_shut_out = remote.tier.is_shut_out();
         let has_news = remote.is_suspect.get() || is_shut_out != self.was_shut_out;
         if let Some((began, mut due)) = self.last.filter(|_| !is_unchecked && !has_news) {
@@ -129,6 +132,13 @@ impl Reconciler {
         let due = now().after(pause.max(if is_sound { PAUSE } else { MISMATCH_PAUSE }));
         (self.last, self.was_shut_out) = (Some((began, due)), is_shut_out);
         Ok(now())
+    }
+
+    fn count_if_comparing(&mut self, remote: &RemoteLog) -> Result<(), RemoteError> {
+        let term = remote.term()?;
+        let is_comparing = term.is_tiered && term.led_epoch.is_some() && remote.is_unchecked();
+        self.comparing = is_comparing.then(|| Comparing::new(&remote.tier));
+        Ok(())
     }
 }
 
@@ -206,8 +216,7 @@ impl Pass<'_> {
         remote.extend_wait();
         drop(permit);
         self.read_from(end).await?;
-        let is_unchecked = matches!(*remote.admission.borrow(), Admission::Unchecked { .. });
-        Ok(is_unchecked && self.reconcile()?.is_agreed())
+        Ok(remote.is_unchecked() && self.reconcile()?.is_agreed())
     }
 
     /// Lists the segments from this base offset on, and reads their manifests.

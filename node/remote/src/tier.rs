@@ -14,7 +14,7 @@ use flowstone_metadata::features::{self, TIERED};
 use flowstone_objects::{ObjectError, ObjectStore};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::local::{Notify, Semaphore};
-use flowstone_runtime::{now, sleep, spawn};
+use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_segments::{Manifest, SegmentId, names};
 use flowstone_store::Lru;
 use flowstone_types::{Instant, NodeId, PartitionId};
@@ -41,6 +41,8 @@ const CHECK_MS_MIN: i64 = 500;
 const REFUSAL_SHOWN: Duration = Duration::from_secs(45);
 /// A check of the store that takes longer is a problem. Its timeout comes much later.
 const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(3);
+/// The same for the periodic check of a store that counts as up. It may wait behind other calls.
+const LATER_SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Availability {
@@ -78,6 +80,8 @@ pub struct Tier {
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
     probed: Notify,
+    /// When the periodic check began, while it waits for the store.
+    checking_since: Cell<Option<Instant>>,
     /// What keeps failing in the work for the whole broker, by its job.
     reports: RefCell<BTreeMap<&'static str, String>>,
 }
@@ -112,6 +116,7 @@ impl Tier {
             problem: RefCell::default(),
             shown_until: Cell::default(),
             probed: Notify::new(),
+            checking_since: Cell::default(),
             reports: RefCell::default(),
         }))
     }
@@ -123,15 +128,23 @@ impl Tier {
 
     /// Why the store counts as down, or what it has refused lately.
     pub fn problem(&self) -> Option<RemoteError> {
-        let silence = match self.availability.get() {
-            Availability::Probing(since) => now().since(since),
-            Availability::Unknown | Availability::Down | Availability::Up => Duration::ZERO,
+        let (since, limit) = match self.availability.get() {
+            Availability::Probing(since) => (Some(since), SILENCE_SHOWN_AFTER),
+            Availability::Up => (self.checking_since.get(), LATER_SILENCE_SHOWN_AFTER),
+            Availability::Unknown | Availability::Down => (None, Duration::MAX),
         };
-        if silence >= SILENCE_SHOWN_AFTER {
+        if let Some(silence) = since.map(|it| now().since(it)).filter(|it| *it >= limit) {
             let (store, seconds) = (&self.settings.location, silence.as_secs());
             return Some(RemoteError::Local(format!("{store} has not answered for {seconds} s")));
         }
         self.problem.borrow().clone().filter(|_| !self.is_up() || now() < self.shown_until.get())
+    }
+
+    /// Waits until a check that is under way has ended, or has become a [`Self::problem`].
+    pub async fn until_known(&self) {
+        if let Availability::Probing(since) = self.availability.get() {
+            deadline(since.after(SILENCE_SHOWN_AFTER), self.probed.notified()).await;
+        }
     }
 
     /// Whether nothing may be uploaded or deleted. Apache Kafka would not know of it, and repaired metadata may be wrong.
@@ -275,7 +288,10 @@ impl Tier {
     /// Checks that a store which counts as up is still this cluster's. Somebody may have emptied it.
     pub(crate) async fn check_cluster(&self) -> Result<(), RemoteError> {
         self.check().await?;
-        self.read_cluster().await.inspect_err(|error| {
+        self.checking_since.set(Some(now()));
+        let read = self.read_cluster().await;
+        self.checking_since.set(None);
+        read.inspect_err(|error| {
             self.problem.replace(Some(error.clone()));
             self.probe();
         })

@@ -10,6 +10,7 @@ pytest.register_assert_rewrite("harness.requests", "harness.tiered_topic")
 from harness import broker as brokers  # noqa: E402
 from harness import s3  # noqa: E402
 from harness.places import CLIENTS  # noqa: E402
+from harness.site import Site  # noqa: E402
 from harness.tools import Tools  # noqa: E402
 
 names = itertools.count(1)
@@ -81,6 +82,19 @@ def new_broker(run_folder):
     yield make
     for broker in made:
         broker.close()
+
+
+@pytest.fixture
+def new_site(run_folder, name, request):
+    """Makes a cluster of the test's own, and starts it: new_site(["broker,controller", "broker"], settings)."""
+
+    def make(roles, settings):
+        site = Site(run_folder / name, None, roles, settings)
+        request.addfinalizer(site.close)
+        site.set_up(site.brokers)
+        return site
+
+    return make
 
 
 @pytest.fixture(scope="session")

@@ -32,6 +32,11 @@ pub fn broker(id: NodeId) -> String {
     format!("{BROKERS}{id}")
 }
 
+/// The object with which a broker tells that another copy of it has written [`broker`].
+pub fn outdated_broker(id: NodeId) -> String {
+    format!("{BROKERS}{id}-outdated")
+}
+
 /// The description of a topic.
 pub fn description(id: Uuid) -> String {
     format!("{TOPICS}{id}")

@@ -10,7 +10,7 @@ use flowstone_segments::names;
 use flowstone_tiering::{
     Claim, ClaimObject, Others, Registration, Writer, first_token, is_same_process,
 };
-use flowstone_types::{NodeId, Uuid};
+use flowstone_types::{Instant, NodeId, Uuid};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -45,6 +45,10 @@ struct Claimer {
     pending: Option<Uuid>,
     /// The token that each other broker's object had at the first read.
     first_seen: BTreeMap<NodeId, Uuid>,
+    /// When each other broker was first seen as active.
+    active_since: BTreeMap<NodeId, Instant>,
+    /// Whether this process has written that its disk is older than the store.
+    has_told_outdated: bool,
     /// The broker whose object has last objected.
     objector: NodeId,
 }
@@ -66,6 +70,8 @@ pub(super) async fn run(
         written: None,
         pending: None,
         first_seen: BTreeMap::new(),
+        active_since: BTreeMap::new(),
+        has_told_outdated: false,
         objector: NodeId::NONE,
     };
     let status = &tier.base.node.status;
@@ -97,6 +103,7 @@ pub(super) async fn run(
         if let Some(why) = tier.report(JOB, problem) {
             error!("this broker cannot claim the store: {why}");
         }
+        Box::pin(claimer.tell_if_outdated(&image)).await;
         let waits = result.is_ok() && !claimer.claim.is_held() && !is_shut_out;
         if waits || (tier.is_down() && !holds.load(Relaxed)) {
             sleep(WAITING_PAUSE).await;
@@ -117,7 +124,7 @@ impl Claimer {
         } else {
             Others::Quiet
         };
-        let found = self.read(tier.base.node.id).await?;
+        let found = self.read(&names::broker(tier.base.node.id)).await?;
         let writer = match found.map(|it| it.token) {
             None => Writer::Nobody,
             Some(token) if Some(token) == self.written && self.pending.is_none() => Writer::This,
@@ -138,6 +145,15 @@ impl Claimer {
             written?;
         }
         Ok(())
+    }
+
+    /// Keeps the other brokers of this cluster from the store. After a failure, the next round tries again.
+    async fn tell_if_outdated(&mut self, image: &Image) {
+        if self.claim.is_lost() && !self.has_told_outdated {
+            let (tier, body) = (&self.tier, self.object(image).encode());
+            let key = names::outdated_broker(tier.base.node.id);
+            self.has_told_outdated = tier.call(tier.store.put(&key, body.into())).await.is_ok();
+        }
     }
 
     /// Whether this disk has made the token.
@@ -184,13 +200,22 @@ impl Claimer {
         let listed = tier.call(tier.store.list_all(names::BROKERS, None)).await?;
         let ids = listed.iter().filter_map(|it| it.key.strip_prefix(names::BROKERS)?.parse().ok());
         for id in ids.map(NodeId).filter(|id| *id != tier.base.node.id) {
-            let Some(object) = self.read(id).await? else { continue };
-            let registration = image.brokers.get(&id).map(|it| Registration {
-                epoch: it.broker_epoch,
+            let Some(object) = self.read(&names::broker(id)).await? else { continue };
+            let key = names::outdated_broker(id);
+            let has_told = listed.iter().any(|it| it.key == key);
+            let told = if has_told { self.read(&key).await? } else { None };
+            let registration = image.brokers.get(&id).map(|it| {
                 // A broker without a store writes no object. Nor does a release without the hand-over.
-                is_active: image.is_active(id)
+                let is_active = image.is_active(id)
                     && tier.is_known_to(id)
-                    && features::hands_over(&it.features),
+                    && features::hands_over(&it.features);
+                Registration {
+                    epoch: it.broker_epoch,
+                    active_for: is_active
+                        .then(|| now().since(*self.active_since.entry(id).or_insert_with(now))),
+                    is_outdated: is_active
+                        && told.is_some_and(|told| told.incarnation == it.incarnation_id),
+                }
             });
             let first = *self.first_seen.entry(id).or_insert(object.token);
             let shown = object.shows(members, registration, first);
@@ -206,8 +231,8 @@ impl Claimer {
     }
 
     /// A damaged object counts as missing.
-    async fn read(&self, broker: NodeId) -> Result<Option<ClaimObject>, RemoteError> {
-        match self.tier.call(self.tier.store.get(&names::broker(broker), None)).await {
+    async fn read(&self, key: &str) -> Result<Option<ClaimObject>, RemoteError> {
+        match self.tier.call(self.tier.store.get(key, None)).await {
             Ok(bytes) => Ok(ClaimObject::decode(&bytes)),
             Err(RemoteError::Store(ObjectError::NotFound(_))) => Ok(None),
             Err(error) => Err(error),
@@ -254,8 +279,8 @@ impl Claimer {
             ))
         } else if is_shut_out {
             Some(format!(
-                "the object of broker {objector} in {store} may be of another copy of this cluster. Check that \
-                 broker {objector} runs and reaches the store. {REMEDY}"
+                "the object of broker {objector} in {store} is of another copy of this cluster, or the disks of \
+                 broker {objector} were restored from a copy. {REMEDY}"
             ))
         } else {
             self.claim.is_contested().then(|| {

@@ -6,6 +6,9 @@
 //! Invariant: a broker that starts changes nothing until a running copy has had the time to write its objects again. It then
 //! needs a broker of its own cluster that holds the store, or no other broker's object that may be of another copy. A store
 //! that refuses the object for that long may be full, and only deletions can free it. The broker then does without the write.
+//!
+//! Only a broker's own disk shows that its object is of another copy, so it tells the others in a second object. A broker that
+//! writes neither cannot reach the store. After [`SILENCE_MAX`], it counts as stopped.
 
 use alloc::format;
 use alloc::string::String;
@@ -14,6 +17,8 @@ use flowstone_types::{Instant, Uuid};
 
 /// The upper half of a token is random for each process, and the lower half counts its writes.
 const COUNT_BITS: u32 = 64;
+/// How long an active broker that writes nothing keeps the others from the store. It is longer than a call with its retries.
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// The token before the first one of a process.
 pub const fn first_token(random: u64) -> Uuid {
@@ -80,10 +85,13 @@ impl ClaimObject {
         if self.members == members {
             return if self.is_held { Others::Holding } else { Others::Quiet };
         }
-        // An active broker writes its object soon, unless its disk is older than the store.
         let is_of_copy = (self.is_held && self.token != first)
-            || registration.is_some_and(|it| it.is_active || self.epoch > it.epoch);
-        if is_of_copy { Others::Objecting } else { Others::Quiet }
+            || registration.is_some_and(|it| it.is_outdated || self.epoch > it.epoch);
+        match registration.and_then(|it| it.active_for) {
+            _ if is_of_copy => Others::Objecting,
+            Some(time) if time < SILENCE_MAX => Others::Silent,
+            Some(_) | None => Others::Quiet,
+        }
     }
 }
 
@@ -92,13 +100,15 @@ const fn answer_time(poll_interval: Duration) -> Duration {
     poll_interval.saturating_mul(2).saturating_add(Duration::from_millis(500))
 }
 
-/// What the metadata has of another broker.
+/// What is known of another broker that the metadata has.
 #[derive(Clone, Copy, Debug)]
 pub struct Registration {
     /// Its broker epoch.
     pub epoch: i64,
-    /// Whether it is unfenced.
-    pub is_active: bool,
+    /// If it is unfenced: the time since this process has first seen that.
+    pub active_for: Option<Duration>,
+    /// Whether its registered process has written that its disk is older than the store.
+    pub is_outdated: bool,
 }
 
 /// What the objects of the other brokers show. The greatest one counts.
@@ -108,6 +118,8 @@ pub enum Others {
     Absent,
     /// Its broker waits too, or has stopped.
     Quiet,
+    /// Its broker runs, and has yet to tell whether it has written the object.
+    Silent,
     /// Another copy of the cluster may have written it.
     Objecting,
     /// A running broker of this very cluster holds the store.
@@ -206,14 +218,15 @@ impl Claim {
         }
         let before = self.stage;
         let is_objected = others == Others::Objecting && !self.has_held;
+        let must_wait = is_objected || (others == Others::Silent && !self.has_held);
         self.stage = match (before, writer) {
             (Stage::Held, Writer::Nobody | Writer::This | Writer::Earlier) => Stage::Held,
             (Stage::New, Writer::Nobody) if matches!(others, Others::Absent | Others::Holding) => {
                 Stage::Held
             }
             // The original of a clone may have no broker with this id.
-            (Stage::New | Stage::Lost, Writer::Nobody) if is_objected => before,
-            (Stage::Waiting(until), Writer::This) if now >= until && !is_objected => Stage::Held,
+            (Stage::New | Stage::Lost, Writer::Nobody) if must_wait => before,
+            (Stage::Waiting(until), Writer::This) if now >= until && !must_wait => Stage::Held,
             (Stage::Waiting(_), Writer::This) => before,
             (_, Writer::This) => Stage::Waiting(now.after(wait)),
             // A restored disk may rejoin a cluster that has kept the store.
@@ -229,7 +242,7 @@ impl Claim {
 
 #[cfg(test)]
 mod tests {
-    use super::Others::{Absent, Holding, Objecting, Quiet};
+    use super::Others::{Absent, Holding, Objecting, Quiet, Silent};
     use super::Writer::{Earlier, Nobody, Other, This};
     use super::*;
 
@@ -288,7 +301,8 @@ mod tests {
 
     #[test]
     fn only_an_object_with_the_same_members_speaks_for_this_cluster() {
-        let registered = |epoch, is_active| Some(Registration { epoch, is_active });
+        let registered =
+            |epoch, is_outdated| Some(Registration { epoch, active_for: None, is_outdated });
         let of_copy = |registration, first| OBJECT.shows(Uuid(1), registration, first);
         assert_eq!(OBJECT.shows(OBJECT.members, registered(5, true), Uuid(0)), Holding);
         assert_eq!(of_copy(registered(5, false), OBJECT.token), Quiet, "it has stopped");
@@ -296,6 +310,18 @@ mod tests {
         assert_eq!(of_copy(None, Uuid(0)), Objecting, "it runs in another cluster");
         assert_eq!(of_copy(registered(4, false), OBJECT.token), Objecting, "it has run there");
         assert_eq!(of_copy(registered(9, true), OBJECT.token), Objecting, "it is shut out");
+    }
+
+    #[test]
+    fn a_broker_that_cannot_reach_the_store_delays_the_others_and_shuts_nobody_out() {
+        let shown = |time, is_outdated| {
+            let registration = Registration { epoch: 9, active_for: Some(time), is_outdated };
+            OBJECT.shows(Uuid(1), Some(registration), OBJECT.token)
+        };
+        assert_eq!([SECOND, SILENCE_MAX].map(|time| shown(time, false)), [Silent, Quiet]);
+        assert_eq!([SECOND, SILENCE_MAX].map(|time| shown(time, true)), [Objecting; 2]);
+        assert_eq!(steps(&[Earlier, This, This, This, This, This], Silent), "w - - - - -");
+        assert_eq!(steps(&[Nobody, Nobody, Nobody], Silent), "- - -");
     }
 
     #[test]

@@ -12,3 +12,4 @@ pub mod produce_errors;
 mod produce_mirror;
 mod produce_moved;
 mod produce_room;
+mod produce_tiered;

@@ -8,7 +8,7 @@
 use super::call::{Answering, Call};
 use super::produce_checks::{TimeSlice, check, check_with_codec};
 use super::produce_errors::counted;
-use super::{produce_mirror, produce_moved, produce_room};
+use super::{produce_mirror, produce_moved, produce_room, produce_tiered};
 use crate::connections::client::Client;
 use crate::connections::replies::{Pending, Reply};
 use crate::connections::shares::Share;
@@ -313,6 +313,14 @@ impl Begun {
             let owner = entries.as_slice()[0].owner;
             client.touches(owner);
             let count = entries.as_slice().partition_point(|entry| entry.owner == owner);
+            if self.acking.acks.is_none() && produce_tiered::is_needed(shard) {
+                let of_owner = &entries.as_slice()[..count];
+                let ids = of_owner.iter().map(|entry| entry.id).collect();
+                Box::pin(produce_tiered::wait(shard, owner, ids)).await;
+                if of_owner.iter().any(|entry| entry.has_moved(shard)) {
+                    continue;
+                }
+            }
             let mut hanging = Vec::new();
             if !produce_room::is_at(shard, owner) {
                 let of_owner = &entries.as_slice()[..count];

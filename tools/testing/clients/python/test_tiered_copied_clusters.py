@@ -8,7 +8,6 @@ from harness.batch import batch
 from harness.broker import Kafka, chosen, copy_of
 from harness.command import PATIENT, Command
 from harness.remote_reads import RangeStore, bucket_at
-from harness.site import Site
 from harness.tiered import Directory, properties_of
 from harness.tiered_topic import Topic, local
 from harness.until import until
@@ -178,13 +177,8 @@ def test_a_clone_of_a_running_broker_leaves_the_store_to_the_stopped_original(ne
 
 
 @pytest.fixture
-def site(run_folder, name, store):
-    site = Site(run_folder / name, None, ["broker,controller", "broker"], store.settings)
-    try:
-        site.set_up(site.brokers)
-        yield site
-    finally:
-        site.close()
+def site(new_site, store):
+    return new_site(["broker,controller", "broker"], store.settings)
 
 
 @pytest.mark.whole
@@ -250,16 +244,46 @@ def test_a_restore_takes_no_topic_of_a_longer_prefix_and_skips_no_damaged_end(ne
     assert [(it["topic"], it["end"]) for it in flowstone.changes(restore(new))] == [("t", 3)]
 
 
-@pytest.mark.whole
-def test_a_store_that_hangs_fails_the_status_and_costs_no_record_without_acks(new_broker, request):
+@pytest.fixture
+def hanging(new_broker, request):
+    """The topic `t` with two records, beside the topic `empty`. Their broker has started again, and its store hangs."""
     server = RangeStore()
     request.addfinalizer(server.shutdown)
     broker = new_broker(settings=bucket_at(server.port)).start()
     topic = offloaded(broker, None, 2)
+    Topic(broker, name="empty")
     broker.stop()
     server.delay = 3600
     broker.start()
     until(lambda: topic.flowstone.run("consume t -p 0 --from 1 -n 1").returncode == 0, what="the leader")
-    assert topic.flowstone.run("produce t --acks 0", "unacknowledged\n").returncode == 0
-    topic.until_problem("has not answered for")
-    until(lambda: topic.flowstone.run("consume t -p 0 --from 2 --exit").stdout == "unacknowledged\n", what="the record", pause=0.2)
+    return topic
+
+
+@pytest.mark.whole
+def test_a_store_that_hangs_fails_the_status_and_costs_no_record_without_acks(hanging):
+    topic = hanging
+    for name, offset in (("empty", 0), ("t", 2)):
+        assert topic.flowstone.run(f"produce {name} --acks 0", "unacknowledged\n").returncode == 0
+        read = f"consume {name} -p 0 --from {offset} --exit"
+        until(lambda read=read: topic.flowstone.run(read).stdout == "unacknowledged\n", what="the record", pause=0.2)
+    assert topic.problems()
+
+
+@pytest.mark.whole
+def test_the_status_of_a_store_that_hangs_is_never_ok(hanging):
+    assert hanging.problems()
+
+
+@pytest.mark.whole
+def test_a_broker_that_cannot_reach_the_store_does_not_stop_the_uploads_of_the_others(site, store, tmp_path):
+    first, second = site.brokers
+    topic = Topic(first, store, "--replica-assignment 1")
+    until_written(store, 2)
+    for host in (second, first):
+        host.stop()
+    (tmp_path / "unmounted").mkdir()
+    second.properties.write_text(second.properties.read_text().replace(str(store.root), str(tmp_path / "unmounted")))
+    site.start(site.brokers)
+    topic.write(first, 3)
+    topic.until_offloaded(first)
+    assert "another copy" not in topic.problems()

@@ -14,7 +14,6 @@ from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.places import RELEASED
 from harness.requests import fetch
-from harness.site import Site
 from harness.tiered import MIB, Bucket, Directory, History
 from harness.tiered_topic import Topic, local
 from harness.until import until
@@ -239,13 +238,8 @@ def test_a_start_with_100_000_segments_in_one_partition_serves_any_of_them_withi
 
 
 @pytest.fixture
-def site(run_folder, name, store):
-    site = Site(run_folder / name, None, ["broker,controller", "broker", "broker"], store.settings)
-    try:
-        site.set_up(site.brokers)
-        yield site
-    finally:
-        site.close()
+def site(new_site, store):
+    return new_site(["broker,controller", "broker", "broker"], store.settings)
 
 
 def test_a_new_replica_takes_epochs_and_producers_from_the_store(site, store):

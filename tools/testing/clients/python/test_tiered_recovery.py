@@ -11,7 +11,6 @@ from harness.broker import Kafka, chosen, copy_of
 from harness.command import PATIENT, Command
 from harness.remote_reads import KAFKA_STORAGE_ERROR
 from harness.requests import produce
-from harness.site import Site
 from harness.tiered import Directory, encrypted, properties_of
 from harness.tiered_topic import Topic, local
 from harness.until import HANG_SECONDS, until
@@ -252,21 +251,14 @@ def test_a_new_cluster_serves_what_the_store_has_and_log_dump_needs_no_cluster(n
 
 
 @pytest.fixture
-def site(run_folder, name, store):
-    site = Site(run_folder / name, None, ["broker,controller", "broker", "broker"], store.settings)
-    try:
-        site.set_up(site.brokers)
-        yield site
-    finally:
-        site.close()
+def site(new_site, store):
+    return new_site(["broker,controller", "broker", "broker"], store.settings)
 
 
 @pytest.mark.whole
-def test_a_backup_of_the_metadata_finds_the_remote_records_again(run_folder, name, store, request):
-    site = Site(run_folder / name, None, ["broker,controller"], store.settings)
-    request.addfinalizer(site.close)
+def test_a_backup_of_the_metadata_finds_the_remote_records_again(new_site, store):
+    site = new_site(["broker,controller"], store.settings)
     (host,) = site.brokers
-    site.set_up([host])
     topic, backup, state = Topic(host, store), site.folder / "metadata.backup", site.folder / "node-1.state"
     topic.write(host, 5)
     topic.until_offloaded(host)
