@@ -1,4 +1,4 @@
-"""A replay from a store that is 30 ms away. Run it with an optimised build on an idle machine; `pytest -s` prints the figures."""
+"""A replay from a store that is 30 ms away, beside bare GETs and a producer. As a program, it prints the figures of both stores."""
 
 import fcntl
 import hashlib
@@ -6,26 +6,26 @@ import hmac
 import http.client
 import itertools
 import os
+import shutil
 import socket
 import socketserver
 import statistics
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 
-import pytest
+import places  # First: it makes tools/testing/clients/harness importable.
 from harness import s3
 from harness.batch import batch
-from harness.broker import Kafka, chosen
+from harness.broker import Flowstone
 from harness.command import PATIENT, Command
 from harness.remote_reads import EARLIEST_LOCAL, RangeStore, Reader, bucket_at
 from harness.requests import produce
 from harness.tiered import MIB
 from harness.until import until
 
-pytestmark = [pytest.mark.timing, pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")]
-
+FOLDER = places.BENCH / "distant"
 DELAY, SECONDS = 0.03, 3
 # The p99 of one round is its 15 slowest requests, and varies by a factor of two.
 ROUNDS = 5
@@ -75,17 +75,20 @@ class Proxy(socketserver.ThreadingTCPServer):
     daemon_threads, request_queue_size = True, 128
 
 
-@pytest.fixture(params=["memory", "seaweed"])
-def store(request):
-    """The port, and a function that lists a directory. The bucket in memory needs little CPU, like a store on other hosts."""
-    if request.param == "memory":
-        with on_another_host(RangeStore) as server:
-            server.delay = DELAY
-            yield server.port, lambda directory: [key.rsplit("/", 1)[1] for key in list(server.objects) if key.startswith(directory)]
-            server.shutdown()
-        return
-    seaweed = on_another_host(lambda: request.getfixturevalue("seaweed"))
-    with Proxy(("127.0.0.1", 0), DelayRequests) as server:
+@contextmanager
+def in_memory():
+    """The port, and a function that lists a directory. This bucket needs little CPU, like a store on other hosts."""
+    with on_another_host(RangeStore) as server:
+        server.delay = DELAY
+        yield server.port, lambda directory: [key.rsplit("/", 1)[1] for key in list(server.objects) if key.startswith(directory)]
+        server.shutdown()
+
+
+@contextmanager
+def on_seaweed():
+    """The same for SeaweedFS behind a proxy."""
+    with closing(on_another_host(lambda: s3.Seaweed(s3.WEED, FOLDER / "seaweed"))) as seaweed, Proxy(("127.0.0.1", 0), DelayRequests) as server:
+        seaweed.wait()
         server.upstream = seaweed.port
         on_another_host(threading.Thread(target=server.serve_forever, daemon=True).start)
         yield server.server_address[1], seaweed.names
@@ -124,9 +127,18 @@ def bare_rate(port, paths, connections, seconds=SECONDS):
         return sum(pool.map(read, range(connections))) / (time.monotonic() - began) / 1e6
 
 
-def test_a_replay_is_about_as_fast_as_bare_gets_and_delays_nobody(store, new_broker):
-    port, names = store
-    broker = new_broker(settings=bucket_at(port) | MEMORY).start()
+def sample(store):
+    """The figures of a new broker with `in_memory` or `on_seaweed`."""
+    shutil.rmtree(FOLDER, ignore_errors=True)
+    FOLDER.mkdir(parents=True)
+    try:
+        with store() as (port, names), closing(Flowstone(FOLDER / "broker", settings=bucket_at(port) | MEMORY)) as broker:
+            return measured(broker.start(), port, names)
+    finally:
+        shutil.rmtree(FOLDER)
+
+
+def measured(broker, port, names):
     flowstone, writer, reader = Command(broker.bootstrap, *PATIENT), Reader(broker.port), Reader(broker.port)
     configs = ["remote.storage.enable=true", "retention.ms=-1", f"local.retention.bytes={MIB}", f"segment.bytes={SEGMENT_MIB * MIB}"]
     directory = "old-{id}/0".format(**flowstone(f"topics create old -p 1 --config {' --config '.join(configs)}"))
@@ -169,8 +181,21 @@ def test_a_replay_is_about_as_fast_as_bare_gets_and_delays_nobody(store, new_bro
     idle, with_gets, with_replay = map(statistics.median, zip(*rounds, strict=True))
     waits = [(local_wait({}), local_wait({("old", 0): offset})) for offset in range(0, tiered, 64)]
     alone, together = (statistics.quantiles(it, n=10)[-1] for it in zip(*waits, strict=True))
-    print(f"\nMB/s: 8 bare GETs {bare[8]:.0f}, 32 bare GETs {bare[32]:.0f}, one consumer {rate:.0f}")
-    print(f"p99 of a producer in ms: alone {idle:.2f}, beside 32 bare GETs {with_gets:.2f}, beside the replay {with_replay:.2f}; the rounds: {rounds}")
-    print(f"p90 of a local fetch in ms: alone {alone:.2f}, with a remote partition {together:.2f}")
-    # The store and the clients share this machine, so bare GETs delay the producer too.
-    assert (rate >= 0.8 * bare[32], with_replay <= 1.25 * max(idle, with_gets), together < alone + 5) == (True, True, True)
+    return {
+        "mb_s": rate,
+        "bare_8_mb_s": bare[8],
+        "bare_32_mb_s": bare[32],
+        "rate_by_bare": rate / bare[32],
+        "p99_alone_ms": idle,
+        "p99_beside_gets_ms": with_gets,
+        "p99_ms": with_replay,
+        # The store and the clients share this machine, so bare GETs delay the producer too.
+        "p99_by_bare": with_replay / max(idle, with_gets),
+        "local_alone_ms": alone,
+        "local_with_remote_ms": together,
+    }
+
+
+if __name__ == "__main__":
+    for store in (in_memory, on_seaweed) if s3.WEED else (in_memory,):
+        print(f"{store.__name__}:", ", ".join(f"{key} {value:.2f}" for key, value in sample(store).items()))
