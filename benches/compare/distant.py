@@ -12,18 +12,24 @@ import socketserver
 import statistics
 import threading
 import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from typing import TypeVar
 
 import places  # First: it makes tools/testing/clients/harness importable.
 from harness import s3
 from harness.batch import batch
-from harness.broker import Flowstone
+from harness.broker import Broker, Flowstone
 from harness.command import PATIENT, Command
 from harness.remote_reads import EARLIEST_LOCAL, RangeStore, Reader, bucket_at
 from harness.requests import produce
 from harness.tiered import MIB
 from harness.until import until
+
+T = TypeVar("T")
+# The port of a store, and a function that lists a directory.
+Store = tuple[int, Callable[[str], list[str]]]
 
 FOLDER = places.BENCH / "distant"
 DELAY, SECONDS = 0.03, 3
@@ -37,10 +43,10 @@ SEGMENTS, SEGMENT_MIB = 48, 64
 MEMORY = {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2", "flowstone.memory.pretouch": "true"}
 
 
-def on_another_host(work):
+def on_another_host(work: Callable[[], T]) -> T:
     """Runs `work` in a thread that takes a CPU only while the broker and the producer need none. Its threads and processes inherit that."""
 
-    def run():
+    def run() -> T:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
         return work()
 
@@ -51,7 +57,9 @@ def on_another_host(work):
 class DelayRequests(socketserver.BaseRequestHandler):
     """One connection through the proxy. The kernel passes the responses on, without a copy."""
 
-    def handle(self):
+    server: "Proxy"
+
+    def handle(self) -> None:
         with suppress(OSError), socket.create_connection(("127.0.0.1", self.server.upstream)) as store:
             for side in store, self.request:
                 side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -61,7 +69,7 @@ class DelayRequests(socketserver.BaseRequestHandler):
                 store.sendall(request)
             store.shutdown(socket.SHUT_RDWR)
 
-    def pass_responses(self, store, client):
+    def pass_responses(self, store: socket.socket, client: socket.socket) -> None:
         out, into = os.pipe()
         fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, MIB)
         with suppress(OSError), store, client, os.fdopen(out), os.fdopen(into, "w"):
@@ -73,11 +81,12 @@ class DelayRequests(socketserver.BaseRequestHandler):
 
 class Proxy(socketserver.ThreadingTCPServer):
     daemon_threads, request_queue_size = True, 128
+    upstream: int
 
 
 @contextmanager
-def in_memory():
-    """The port, and a function that lists a directory. This bucket needs little CPU, like a store on other hosts."""
+def in_memory() -> Iterator[Store]:
+    """This bucket needs little CPU, like a store on other hosts."""
     with on_another_host(RangeStore) as server:
         server.delay = DELAY
         yield server.port, lambda directory: [key.rsplit("/", 1)[1] for key in list(server.objects) if key.startswith(directory)]
@@ -85,9 +94,9 @@ def in_memory():
 
 
 @contextmanager
-def on_seaweed():
-    """The same for SeaweedFS behind a proxy."""
-    with closing(on_another_host(lambda: s3.Seaweed(s3.WEED, FOLDER / "seaweed"))) as seaweed, Proxy(("127.0.0.1", 0), DelayRequests) as server:
+def on_seaweed() -> Iterator[Store]:
+    """SeaweedFS behind a proxy."""
+    with closing(on_another_host(lambda: s3.Seaweed(str(s3.WEED), FOLDER / "seaweed"))) as seaweed, Proxy(("127.0.0.1", 0), DelayRequests) as server:
         seaweed.wait()
         server.upstream = seaweed.port
         on_another_host(threading.Thread(target=server.serve_forever, daemon=True).start)
@@ -95,7 +104,7 @@ def on_seaweed():
         server.shutdown()
 
 
-def signed(port, path):
+def signed(port: int, path: str) -> dict[str, str]:
     """The headers of a GET, with AWS Signature Version 4."""
     date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     headers, scope = {"host": f"127.0.0.1:{port}", "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": date}, f"{date[:8]}/us-east-1/s3/aws4_request"
@@ -106,13 +115,13 @@ def signed(port, path):
     return headers | {"authorization": f"AWS4-HMAC-SHA256 Credential={s3.ACCESS_KEY}/{scope}, SignedHeaders={';'.join(headers)}, Signature={key.hex()}"}
 
 
-def bare_rate(port, paths, connections, seconds=SECONDS):
+def bare_rate(port: int, paths: list[str], connections: int, seconds: float = SECONDS) -> float:
     """The MB/s of GETs of 1 MiB."""
     ranges = itertools.cycle(
         [(path, signed(port, path) | {"range": f"bytes={at * MIB}-{at * MIB + MIB - 1}"}) for path in paths for at in range(SEGMENT_MIB - 1)]
     )
 
-    def read(_):
+    def read(_: int) -> int:
         buffer, total = bytearray(MIB), 0
         with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
             while time.monotonic() < began + seconds:
@@ -127,7 +136,7 @@ def bare_rate(port, paths, connections, seconds=SECONDS):
         return sum(pool.map(read, range(connections))) / (time.monotonic() - began) / 1e6
 
 
-def sample(store):
+def sample(store: Callable[[], AbstractContextManager[Store]]) -> dict[str, float]:
     """The figures of a new broker with `in_memory` or `on_seaweed`."""
     shutil.rmtree(FOLDER, ignore_errors=True)
     FOLDER.mkdir(parents=True)
@@ -138,14 +147,15 @@ def sample(store):
         shutil.rmtree(FOLDER)
 
 
-def measured(broker, port, names):
+def measured(broker: Broker, port: int, names: Callable[[str], list[str]]) -> dict[str, float]:
+    """Fills a tiered topic, and replays it."""
     flowstone, writer, reader = Command(broker.bootstrap, *PATIENT), Reader(broker.port), Reader(broker.port)
     configs = ["remote.storage.enable=true", "retention.ms=-1", f"local.retention.bytes={MIB}", f"segment.bytes={SEGMENT_MIB * MIB}"]
     directory = "old-{id}/0".format(**flowstone(f"topics create old -p 1 --config {' --config '.join(configs)}"))
     flowstone("topics create new -p 1")
     large, small, tiered = batch([os.urandom(MIB // 8 - 100)]), batch([b"a"], timestamp=int(time.time() * 1000)), SEGMENTS * SEGMENT_MIB * 8
 
-    def write(count):
+    def write(count: int) -> bool:
         with Reader(broker.port) as connection:
             return all(produce(connection, "old", large)[0] == 0 for _ in range(count))
 
@@ -154,18 +164,18 @@ def measured(broker, port, names):
     until(lambda: reader.offset("old", EARLIEST_LOCAL) == tiered, what="the uploads")
     paths = [f"/{s3.BUCKET}/{directory}/{name}" for name in names(directory) if name.endswith(".log")]
 
-    def replay(seconds=SECONDS):
-        return flowstone(f"bench consume -t old --warm-up 500ms -s {seconds}s")["bytes_per_second"] / 1e6
+    def replay() -> float:
+        return float(flowstone(f"bench consume -t old --warm-up 500ms -s {SECONDS}s")["bytes_per_second"]) / 1e6
 
-    def p99_beside(load):
+    def p99_beside(load: Callable[[], object]) -> float:
         with ThreadPoolExecutor() as pool:
             running = pool.submit(on_another_host, load)
             report = flowstone(f"bench produce -t new --rate 500 -i 64 --batch-bytes 2KiB --warm-up 500ms -s {SECONDS}s")
             running.result()
         assert report["requests"] > 1000
-        return report["latency_ms"]["p99"]
+        return float(report["latency_ms"]["p99"])
 
-    def local_wait(others):
+    def local_wait(others: dict[tuple[str, int], int]) -> float:
         """The milliseconds of a fetch that finds a local record."""
         offset, began = produce(writer, "new", small)[1], time.monotonic()
         reader.send_fetch(others | {("new", 0): offset})

@@ -118,7 +118,7 @@ impl<N: Network + Clone> Flow<N> {
             let Mark { gaps, stale_keys, .. } =
                 Mark::of(fork.1.as_ref().unwrap_or(&topic.target_configs.own)).1;
             let has_begun = topic.is_half_returned();
-            return Ok(ReturnPlan { has_begun, gaps, stale_keys, ..ReturnPlan::default() });
+            return Ok(ReturnPlan { has_begun, stale_keys, gaps, ..ReturnPlan::default() });
         };
         let mut plan = self.compare_records(topic, original).await?;
         plan.has_begun = fork.0 == ForkTopic::Receiving;

@@ -302,7 +302,7 @@ def test_a_mirror_continues_when_it_closes_an_open_copy(
     a, b = (Command(node.bootstrap, *PATIENT) for node in (source, target))
     a(f"topics create {topic}")
     for user, operation in (("ANONYMOUS", "All"), ("anna", "Read")):
-        a(f"acls add --principal User:{user} --operation {operation} --topic {name} --prefixed")
+        a(f"acls add --principal User:{user} --operation {operation} --topic {name}- --prefixed")
     keys = {"bootstrap.servers": f"127.0.0.1:{target.mutual}", "security.protocol": "SSL", "ssl.truststore.type": "PEM"}
     keys |= {"ssl.truststore.location": str(authority.certificate)} | authority.sign("mirror", "/O=Acme/CN=Mirror", HOSTS).keys()
     clusters = {"a": {"bootstrap.servers": source.bootstrap}, "b": keys}
@@ -318,7 +318,7 @@ def test_a_mirror_continues_when_it_closes_an_open_copy(
         assert "for the source's clients and for itself" in mirror.fails("plan", 0)
         mirror.start()
         until(lambda: mirror.has_logged("created the ACL" if principal else "stays open to all"))
-        expected = {f"User:{it}" for it in ("ANONYMOUS", "anna", principal) if principal}
+        expected = {f"User:{it}" for it in ("ANONYMOUS", "anna", principal)} if principal else set()
         until(lambda: {row["principal"] for row in b("acls list")} == expected)
         assert {row["name"] for row in b("acls list")} <= {f"a.{topic}"}
         produce(source, topic, ["two"])

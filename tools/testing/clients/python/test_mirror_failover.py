@@ -137,9 +137,21 @@ def test_a_return_continues_after_a_failure(sites: Sites, new_mirror: NewMirror,
     assert (a.configs(name), a.read(name), a.read(f"mm2-fork.{name}.internal")) == ({"retention.ms": "7200000"}, ["one"], ["forked"])
 
 
-@pytest.mark.parametrize("stage", ["saving", "reopened", "filling"])
+def interrupt_return(site: Site, mirror: Mirror, name: str, stage: str) -> str:
+    """The message of a return that fails at the group offsets in the fork topic, or at the trim of that topic."""
+    on_fork = f"--principal User:ANONYMOUS --topic mm2-fork.{name}.internal --operation"
+    deny = f"{on_fork} {'Delete' if stage == 'filling' else 'Read'} --deny"
+    committed(site, name, name, 1)
+    site.cli(f"acls add {on_fork} All")
+    site.cli(f"acls add {deny}")
+    said = mirror.fails("return --to a --all --yes", 4)
+    site.cli(f"acls remove {deny} --yes")
+    return said
+
+
+@pytest.mark.parametrize("stage", ["saving", pytest.param("reopened", marks=pytest.mark.whole), "filling"])
 def test_a_return_that_continues_ends_with_the_warnings_of_its_plan(sites: Sites, new_mirror: NewMirror, name: str, stage: str) -> None:
-    (a, b), fork = sites, f"mm2-fork.{name}.internal"
+    a, b = sites
     a.cli(f"topics create {name}")
     a.write(name, "one")
     mirror = catch_up(new_mirror(IDENTITY))
@@ -147,30 +159,22 @@ def test_a_return_that_continues_ends_with_the_warnings_of_its_plan(sites: Sites
     a.write(name, "forked")
     b.write(name, "trimmed", "last")
     b.cli(f"topics trim {name} --before 3 --yes")
-    topic = fork if stage == "filling" else name
-    deny = f"--principal User:ANONYMOUS --operation Delete --deny --topic {topic}"
-    a.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {topic}")
-    a.cli(f"acls add {deny}")
-    assert "has deleted offsets 2 to 2" in mirror.fails("return --to a --all --yes", 4)
-    a.cli(f"acls remove {deny} --yes")
+    assert "has deleted offsets 2 to 2" in interrupt_return(a, mirror, name, stage)
     if stage == "reopened":
         for state in ("promoting", "promoted"):
             a.cli(f"configs set --topic {name} flowstone.mirror.state={state}")
     assert "has deleted offsets 2 to 2" in mirror.fails("return --to a --all --yes", 1)
-    assert (a.read(name), a.read(fork)) == (["one"], ["forked"])
+    assert (a.read(name), a.read(f"mm2-fork.{name}.internal")) == (["one"], ["forked"])
 
 
 def test_an_original_is_not_deleted_while_its_fork_topic_lacks_its_first_records(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    a, deny = sites[0], f"--principal User:ANONYMOUS --operation Delete --deny --topic {name}"
+    a = sites[0]
     a.cli(f"topics create {name}")
     a.write(name, "one")
     mirror = catch_up(new_mirror(IDENTITY))
     mirror.rows("promote --to b --all --force")
     a.write(name, "forked")
-    a.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
-    a.cli(f"acls add {deny}")
-    mirror.fails("return --to a --all --yes", 4)
-    a.cli(f"acls remove {deny} --yes")
+    interrupt_return(a, mirror, name, "saving")
     a.cli(f"topics trim mm2-fork.{name}.internal --before 1 --yes")
     assert f"so {name} is not deleted" in mirror.fails("return --to a --all --yes", 2)
     a.cli(f"topics delete mm2-fork.{name}.internal")
@@ -644,15 +648,16 @@ def test_copied_acls_allow_no_more_than_the_source(sites: Sites, new_mirror: New
 
 
 def test_a_copy_loses_a_deny_that_the_source_has_lifted(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    (a, b), deny = sites, f"--principal User:billing --operation Read --deny --topic {name}"
+    name += "-x"
+    (a, b), deny = sites, "--operation Read --deny --principal User:"
     a.cli(f"topics create {name}")
     for site in sites:
-        site.cli(f"acls add --principal User:* --operation All --topic {name} --prefixed")
-    a.cli(f"acls add {deny} --prefixed")
-    b.cli(f"acls add {deny.replace('billing', 'intern')}")
+        site.cli(f"acls add --principal User:* --operation All --topic {name[:-1]} --prefixed")
+    a.cli(f"acls add {deny}billing --topic {name[:-1]} --prefixed")
+    b.cli(f"acls add {deny}intern --topic {name}")
     mirror = catch_up(new_mirror(IDENTITY))
     assert ("User:billing", "deny") in b.acls(name)
-    a.cli(f"acls remove {deny} --prefixed --yes")
+    a.cli(f"acls remove {deny}billing --topic {name[:-1]} --prefixed --yes")
     assert "only b has the ACL DENY User:intern" in mirror.fails("promote --to b --all", 0)
     assert [it for it in b.acls(name) if it[1] == "deny"] == [("User:intern", "deny")]
 

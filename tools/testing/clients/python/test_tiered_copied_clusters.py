@@ -245,10 +245,9 @@ def test_a_restore_takes_no_topic_of_a_longer_prefix_and_skips_no_damaged_end(ne
 
 
 @pytest.fixture
-def hanging(new_broker, request):
+def hanging(new_broker):
     """The topic `t` with two records, beside the topic `empty`. Their broker has started again, and its store hangs."""
     server = RangeStore()
-    request.addfinalizer(server.shutdown)
     broker = new_broker(settings=bucket_at(server.port)).start()
     topic = offloaded(broker, None, 2)
     Topic(broker, name="empty")
@@ -256,7 +255,8 @@ def hanging(new_broker, request):
     server.delay = 3600
     broker.start()
     until(lambda: topic.flowstone.run("consume t -p 0 --from 1 -n 1").returncode == 0, what="the leader")
-    return topic
+    yield topic
+    server.shutdown()
 
 
 @pytest.mark.whole

@@ -105,6 +105,35 @@ def test_a_missing_segment_stops_local_retention_but_no_search_for_newer_records
     topic.until_no_problem()
 
 
+def test_a_search_for_a_local_record_needs_no_store_after_a_restart(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 3)
+    topic.until_offloaded(broker)
+    broker.stop()
+    with store.outage():
+        broker.start()
+        until(lambda: topic.flowstone.run("consume t -p 0 --from 2 -n 1").returncode == 0, what="the leader")
+        with Reader(broker.port) as reader:
+            assert reader.offset("t", topic.timestamp) == 2
+
+
+def test_a_read_that_finds_no_object_fails_the_status(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    topic.write(broker, 3)
+    topic.until_offloaded(broker)
+    broker.stop()
+    topic.write(broker.start(), 1)
+    topic.until_offloaded(broker)
+    for file in topic.folder.glob(f"{0:020}-*"):
+        file.unlink()
+    with Reader(broker.port) as reader:
+        reader.send_fetch({("t", 0): 0})
+        assert not reader.fetched()["t", 0].records
+    topic.until_problem("the offsets 0 to 0")
+
+
 def test_an_emptied_bucket_is_noticed_and_can_be_adopted_again(new_broker, request):
     server = RangeStore()
     request.addfinalizer(server.shutdown)
