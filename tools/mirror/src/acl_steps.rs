@@ -418,7 +418,7 @@ mod tests {
         const BILLING: &str = "+*:read -billing:read";
         for (source, target, copied, create, remove) in [
             ("+*:read", BILLING, BILLING, "", "-billing:read"),
-            ("+*:read -billing:all*", BILLING, BILLING, "", ""),
+            ("+*:read -billing:all*", BILLING, BILLING, "-billing:all", ""),
             // An operator has created the DENY.
             ("+*:read", BILLING, "+*:read", "", ""),
             // The source refuses billing without a DENY.
