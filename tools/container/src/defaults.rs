@@ -3,6 +3,9 @@
 use crate::Settings;
 use crate::settings::DEFAULT;
 
+/// How a file with ZooKeeper is changed.
+pub const TO_KRAFT: &str = "Set KAFKA_PROCESS_ROLES, KAFKA_NODE_ID, KAFKA_CONTROLLER_QUORUM_VOTERS and \
+                            KAFKA_CONTROLLER_LISTENER_NAMES, and add the controller's listener (docs/containers.md)";
 const AUTHORIZER: &str = "authorizer.class.name";
 const VOTERS: &str = "controller.quorum.voters";
 const REPLICA_KEYS: [&str; 6] = [
@@ -27,8 +30,6 @@ pub fn listeners(settings: &mut Settings) {
 /// Without `process.roles`, the node is broker and controller. Unless other voters are named, it is a whole cluster. That also
 /// replaces one broker and its ZooKeeper.
 pub fn combined_node(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<(), String> {
-    const REMEDY: &str = "Set KAFKA_PROCESS_ROLES, KAFKA_NODE_ID, KAFKA_CONTROLLER_QUORUM_VOTERS and \
-                          KAFKA_CONTROLLER_LISTENER_NAMES, and add the controller's listener (docs/containers.md)";
     if settings.get("zookeeper.connect").is_some() {
         let source = settings.source("zookeeper.connect");
         let is_above_one =
@@ -36,11 +37,12 @@ pub fn combined_node(settings: &mut Settings, warnings: &mut Vec<String>) -> Res
         if let Some(key) = ["broker.id"].into_iter().chain(REPLICA_KEYS).find(is_above_one) {
             let other = settings.source(key);
             return Err(format!(
-                "{source}: Flowstone does not use ZooKeeper, and {other} suggests several brokers. {REMEDY}"
+                "{source}: Flowstone does not use ZooKeeper, and {other} suggests several brokers. {TO_KRAFT}"
             ));
         }
-        warnings
-            .push(format!("{source}: ZooKeeper is not used. This node is a cluster of its own"));
+        warnings.push(format!(
+            "{source}: ZooKeeper gets no metadata. This node is a cluster of its own"
+        ));
     }
     if settings.get("listeners").is_none() {
         settings.set("listeners", "PLAINTEXT://:9092", DEFAULT);
@@ -53,7 +55,7 @@ pub fn combined_node(settings: &mut Settings, warnings: &mut Vec<String>) -> Res
         let source = settings.source(AUTHORIZER).to_owned();
         if !trusts_anonymous_brokers(settings) {
             return Err(format!(
-                "{source}: an authorizer needs a controller listener of your choice. {REMEDY}"
+                "{source}: an authorizer needs a controller listener of your choice. {TO_KRAFT}"
             ));
         }
         if class == "kafka.security.authorizer.AclAuthorizer" {

@@ -12,11 +12,12 @@ mod settings;
 mod tests;
 mod variables;
 mod volumes;
+pub mod zookeeper;
 
 use flowstone_config::{Config, Endpoint, SaslMechanism, properties};
 
 pub use settings::Settings;
-use variables::Variables;
+use variables::{JvmFiles, Variables};
 pub use volumes::check_directories;
 
 /// The places at which the images take a `server.properties`. The first file that exists counts.
@@ -54,8 +55,31 @@ pub struct Plan {
     pub initial_controllers: Option<String>,
     /// The users that a new cluster starts with.
     pub users: Vec<ScramUser>,
+    /// Is set if the node replaces a broker with ZooKeeper.
+    pub zookeeper: Option<zookeeper::Broker>,
+    /// The Kerberos configuration that the options of the JVM name.
+    pub krb5_config: Option<String>,
     /// Warnings for the log.
     pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Warnings about the variables that would only count for a new volume. The volume belongs to `cluster_id`.
+    pub fn ignored_after_first_start(&self, cluster_id: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let stated = self.new_cluster_id.as_deref().filter(|id| *id != SHARED_CLUSTER_ID);
+        if let Some(stated) = stated.filter(|id| *id != cluster_id) {
+            warnings.push(format!(
+                "the cluster id {stated} has no effect, because the volume belongs to cluster {cluster_id}"
+            ));
+        }
+        if !self.users.is_empty() {
+            let text = "SCRAM users are created only at the first start. If you have changed a user or a password since, the \
+                        old one still works until you change it with `flowstone users`";
+            warnings.push(text.to_owned());
+        }
+        warnings
+    }
 }
 
 /// A SCRAM credential.
@@ -77,15 +101,19 @@ pub fn plan(
     let mut settings = mounted(files)?;
     let is_bitnami = variables.are_bitnamis();
     variables.take_keys(&mut settings);
-    variables.check_jvm_options(&mut settings)?;
     let has_roles = settings.get("process.roles").is_some();
     let is_alone = !has_roles && !defaults::has_several_voters(&settings);
+    let zookeeper = zookeeper::Broker::of(&settings).filter(|_| is_alone);
     defaults::listeners(&mut settings);
     if !has_roles || is_bitnami {
         defaults::shipped_file(&mut settings, &mut warnings);
     }
     if !has_roles {
         defaults::combined_node(&mut settings, &mut warnings)?;
+    }
+    let JvmFiles { jaas, krb5_config } = variables.take_jvm_options()?;
+    if let Some((path, source)) = jaas {
+        secrets::jaas_file(&path, source, &mut settings, files, &mut warnings);
     }
     volumes::choose(&mut settings, files, &mut warnings);
     secrets::stores(&mut variables, &mut settings, files)?;
@@ -101,8 +129,23 @@ pub fn plan(
         .or(take("KAFKA_KRAFT_CLUSTER_ID")?)
         .or_else(|| (!is_alone).then(|| SHARED_CLUSTER_ID.to_owned()));
     let initial_controllers = take("KAFKA_INITIAL_CONTROLLERS")?;
+    if initial_controllers.is_some() && settings.get("controller.quorum.voters").is_some() {
+        let source = settings.source("controller.quorum.voters");
+        warnings.push(format!(
+            "KAFKA_INITIAL_CONTROLLERS has no effect, because {source} sets static voters"
+        ));
+    }
     warnings.extend(variables.finish(&mut settings));
-    Ok(Plan { settings, required_cluster_id, new_cluster_id, initial_controllers, users, warnings })
+    Ok(Plan {
+        settings,
+        required_cluster_id,
+        new_cluster_id,
+        initial_controllers,
+        users,
+        zookeeper,
+        krb5_config,
+        warnings,
+    })
 }
 
 /// Whether this node is the only controller that a dynamic quorum names. Any other controller must not start a quorum of its own.

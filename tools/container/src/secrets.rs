@@ -33,6 +33,24 @@ pub fn stores(
     Ok(())
 }
 
+/// Uses the JAAS file that the variable `source` names. As in Kafka, it may be missing if the listeners have their own lines.
+pub fn jaas_file(
+    path: &str,
+    source: &str,
+    settings: &mut Settings,
+    files: &dyn Files,
+    warnings: &mut Vec<String>,
+) {
+    let why = if !settings.listeners().values().any(|it| it.has_sasl()) {
+        "no listener has SASL"
+    } else if !files.exists(path) {
+        "it does not exist"
+    } else {
+        return settings.fill("flowstone.jaas.file", path, source);
+    };
+    warnings.push(format!("{source}: the JAAS file {path} is not used, because {why}"));
+}
+
 /// Reads the directory `FLOWSTONE_SCRAM_USERS`, such as a mounted Secret. Each file is named for a user and has the password.
 /// The nodes authenticate to each other as `FLOWSTONE_SCRAM_NODE_USER`.
 pub fn scram_users(

@@ -31,7 +31,7 @@ const SASL: &str = "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=CONTROLLER:PLAINTEXT,PL
                     KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL=PLAIN";
 
 /// `variables` are separated by `|`.
-fn planned(variables: &str, files: &[(&str, &str)]) -> Result<Plan, String> {
+pub(crate) fn planned(variables: &str, files: &[(&str, &str)]) -> Result<Plan, String> {
     let pairs = variables.split('|').filter_map(|it| it.split_once('='));
     plan(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())), &Mounted(files))
 }
@@ -125,8 +125,35 @@ fn names_and_values_are_read_as_the_images_read_them() {
     }
     let config = loaded("KAFKA_BROKER_RACK=\u{e4}\nnode.id=7", &[]).unwrap();
     assert_eq!(config.server_text("broker.rack"), Some("\u{e4}\nnode.id=7"));
-    let jaas = "KAFKA_OPTS=-Xmx1g -Djava.security.auth.login.config=/jaas";
-    assert_eq!(value(jaas, &[], "flowstone.jaas.file"), "/jaas");
+}
+
+#[test]
+fn a_jaas_file_is_read_only_if_it_can_serve_a_listener() {
+    let options =
+        "KAFKA_OPTS=-Xmx1g -Djava.security.auth.login.config=/jaas -Djava.security.krb5.conf=/krb5";
+    let (plain, secured) = (format!("{KRAFT}|{options}"), format!("{KRAFT}|{SASL}|{options}"));
+    let (file, key) = ([("/jaas", "")], "flowstone.jaas.file");
+    assert_eq!(value(&secured, &file, key), "/jaas");
+    assert_eq!(value(&plain, &file, key), "");
+    assert_eq!(planned(&plain, &[]).unwrap().krb5_config.as_deref(), Some("/krb5"));
+
+    let users = "KAFKA_CLIENT_USERS=a|KAFKA_CLIENT_PASSWORDS=b";
+    let bitnami = format!("{}|{users}|{options}", for_bitnami(&format!("{KRAFT}|{SASL}")));
+    loaded(&bitnami, &[]).unwrap();
+    assert!(planned(&bitnami, &[]).unwrap().warnings.concat().contains("/jaas is not used"));
+    let without_users = format!("{secured}|KAFKA_SASL_ENABLED_MECHANISMS=PLAIN");
+    assert!(loaded(&without_users, &[]).unwrap_err().contains("JAAS"));
+}
+
+#[test]
+fn variables_of_the_first_start_say_that_they_have_no_effect() {
+    let ignored = |more: &str| {
+        planned(&format!("{KRAFT}|{more}"), &[]).unwrap().ignored_after_first_start("A").concat()
+    };
+    assert!(ignored("KAFKA_KRAFT_CLUSTER_ID=B").contains("B has no effect"));
+    assert_eq!(ignored("KAFKA_KRAFT_CLUSTER_ID=A") + &ignored(""), "");
+    let plan = planned(&format!("{KRAFT}|KAFKA_INITIAL_CONTROLLERS=1@a:9093:x"), &[]).unwrap();
+    assert!(plan.warnings.concat().contains("KAFKA_INITIAL_CONTROLLERS has no effect"));
 }
 
 #[test]
@@ -216,6 +243,7 @@ fn a_variable_that_can_protect_nothing_is_ignored() {
         planned(&format!("{variables}|{name}=x"), &[]).unwrap().warnings.concat().contains(name)
     };
     assert!(is_ignored(KRAFT, "KAFKA_SSL_ENABLED_MECHANISMS"));
+    assert!(is_ignored(&format!("{KRAFT}|{SASL}"), "KAFKA_SASL_OAUTHBEARER_EXPECTED_SCOPE"));
     assert!(!is_ignored(&format!("{KRAFT}|{SASL}"), "KAFKA_SSL_ENABLED_MECHANISMS"));
     let store = "KAFKA_LISTENER_NAME_CONTROLLER_SSL_TRUSTSTORE";
     assert!(is_ignored(&format!("{KRAFT}|{store}_LOCATION=/x"), &format!("{store}_FILENAME")));

@@ -20,6 +20,7 @@ const JVM_OPTIONS: [&str; 6] = [
     "JDK_JAVA_OPTIONS",
 ];
 const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
+const KRB5_OPTION: &str = "-Djava.security.krb5.conf=";
 /// Options of the JVM that restrict algorithms, certificates or code.
 const SECURITY_OPTIONS: [&str; 8] = [
     "-Djava.security.properties",
@@ -45,8 +46,18 @@ const SECURITY_KEYS: [&str; 11] = [
     "opa.",
     "flowstone.",
 ];
-/// Applications have these in an `env_file` that they share with the broker.
-const CLIENT_KEYS: [&str; 3] = ["sasl.user", "sasl.username", "sasl.password"];
+/// Published files have these, and they are no misspelling of a key. Applications have the first three in an `env_file` that
+/// they share with the broker.
+const NO_KEYS: [&str; 4] =
+    ["sasl.user", "sasl.username", "sasl.password", "sasl.oauthbearer.expected.scope"];
+
+/// The files that the options of the JVM name.
+#[derive(Default)]
+pub struct JvmFiles {
+    /// The JAAS file, with its variable.
+    pub jaas: Option<(String, &'static str)>,
+    pub krb5_config: Option<String>,
+}
 
 /// The variables that no step has taken yet.
 pub struct Variables(BTreeMap<String, String>);
@@ -104,15 +115,18 @@ impl Variables {
         }
     }
 
-    /// Takes the JAAS file from the options of the JVM, and refuses the other options that protect something.
-    pub fn check_jvm_options(&mut self, settings: &mut Settings) -> Result<(), String> {
+    /// Takes the files from the options of the JVM, and refuses the other options that protect something.
+    pub fn take_jvm_options(&mut self) -> Result<JvmFiles, String> {
+        let mut files = JvmFiles::default();
         for name in JVM_OPTIONS {
             let options = self.0.get(name).map_or("", String::as_str);
             let mut is_all_used = true;
             for option in options.split_whitespace().map(|it| it.trim_matches(['"', '\''])) {
                 if let Some(path) = option.strip_prefix(JAAS_OPTION) {
                     let path = path.trim_start_matches('=').trim_start_matches("file:");
-                    settings.fill("flowstone.jaas.file", path, name);
+                    files.jaas.get_or_insert((path.to_owned(), name));
+                } else if let Some(path) = option.strip_prefix(KRB5_OPTION) {
+                    files.krb5_config.get_or_insert(path.to_owned());
                 } else if SECURITY_OPTIONS.iter().any(|it| option.starts_with(it)) {
                     let option = option.split('=').next().unwrap_or_default();
                     return Err(format!(
@@ -127,7 +141,7 @@ impl Variables {
                 self.0.remove(name);
             }
         }
-        Ok(())
+        Ok(files)
     }
 
     /// Returns a warning with the variables that have no effect. Those that suggest a protection become keys, which the node
@@ -164,7 +178,7 @@ fn may_protect(key: &str, settings: &Settings) -> bool {
     if key == "ssl.enabled.mechanisms" {
         return settings.listeners().values().any(|it| it.has_sasl());
     }
-    SECURITY_KEYS.iter().any(|it| key.starts_with(it)) && !CLIENT_KEYS.contains(&key)
+    SECURITY_KEYS.iter().any(|it| key.starts_with(it)) && !NO_KEYS.contains(&key)
 }
 
 /// `_` is a dot, `__` an underscore and `___` a hyphen. In the name of a listener or a mechanism, one underscore is enough.

@@ -1,6 +1,8 @@
 //! `flowstone container`: the start of a node in the image. It writes the configuration, formats at the first start, and
 //! becomes `flowstoned`.
 
+mod zookeeper;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -23,20 +25,29 @@ use crate::failure::Failure;
 use crate::outside::OUTSIDE;
 use crate::{Common, random};
 
+/// The line that the node logs when it is ready. Testcontainers waits for it.
+const READY_LINE: &str = "FLOWSTONE_READY_LINE";
+
 /// `flowstone container`.
 #[derive(Args, Debug)]
 pub struct Container {
     /// The file that gets the node's configuration
     #[arg(long, value_name = "FILE")]
     write: PathBuf,
+    /// Only write that file
+    #[arg(long)]
+    no_start: bool,
 }
 
 impl Container {
-    /// Returns only if the node cannot start.
+    /// Returns only if the node cannot start, or is not to start.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let plan = flowstone_container::plan(environment(), &Disk).map_err(Failure::Usage)?;
-        prepare(common, &plan, &self.write)?;
-        exec(&self.write)
+        if self.no_start {
+            return write(&plan, &self.write);
+        }
+        let config = prepare(common, &plan, &self.write)?;
+        exec(&plan, &config, &self.write)
     }
 }
 
@@ -59,25 +70,35 @@ pub fn load(plan: &Plan, path: &Path) -> Result<Config, Failure> {
 }
 
 /// Writes the configuration to `path`, and formats the new directories.
-pub fn prepare(common: &Common, plan: &Plan, path: &Path) -> anyhow::Result<()> {
+pub fn prepare(common: &Common, plan: &Plan, path: &Path) -> anyhow::Result<Config> {
     for warning in &plan.warnings {
         eprintln!("flowstone: {warning}");
     }
     let config = load(plan, path)?;
-    let mut options = fs::File::options();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);
-    file.and_then(|mut file| file.write_all(plan.settings.text().as_bytes())).with_context(
-        || format!("cannot write {}; mount a tmpfs at its directory", path.display()),
-    )?;
+    write(plan, path)?;
     check_owner(Path::new(&config.metadata_dir))?;
     check_directories(&config, &format::own_host_name(), &Disk).map_err(Failure::Usage)?;
-    format_if_new(common, plan, &config)
+    format_if_new(common, plan, &config)?;
+    Ok(config)
+}
+
+fn write(plan: &Plan, path: &Path) -> anyhow::Result<()> {
+    let mut options = fs::File::options();
+    let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(plan.settings.text().as_bytes()))
+        .with_context(|| format!("cannot write {}; mount a tmpfs at its directory", path.display()))
 }
 
 /// Becomes `flowstoned`. Returns only if that fails.
-pub fn exec(config: &Path) -> anyhow::Result<()> {
+pub fn exec(plan: &Plan, config: &Config, path: &Path) -> anyhow::Result<()> {
     let daemon = std::env::current_exe()?.with_file_name("flowstoned");
-    let error = Command::new(&daemon).arg("--config").arg(config).exec();
+    let mut command = Command::new(&daemon);
+    command.envs(plan.krb5_config.iter().map(|file| ("KRB5_CONFIG", file)));
+    if let (Some(_), Ok(line)) = (&plan.zookeeper, std::env::var(READY_LINE)) {
+        let id = config.settings.node_id;
+        command.env(READY_LINE, format!("[KafkaServer id={id}] started. {line}"));
+    }
+    let error = command.arg("--config").arg(path).exec();
     Err(error).with_context(|| format!("cannot run {}", daemon.display()))
 }
 
@@ -104,11 +125,17 @@ fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Resul
     {
         bail!("CLUSTER_ID is {required}, but {} belongs to cluster {known}", path.display());
     }
-    if known.is_some() && !plan.users.is_empty() {
-        eprintln!(
-            "flowstone: SCRAM users are created only at the first start. If you have changed a user or a password since, the old \
-             one still works until you change it with `flowstone users`"
-        );
+    let known = known.map(|(_, id)| id);
+    for warning in known.iter().flat_map(|id| plan.ignored_after_first_start(id)) {
+        eprintln!("flowstone: {warning}");
+    }
+    let stated = plan.required_cluster_id.as_ref().or(plan.new_cluster_id.as_ref());
+    let id = match known.or(stated) {
+        Some(id) => id.clone(),
+        None => random::uuid()?.to_string(),
+    };
+    if let Some(broker) = &plan.zookeeper {
+        zookeeper::check_alone(broker, stated.is_none().then_some(id.as_str()), known.is_some())?;
     }
     // The node itself reports a directory that cannot be read, and may serve without it.
     let is_new = |dir: &format::Directory| {
@@ -117,13 +144,7 @@ fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Resul
     if !dirs.iter().any(is_new) {
         return Ok(());
     }
-    let id = known.map(|(_, id)| id).or(plan.required_cluster_id.as_ref());
-    let id = match id.or(plan.new_cluster_id.as_ref()) {
-        Some(id) => {
-            format::cluster_id(id).map_err(|why| Failure::Usage(format!("CLUSTER_ID: {why}")))?
-        }
-        None => random::uuid()?.to_string(),
-    };
+    let id = format::cluster_id(&id).map_err(|why| Failure::Usage(format!("CLUSTER_ID: {why}")))?;
     let is_dynamic_voter = config.roles.controller && config.static_voters.is_empty();
     let voters = plan.initial_controllers.as_deref().filter(|_| is_dynamic_voter);
     let voters = voters

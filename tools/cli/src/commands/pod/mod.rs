@@ -124,7 +124,7 @@ fn run(common: &Common, id: i32) -> anyhow::Result<()> {
                 }
                 let mut plan = plan(&layout, id, &membership.voters)?;
                 plan.required_cluster_id = Some(membership.cluster_id.clone());
-                container::prepare(common, &plan, Path::new(SERVER_FILE))?;
+                let config = container::prepare(common, &plan, Path::new(SERVER_FILE))?;
                 if matches!(volume, Volume::Founding(_)) && !layout.is_maintenance {
                     // If the node fails before it creates its log, the volume must not look like one that has lost the log.
                     let log = Path::new(&metadata_dir).join(METADATA_LOG_DIR);
@@ -139,7 +139,7 @@ fn run(common: &Common, id: i32) -> anyhow::Result<()> {
                     written => written?,
                 }
                 if !layout.is_maintenance {
-                    return container::exec(Path::new(SERVER_FILE));
+                    return container::exec(&plan, &config, Path::new(SERVER_FILE));
                 }
                 has_entered_maintenance = true;
             }

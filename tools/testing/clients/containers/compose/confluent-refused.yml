@@ -5,6 +5,10 @@ services:
     environment:
       KAFKA_BROKER_ID: 2
       KAFKA_ZOOKEEPER_CONNECT: zookeeper:2181
+  perhaps-second-broker:
+    image: flowstone
+    environment:
+      KAFKA_ZOOKEEPER_CONNECT: zookeeper:2181
   role-based-access:
     image: flowstone
     environment:

@@ -1,4 +1,4 @@
-# For cp-kafka before 8.0: one broker. The service zookeeper is left out, because nothing connects to it.
+# For cp-kafka before 8.0: one broker. The service zookeeper is left out, which only broker 1 may do.
 services:
   kafka:
     image: flowstone
