@@ -126,6 +126,6 @@ serviceMonitor:
   # Further fields of its endpoint, such as scheme, tlsConfig, basicAuth and interval.
   endpoint: {}
 
-# The default is a random id for a new cluster. An existing cluster keeps its id.
+# The default is a random id for a new cluster. An existing cluster keeps its id. With voters outside the release, set theirs.
 clusterId: ""
 clusterDomain: cluster.local

@@ -1,16 +1,28 @@
 {{/*
-Fails unless controller.quorum.voters has the ids of the dedicated controllers, or else of the first brokers.
-The pods know the addresses of these, and their volumes know which of them vote.
+The voters in controller.quorum.voters as JSON: "inside" has the ids of pods, and "outside" the entries of other hosts.
+The pods know their own addresses, and their volumes know which of them vote. So it is empty without voters outside.
 */}}
-{{- define "flowstone.checkVoters" -}}
-{{- $ids := list }}
-{{- range get .Values.config "controller.quorum.voters" | toString | splitList "," }}
-{{- with trim . }}{{ $ids = append $ids (regexFind "^[0-9]+@" . | trimSuffix "@") }}{{ end }}
+{{- define "flowstone.voters" -}}
+{{- $pods := untilStep 1000 (int (add 1000 .Values.controllers.replicas)) 1 }}
+{{- $all := concat $pods (until (int .Values.brokers.replicas)) | toStrings }}
+{{- $inside := list }}
+{{- $outside := list }}
+{{- range $entry := get (.Values.config | default dict) "controller.quorum.voters" | toString | nospace | splitList "," | compact }}
+{{- if not (regexMatch "^[0-9]+@.+:[0-9]+$" $entry) }}
+{{- fail "controller.quorum.voters can only have entries of the form ID@HOST:PORT." }}
 {{- end }}
-{{- $pods := untilStep 1000 (int (add 1000 .Values.controllers.replicas)) 1 | default (until (int (min (len $ids) .Values.brokers.replicas))) }}
-{{- if ne (sortAlpha $ids | toJson) (toStrings $pods | sortAlpha | toJson) }}
-{{- fail "controller.quorum.voters can only name the dedicated controllers of this release, or else its first brokers. Remove it: the pods derive it." }}
+{{- $id := splitList "@" $entry | first }}
+{{- if or (has $id $all) (regexMatch (printf "@%s-(broker|controller)-%s[.:]" (include "flowstone.name" $) $id) $entry) }}
+{{- $inside = append $inside $id }}
+{{- else }}
+{{- $outside = append $outside $entry }}
 {{- end }}
+{{- end }}
+{{- $pods = $pods | default (until (int (min (len $inside) .Values.brokers.replicas))) }}
+{{- if and (or $inside $outside) (ne (sortAlpha $inside | toJson) (toStrings $pods | sortAlpha | toJson)) }}
+{{- fail "Of the pods of this release, controller.quorum.voters can only name all dedicated controllers, or else the first brokers." }}
+{{- end }}
+{{- ternary (dict "inside" (join "," $inside) "outside" (join "," $outside)) dict (not (empty $outside)) | toJson }}
 {{- end }}
 
 {{/* `config` as JSON, divided into "plain" and "secret". The values are texts. */}}
@@ -27,11 +39,7 @@ The pods know the addresses of these, and their volumes know which of them vote.
   "inter.broker.listener.name" (list "BROKER")
   "flowstone.metrics.listener" (list "[::]:9644" "0.0.0.0:9644") }}
 {{- $fromSecrets := .Values.secretConfig | default dict }}
-{{- $config := .Values.config | default dict }}
-{{- if hasKey $config "controller.quorum.voters" }}
-{{- include "flowstone.checkVoters" . }}
-{{- $config = omit $config "controller.quorum.voters" }}
-{{- end }}
+{{- $config := omit (.Values.config | default dict) "controller.quorum.voters" }}
 {{- range $key := concat (keys $config) (keys $fromSecrets) }}
 {{- if hasKey $refused $key }}
 {{- fail (printf "%s cannot be set. %s." $key (get $refused $key)) }}
@@ -95,7 +103,8 @@ super.users=User:{{ prepend .Values.scram.superUsers .Values.scram.nodeUser | jo
 {{/* Changes if a node must restart. The number of pods and `maintenance` are not part of it. */}}
 {{- define "flowstone.checksum" -}}
 {{- $external := pick (include "flowstone.external" . | fromJson) "host" "port" "step" }}
-{{- list (include "flowstone.properties" .) (include "flowstone.config" .) $external .Values.clusterDomain | toJson | sha256sum }}
+{{- $voters := include "flowstone.voters" . }}
+{{- list (include "flowstone.properties" .) (include "flowstone.config" .) $external $voters .Values.clusterDomain | toJson | sha256sum }}
 {{- end }}
 
 {{/* The ConfigMap, and the Secret with the passwords of `config`. The arguments are the chart's context, a name and annotations. */}}
@@ -116,6 +125,11 @@ data:
     brokers={{ int $root.Values.brokers.replicas }}
     controllers={{ int $root.Values.controllers.replicas }}
     maintenance={{ $root.Values.maintenance | default false }}
+    checksum={{ include "flowstone.podsChecksum" $root }}
+    {{- with include "flowstone.voters" $root | fromJson }}
+    inside.voters={{ .inside }}
+    outside.voters={{ .outside }}
+    {{- end }}
     {{- with include "flowstone.external" $root | fromJson }}
     external.host={{ .host }}
     external.port={{ int .port }}

@@ -42,6 +42,11 @@ priorityClassName: {{ quote . }}
 volumes:
   - name: config
     configMap: {name: {{ .config }}}
+  {{- if $isOptional }}
+  # It has the values before the upgrade.
+  - name: installed
+    configMap: {name: {{ include "flowstone.name" .root }}-config, optional: true}
+  {{- end }}
   - name: run
     emptyDir: {medium: Memory, sizeLimit: 8Mi}
   {{- $hasOwnSecret := (include "flowstone.config" .root | fromJson).secret }}
@@ -92,7 +97,9 @@ env:
   - name: KAFKA_BROKER_RACK
     valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $values.rackLabel }}']"}}
   {{- end }}
-  {{- with $values.clusterId }}
+  {{- /* Voters outside are formatted before the pods, so they must be able to know the id. */}}
+  {{- $derivedId := printf "%s/%s" .root.Release.Namespace (include "flowstone.name" .root) | sha256sum | trunc 16 | b64enc | trimSuffix "==" }}
+  {{- with $values.clusterId | default (and (include "flowstone.voters" .root | fromJson) $derivedId) }}
   - name: CLUSTER_ID
     value: {{ quote . }}
   {{- end }}
@@ -109,6 +116,9 @@ volumeMounts:
   - {name: config, mountPath: /etc/flowstone, readOnly: true}
   {{- if or (include "flowstone.config" .root | fromJson).secret $values.secretConfig }}
   - {name: secret-config, mountPath: /etc/flowstone-secrets, readOnly: true}
+  {{- end }}
+  {{- if eq .role "check" }}
+  - {name: installed, mountPath: /etc/flowstone-installed, readOnly: true}
   {{- end }}
   - {name: run, mountPath: /run/flowstone}
   {{- range $kind, $_ := include "flowstone.secrets" . | fromJson }}

@@ -6,16 +6,16 @@
 {{- list $values (omit .Values.brokers "replicas") (include "flowstone.checksum" .) .Chart.Version | toJson | sha256sum }}
 {{- end }}
 
-{{/* Is empty only if the upgrade is known to replace and remove no pod. */}}
+{{/* Is empty only if the upgrade is known to remove no pod, and to replace none outside a maintenance. */}}
 {{- define "flowstone.mayStopPods" -}}
 {{- range $role, $own := dict "broker" .Values.brokers "controller" .Values.controllers }}
 {{- $set := include "flowstone.lookup" (list $ "apps/v1" "StatefulSet" (print "-" $role)) | fromJson }}
 {{- $isChanged := ne (dig "metadata" "annotations" "checksum/pods" "" $set) (include "flowstone.podsChecksum" $) }}
-{{- if or (and $own.replicas $isChanged) (gt (int (dig "spec" "replicas" 0 $set)) (int $own.replicas)) }}true{{ end }}
+{{- if or (and $own.replicas $isChanged (not (and $set $.Values.maintenance))) (gt (int (dig "spec" "replicas" 0 $set)) (int $own.replicas)) }}true{{ end }}
 {{- end }}
 {{- end }}
 
-{{/* Fails if brokers would be removed while the hook cannot ask for their replicas. It asks only the brokers that stay. */}}
+{{/* Fails if brokers would be removed in maintenance, or if no ready one would stay. */}}
 {{- define "flowstone.checkRemoval" -}}
 {{- $set := include "flowstone.lookup" (list . "apps/v1" "StatefulSet" "-broker") | fromJson }}
 {{- $installed := int (dig "spec" "replicas" 0 $set) }}

@@ -3,7 +3,7 @@
 {{- include "flowstone.checkRemoval" . }}
 {{- $name := printf "%s-check" (include "flowstone.name" .) }}
 {{- /* A rollback runs the hook of the revision that it returns to, so each revision needs one. */}}
-{{- $events := ternary "pre-rollback" "pre-upgrade,pre-rollback" (or .Values.maintenance (not (include "flowstone.mayStopPods" .))) }}
+{{- $events := ternary "pre-rollback" "pre-upgrade,pre-rollback" (not (include "flowstone.mayStopPods" .)) }}
 {{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $pod := dict "root" . "role" "check" "config" $name }}
 {{- $account := .Values.serviceAccount | default dict }}

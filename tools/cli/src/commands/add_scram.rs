@@ -74,6 +74,16 @@ pub fn of_password(mechanism: &str, user: &str, password: &str) -> UserScramCred
     record(user, number, Credential::new(mechanism, password, nonce().as_bytes(), iterations))
 }
 
+/// Whether this is a credential of that mechanism and password.
+pub fn has_password(record: &UserScramCredentialRecord, mechanism: &str, password: &str) -> bool {
+    let is_it = |it: &(Mechanism, i8)| it.0.name() == mechanism && it.1 == record.mechanism;
+    let iterations = u32::try_from(record.iterations).ok().and_then(NonZeroU32::new);
+    MECHANISMS.into_iter().find(is_it).zip(iterations).is_some_and(|((mechanism, _), count)| {
+        Credential::new(mechanism, password, &record.salt, count).stored_key
+            == record.stored_key[..]
+    })
+}
+
 fn record(user: &str, number: i8, made: Credential) -> UserScramCredentialRecord {
     UserScramCredentialRecord {
         name: user.to_owned(),
@@ -89,6 +99,14 @@ fn record(user: &str, number: i8, made: Credential) -> UserScramCredentialRecord
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_credential_is_of_one_mechanism_and_one_password() {
+        let record = of_password("SCRAM-SHA-512", "nodes", "a");
+        assert!(has_password(&record, "SCRAM-SHA-512", "a"));
+        assert!(!has_password(&record, "SCRAM-SHA-512", "b"));
+        assert!(!has_password(&record, "SCRAM-SHA-256", "a"));
+    }
 
     /// RFC 7677, section 3: the keys of `pencil`, by its server signature and proof.
     #[test]

@@ -21,8 +21,7 @@ use crate::Common;
 use crate::failure::Failure;
 use crate::output::done;
 use confirm::ConfirmRepair;
-use node::StoppedNode;
-pub use node::write_private;
+pub use node::{StoppedNode, write_private};
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:

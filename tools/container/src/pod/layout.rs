@@ -1,5 +1,6 @@
 //! The pods that the chart's values ask for. They are in a file, so a change of their number restarts no pod.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::read_keys;
@@ -14,6 +15,8 @@ pub const PROBE_PORT: u16 = 9644;
 const EXTERNAL_PORT: u16 = 9094;
 
 pub(super) const FILE: &str = "/etc/flowstone/pods.properties";
+/// Where the hook has the file of the installed values.
+pub(super) const INSTALLED_FILE: &str = "/etc/flowstone-installed/pods.properties";
 /// The ordinal of a pod is its node id. Those of the brokers begin at 0, and those of dedicated controllers here.
 const FIRST_CONTROLLER: i32 = 1000;
 
@@ -24,6 +27,12 @@ pub struct Layout {
     brokers: u16,
     controllers: u16,
     external: Option<External>,
+    /// The voters of `controller.quorum.voters` that are no pods, with their addresses.
+    outside: BTreeMap<i32, String>,
+    /// The other voters of that key. They count only if there are voters outside.
+    inside: Vec<i32>,
+    /// Changes with each value that replaces the pods.
+    checksum: Option<String>,
     /// Whether the pods run without their nodes.
     pub is_maintenance: bool,
 }
@@ -41,15 +50,33 @@ struct External {
 impl Layout {
     /// Reads the chart's file. Kubernetes updates that file while the pod runs.
     pub fn read(files: &dyn Files) -> Result<Self, String> {
-        let keys = read_keys(files, FILE)?;
-        let wrong = |key| format!("{FILE}: {key} is missing or wrong. Use the chart of this image");
+        Self::read_from(files, FILE)
+    }
+
+    /// The layout before an upgrade, if the hook has it.
+    pub fn read_installed(files: &dyn Files) -> Option<Self> {
+        Self::read_from(files, INSTALLED_FILE).ok()
+    }
+
+    fn read_from(files: &dyn Files, path: &str) -> Result<Self, String> {
+        let keys = read_keys(files, path)?;
+        let wrong = |key| format!("{path}: {key} is missing or wrong. Use the chart of this image");
         let text = |key| keys.get(key).cloned().ok_or_else(|| wrong(key));
         let number = |key| text(key)?.parse::<u16>().map_err(|_| wrong(key));
         let external = |host| -> Result<_, String> {
             let port = number("external.port")?;
             Ok(External { host, port, port_step: number("external.port.step")? })
         };
+        let list = |key: &str| keys.get(key).into_iter().flat_map(|it| it.split_terminator(','));
+        let outside = list("outside.voters").map(|voter| {
+            let (id, address) = voter.split_once('@')?;
+            Some((id.parse().ok()?, address.to_owned()))
+        });
+        let inside = list("inside.voters").map(|id| id.parse().ok());
         Ok(Self {
+            outside: outside.collect::<Option<_>>().ok_or_else(|| wrong("outside.voters"))?,
+            inside: inside.collect::<Option<_>>().ok_or_else(|| wrong("inside.voters"))?,
+            checksum: text("checksum").ok(),
             name: text("name")?,
             domain: text("domain")?,
             brokers: number("brokers")?,
@@ -84,21 +111,51 @@ impl Layout {
         format!("{}.{}", self.pod(id), self.domain)
     }
 
+    /// The address of a voter's controller listener.
+    pub fn controller_address(&self, id: i32) -> String {
+        let of_pod = || format!("{}:{CONTROLLER_PORT}", self.host(id));
+        self.outside.get(&id).cloned().unwrap_or_else(of_pod)
+    }
+
+    /// The voters that are no pods of this installation.
+    pub fn outside_voters(&self) -> impl Iterator<Item = i32> {
+        self.outside.keys().copied()
+    }
+
+    /// Whether this is one of them.
+    pub fn is_outside(&self, id: i32) -> bool {
+        self.outside.contains_key(&id)
+    }
+
+    /// Whether a change from these values to the others is known to replace no pod.
+    pub(super) fn has_same_pods(&self, other: &Self) -> bool {
+        self.checksum.is_some() && self.checksum == other.checksum
+    }
+
     /// The voters of a new cluster. Two combined voters would tolerate no more failures than one.
     pub fn first_voters(&self) -> Vec<i32> {
+        if !self.outside.is_empty() {
+            let mut all: Vec<_> = self.outside_voters().chain(self.inside.clone()).collect();
+            all.sort_unstable();
+            return all;
+        }
         let combined = if self.brokers < 3 { 0..1 } else { 0..3 };
         if self.controllers > 0 { self.controllers() } else { combined }.collect()
     }
 
-    /// The pods that can be voters.
+    /// The nodes that can be voters.
     pub(super) fn possible_voters(&self) -> Vec<i32> {
+        if !self.outside.is_empty() {
+            return self.first_voters();
+        }
         if self.controllers > 0 { self.controllers() } else { self.brokers() }.collect()
     }
 
     /// Fails if the values ask for other controllers than a cluster with these voters has.
     pub fn check_voters(&self, voters: &[i32]) -> Result<(), String> {
-        let dedicated = voters.iter().filter(|id| !is_broker(**id)).count();
-        let brokers = voters.iter().filter(|id| is_broker(**id)).max().map_or(0, |last| last + 1);
+        let pods = || voters.iter().copied().filter(|id| !self.is_outside(*id));
+        let dedicated = pods().filter(|id| !is_broker(*id)).count();
+        let brokers = pods().filter(|id| is_broker(*id)).max().map_or(0, |last| last + 1);
         let remedy = if dedicated != usize::from(self.controllers) {
             format!("controllers.replicas={dedicated}")
         } else if brokers > i32::from(self.brokers) {
@@ -132,7 +189,7 @@ impl Layout {
             roles.push("controller");
             listen("CONTROLLER", CONTROLLER_PORT, format!("{host}:{CONTROLLER_PORT}"));
         }
-        let voters = voters.iter().map(|id| format!("{id}@{}:{CONTROLLER_PORT}", self.host(*id)));
+        let voters = voters.iter().map(|id| format!("{id}@{}", self.controller_address(*id)));
         [
             ("KAFKA_NODE_ID", id.to_string()),
             ("KAFKA_PROCESS_ROLES", roles.join(",")),

@@ -5,6 +5,8 @@
 //! - A cluster is founded only if every pod answers, and none has data.
 //! - No founder starts before all voters have written their agreement to their volumes. So none of them is left empty.
 //! - Later, a pod without a metadata log waits until a majority of the voters works without it.
+//!
+//! Voters outside the installation cannot be asked for their volumes. They count only through their quorum.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +127,9 @@ impl Start<'_> {
             other => *other == Answer::Running,
         };
         let agreed = Answer::Waiting(Volume::Founding(own.clone()));
-        let is_missing = |id: &&i32| **id != self.id && others.get(id) != Some(&agreed);
+        let is_missing = |id: &&i32| {
+            **id != self.id && !self.layout.is_outside(**id) && others.get(id) != Some(&agreed)
+        };
         match own.voters.iter().find(is_missing) {
             Some(id) if !voters().any(|(_, answer)| has_started(answer)) => {
                 Step::Wait(format!("{} to agree on the new cluster", self.layout.pod(*id)))
@@ -159,11 +163,12 @@ impl Start<'_> {
             ));
         }
         let voters = proposed.map_or_else(|| self.layout.first_voters(), |it| it.voters.clone());
+        let first = voters.iter().copied().find(|id| !self.layout.is_outside(*id));
         match proposed {
             Some(it) if voters.contains(&self.id) => {
                 Step::Agree(Some(it.cluster_id.clone()), voters)
             }
-            None if voters[0] == self.id => {
+            None if first == Some(self.id) => {
                 Step::Agree(self.required_id.map(str::to_owned), voters)
             }
             Some(_) | None => Step::Wait("the voters to found the cluster".to_owned()),

@@ -246,3 +246,59 @@ fn secrets_become_keys_and_a_client_logs_in_as_the_node() {
     assert!(client["sasl.jaas.config"].ends_with(r#"username="nodes" password="secret";"#));
     assert!(!client.contains_key("flowstone.metrics.password"));
 }
+
+const OUTSIDE: &str = "inside.voters=0,1,2 outside.voters=7@a:9093,2000@b:9095";
+
+#[test]
+fn voters_outside_the_installation_keep_their_addresses() {
+    let (own, voters) = (layout(OUTSIDE), [0, 1, 2, 7, 2000]);
+    assert_eq!(own.check_voters(&voters), Ok(()));
+    assert!(layout(&format!("{OUTSIDE} brokers=2")).check_voters(&voters).is_err());
+    let (_, list) = &own.variables(0, &voters)[4];
+    assert!(list.ends_with(",2@f-broker-2.d:9093,7@a:9093,2000@b:9095"), "{list}");
+
+    assert_eq!(step(OUTSIDE, 0, &["empty"; 3], None), Ok(Step::Agree(None, voters.to_vec())));
+    let agreed = ["founding A 0,1,2,7,2000"; 3];
+    assert_eq!(step(OUTSIDE, 1, &agreed, None), Ok(Step::Enter(membership("A", &voters))));
+    waits(step(OUTSIDE, 0, &["empty", "empty", "down"], None));
+    let dedicated = "controllers=1 inside.voters=1000 outside.voters=7@a:9093";
+    assert_eq!(step(dedicated, 1000, &["empty"; 4], None), Ok(Step::Agree(None, vec![7, 1000])));
+    waits(step("inside.voters= outside.voters=7@a:9093", 0, &["empty"; 3], None));
+}
+
+/// `answering` brokers have a pod that answers.
+fn upgrade(installed: Option<&str>, wanted: &str, answering: i32) -> Upgrade {
+    let layout = |keys| layout(&format!("checksum=a {keys}"));
+    Upgrade::new(installed.map(layout).as_ref(), &layout(wanted), |id| id < answering)
+}
+
+#[test]
+fn the_hook_knows_which_upgrades_stop_a_node() {
+    for (installed, wanted, expected) in [
+        (Some("maintenance=true"), "", (false, false)),
+        (Some(""), "brokers=4", (false, false)),
+        (Some(""), "maintenance=true checksum=b", (false, false)),
+        (Some(""), "checksum=b", (true, false)),
+        (Some("maintenance=true"), "checksum=b", (true, false)),
+        (Some(""), "maintenance=true brokers=2", (false, true)),
+        (Some("brokers=5"), "", (false, true)),
+        (Some(""), "maintenance=true controllers=3", (false, true)),
+        (None, "", (true, false)),
+        (None, "brokers=1", (true, true)),
+    ] {
+        let it = upgrade(installed, wanted, 3);
+        assert_eq!((it.replaces_pods, it.removes_nodes), expected, "{installed:?} to {wanted}");
+    }
+    assert_eq!(upgrade(Some(""), "brokers=1", 0).brokers, 0..3);
+}
+
+#[test]
+fn a_stopped_cluster_with_data_does_not_shrink() {
+    let check = |wanted, pods: [&str; 3]| {
+        upgrade(Some(""), wanted, 0).check_stopped(|_| pods.map(answer).to_vec())
+    };
+    let stopped = ["down", "down", "used A 0,1,2"];
+    assert!(check("brokers=1", stopped).unwrap_err().contains("Keep brokers.replicas=3"));
+    assert_eq!(check("checksum=b", stopped), Ok(()));
+    assert_eq!(check("brokers=1", ["empty", "down", "down"]), Ok(()));
+}

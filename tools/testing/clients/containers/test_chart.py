@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from harness.certificates import Authority
 from harness.kubelet import Kubelet
-from harness.kubernetes import api_server
+from harness.kubernetes import SUBNET, api_server
 from harness.places import RELEASED, REPO
 from harness.until import until
 
@@ -69,6 +69,21 @@ class Release:
         """As a GitOps tool that runs no hooks."""
         text = self.docker.output("helm", "-n", self.namespace, "template", "flowstone", CHART, "--no-hooks", f"--set=image=flowstone,{settings}".strip(","))
         self.kubectl("apply -f-", stdin=text)
+
+    def sync(self, settings=""):
+        """As Argo CD: without `lookup`, and with the hook first. Returns the hook's log if it refuses, or else None."""
+        values = f"--set=image=flowstone,upgradeCheck.wait=5s,{settings}".strip(",")
+        hook = self.docker.output("helm", "-n", self.namespace, "template", "flowstone", CHART, "--show-only=templates/upgrade-check.yaml", values)
+        assert "pre-upgrade" in hook
+        before = set(self.kubelet.pods)
+        self.kubectl("apply -f-", stdin=hook)
+        pod = until(lambda: next((it for uid, it in list(self.kubelet.pods.items()) if uid not in before and "check" in it.name and it.has_ended), None))
+        log = self.docker.log(pod.container)
+        self.kubectl("delete -f-", stdin=hook)
+        if pod.exits[0]:
+            return log
+        self.apply(settings)
+        return None
 
     def secret(self, name, **values):
         self.api("DELETE", f"{self.kubelet.base}/secrets/{name}")
@@ -256,6 +271,54 @@ def test_an_upgrade_waits_for_a_pod_that_is_down_but_not_for_the_one_that_it_rep
     release.upgrade()
     release.wait_until_rolled_out()
     assert [it.name for it in release.kubelet.ended if "broker" in it.name] == [name_of(0), name_of(2), name_of(2)]
+
+
+def test_without_lookup_the_hook_refuses_a_removal_and_nothing_that_stops_no_pod(release):
+    assert release.sync() is None
+    release.wait_until_rolled_out()
+    release.flowstone("topics create orders -p 3")
+    assert release.sync("maintenance=true") is None
+    release.delete(0)
+    release.wait_for_log(0, "waiting for the end of the maintenance")
+    # The only broker of these values does not serve.
+    for settings in ("brokers.replicas=1", "brokers.replicas=1,maintenance=true"):
+        assert "broker 2 would be removed with its replicas" in release.sync(settings)
+    assert release.sync() is None
+    release.wait_until_rolled_out()
+
+    assert release.sync("maintenance=true") is None
+    release.delete(0, 1, 2)
+    for at in range(3):
+        release.wait_for_log(at, "waiting for the end of the maintenance")
+    assert "Keep brokers.replicas=3" in release.sync("brokers.replicas=1,maintenance=true")
+
+
+def test_a_pod_turns_scram_on_only_if_the_cluster_has_the_user_of_the_nodes(release):
+    release.secret("users", nodes="secret")
+    plain, secured = "brokers.replicas=1", "brokers.replicas=1,scram.secret=users"
+    for password in (None, "wrong", "secret"):
+        release.apply(plain)
+        release.wait_until_rolled_out()
+        if password:
+            release.flowstone("users set nodes", stdin=password)
+        release.apply(f"{secured},maintenance=true")
+        release.wait_for_log(0, "waiting for the end of the maintenance" if password == "secret" else "SCRAM cannot be turned on")
+    release.apply(secured)
+    release.wait_until_rolled_out()
+    release.inside(0, "flowstone users set admin", stdin="a")
+
+
+def test_a_voter_outside_the_release_stays_in_the_quorum(release):
+    cluster_id, address = "MkU3OEVBNTcwNTJENDM2Qg", f"{SUBNET}.254.1"
+    voters = [f"0@{release.host(0)}:9093", f"7@{address}:9093"]
+    variables = ["PROCESS_ROLES=controller", "NODE_ID=7", "CONTROLLER_LISTENER_NAMES=CONTROLLER", f"LISTENERS=CONTROLLER://{address}:9093"]
+    variables = [f"--env=KAFKA_{it}" for it in [*variables, f"CONTROLLER_QUORUM_VOTERS={','.join(voters)}"]]
+    release.docker(f"run -d --ip={address} --env=CLUSTER_ID={cluster_id}", *release.kubelet.network, *variables, "flowstone")
+    settings = rf"brokers.replicas=1,clusterId={cluster_id},config.controller\.quorum\.voters=" + r"\,".join(voters)
+    for change in ("", ",podLabels.changed=a"):
+        assert release.sync(settings + change) is None
+        release.wait_until_rolled_out()
+        assert release.voters() == [0, 7]
 
 
 def test_a_secured_cluster_renews_its_certificate_and_keeps_its_security(release):

@@ -1,6 +1,7 @@
 """What the Helm chart renders. These tests need no API server."""
 
 import base64
+import hashlib
 import json
 import re
 import shutil
@@ -172,16 +173,34 @@ def test_voters_that_are_the_pods_are_accepted():
     assert pod(render(**values([2, 0, 1]))) == pod(render())
     for good in [values(range(11), brokers=11), values(range(3), brokers=5), values([1000, 1001, 1002], controllers=3)]:
         assert "quorum.voters" not in config_maps(render(**good))
-    for bad in [values([0, 1, 2, 3]), values([0, 2]), values([0, 1, 2], controllers=3), values([1000], controllers=3)]:
+    removed = {"config": {"controller.quorum.voters": "0@a:9093,1@flowstone-broker-1.flowstone-nodes:9093"}, "brokers": {"replicas": 1}}
+    for bad in [removed, values([0, 2]), values([0, 1, 2], controllers=3), values([1000], controllers=3)]:
         assert "can only name" in template(bad).stderr
     assert "bootstrap.servers=a:9093" in config_maps(render(config={"controller.quorum.bootstrap.servers": "a:9093"}))
 
 
-def test_each_revision_checks_a_rollback_to_it():
+def test_voters_outside_the_release_reach_the_pods_with_the_cluster_id_of_0_2_0():
+    config = {"controller.quorum.voters": "0@a:9093, 1@b:9093,2@c:9093,7@witness:9095,2000@[fd00::1]:9093"}
+    objects = render(config=config)
+    assert "inside.voters=0,1,2\noutside.voters=7@witness:9095,2000@[fd00::1]:9093\n" in objects["ConfigMap-config"]["data"]["pods.properties"]
+    derived = base64.b64encode(hashlib.sha256(b"default/flowstone").hexdigest()[:16].encode()).decode().rstrip("=")
+    assert (variables(objects)["CLUSTER_ID"], variables(render(config=config, clusterId="own"))["CLUSTER_ID"]) == (derived, "own")
+    assert pod(objects) != pod(render(config={key: value.replace("witness", "moved") for key, value in config.items()}))
+
+
+def test_the_hook_sees_the_installed_values_without_lookup():
+    def checksum(**values):
+        return re.search("checksum=(.+)", render(**values)["ConfigMap-config"]["data"]["pods.properties"])[1]
+
+    assert {"name": "installed", "configMap": {"name": "flowstone-config", "optional": True}} in pod(render(), "Job")["spec"]["volumes"]
+    assert checksum() == checksum(maintenance=True, brokers={"replicas": 4}) != checksum(podLabels={"a": "b"})
+
+
+def test_each_revision_checks_a_rollback_to_it(seeing):
     objects = render(config={"a.password": "b"})
     assert "Secret-check" in objects
-    assert hook_events(objects) == {"pre-upgrade,pre-rollback"}
-    assert hook_events(render(maintenance=True)) == {"pre-rollback"}
+    assert hook_events(objects) == hook_events(render(maintenance=True)) == {"pre-upgrade,pre-rollback"}
+    assert hook_events(render(seeing(objects), maintenance=True)) == {"pre-rollback"}
 
 
 def test_only_an_upgrade_that_stops_a_pod_is_checked(seeing):
@@ -233,7 +252,7 @@ def test_the_hook_starts_without_the_objects_of_the_same_sync():
         extraEnvFrom=[{"secretRef": own}, {"configMapRef": own}],
         extraVolumes=[{"name": "a", "secret": {"secretName": "own"}}, {"name": "b", "projected": {"sources": [{"configMap": own}]}}],
     )
-    assert [json.dumps(pod(objects, kind)).count('"optional": true') for kind in ("Job", "StatefulSet")] == [6, 0]
+    assert [json.dumps(pod(objects, kind)).count('"optional": true') for kind in ("Job", "StatefulSet")] == [7, 0]
 
 
 @pytest.mark.parametrize(("wait", "seconds"), [("4m", 540), ("1.5h", 5700), ("20", 320), ("500ms", 300)])

@@ -2,6 +2,7 @@
 
 mod peers;
 mod upgrade;
+mod users;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -125,6 +126,10 @@ fn run(common: &Common, id: i32) -> anyhow::Result<()> {
                 let mut plan = plan(&layout, id, &membership.voters)?;
                 plan.required_cluster_id = Some(membership.cluster_id.clone());
                 let config = container::prepare(common, &plan, Path::new(SERVER_FILE))?;
+                // A volume of the chart 0.2.0 has no record of its protocols.
+                if start.former_protocols.is_some() || (before.is_none() && layout.is_maintenance) {
+                    users::check(&plan, Path::new(SERVER_FILE))?;
+                }
                 if matches!(volume, Volume::Founding(_)) && !layout.is_maintenance {
                     // If the node fails before it creates its log, the volume must not look like one that has lost the log.
                     let log = Path::new(&metadata_dir).join(METADATA_LOG_DIR);

@@ -8,9 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use flowstone_container::pod::{
-    Answer, CONTROLLER_PORT, Layout, Membership, PROBE_PORT, Quorum, Volume,
-};
+use flowstone_container::pod::{Answer, Layout, Membership, PROBE_PORT, Quorum, Volume};
 use flowstone_health::quorum::Replica;
 use flowstone_http::{Parser, Request, Response};
 use flowstone_wire::messages::DescribeClusterRequest;
@@ -114,7 +112,8 @@ pub fn for_each<T: Send>(ids: &[i32], ask: impl Fn(i32) -> T + Sync) -> BTreeMap
     answers
 }
 
-fn ask(host: &str) -> Answer {
+/// The answer of one pod.
+pub fn ask(host: &str) -> Answer {
     let response = match get(host, VOLUME_PATH) {
         Ok(response) if response.status == 404 => return Answer::Running,
         Ok(response) => response,
@@ -160,14 +159,15 @@ pub fn find_quorum(
     security: &Security,
 ) -> Result<Quorum, Option<String>> {
     let mut first_failure = None;
-    for id in layout.pods().filter(|id| others.get(id) == Some(&Answer::Running)) {
+    let running = layout.pods().filter(|id| others.get(id) == Some(&Answer::Running));
+    for id in running.chain(layout.outside_voters()) {
         match describe_quorum(layout, id, security) {
             Ok(quorum) => return Ok(quorum),
             // A voter that knows no leader says nothing about why.
             Err(Failure::NoController { .. }) => {}
             Err(failure) => {
                 let line: String = failure.to_string().lines().take(1).collect();
-                first_failure.get_or_insert(format!("{}: {line}", layout.pod(id)));
+                first_failure.get_or_insert(format!("{}: {line}", layout.controller_address(id)));
             }
         }
     }
@@ -176,12 +176,13 @@ pub fn find_quorum(
 
 /// Fails unless node `id` is the active controller.
 fn describe_quorum(layout: &Layout, id: i32, security: &Security) -> Result<Quorum, Failure> {
-    let address = address(&layout.host(id), CONTROLLER_PORT);
-    let mut controller = Cluster::connect(&address, PATIENCE, security.clone())?;
+    let mut controller =
+        Cluster::connect(&layout.controller_address(id), PATIENCE, security.clone())?;
     let first = quorum::describe(&mut controller)?;
     let began = Instant::now();
     let is_ours = |voter: &Replica| {
-        voter.listener.as_ref().is_none_or(|(host, _)| *host == layout.host(voter.id))
+        layout.is_outside(voter.id)
+            || voter.listener.as_ref().is_none_or(|(host, _)| *host == layout.host(voter.id))
     };
     if !first.voters().all(is_ours) {
         return Err(Failure::Usage("its voters are not pods of this installation".to_owned()));

@@ -4,22 +4,35 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use anyhow::Context;
-use flowstone_container::pod::{BROKER_PORT, Layout};
+use flowstone_container::pod::{BROKER_PORT, Layout, Upgrade};
 
 use super::{CLIENT_FILE, peers, plan, read_layout, write_client_files};
 use crate::Common;
 use crate::client::{address, connect};
+use crate::commands::container::Disk;
 use crate::commands::health::Wait;
 use crate::doctor::{self, ClusterFacts};
+use crate::failure::Failure;
 use crate::finding::{Finding, State};
 use crate::output::say;
+
+const REFUSED: &str = "the upgrade is refused (upgradeCheck.enabled=false skips this check)";
 
 /// Waits until the upgrade is safe.
 pub fn check(common: &Common, wait: &Wait) -> anyhow::Result<()> {
     let layout = read_layout()?;
-    let brokers: Vec<i32> = layout.brokers().collect();
+    let exists = |id| peers::get(&layout.host(id), "/healthz").is_ok();
+    let upgrade = Upgrade::new(Layout::read_installed(&Disk).as_ref(), &layout, exists);
+    if !upgrade.replaces_pods && !upgrade.removes_nodes {
+        return Ok(say("The upgrade removes no node, and stops none outside a maintenance.")?);
+    }
+    let brokers: Vec<i32> = upgrade.brokers.clone().collect();
     // Argo CD also runs the hook before the installation.
     if peers::for_each(&brokers, |id| is_stopped(&layout.host(id))).values().all(|it| *it) {
+        let ask = |ids: &[i32]| {
+            peers::for_each(ids, |id| peers::ask(&layout.host(id))).into_values().collect()
+        };
+        upgrade.check_stopped(ask).map_err(Failure::Usage).context(REFUSED)?;
         return Ok(say("No broker serves clients, so the upgrade can stop none.")?);
     }
     write_client_files(&plan(&layout, 0, &layout.first_voters())?, &layout)?;
@@ -34,9 +47,13 @@ pub fn check(common: &Common, wait: &Wait) -> anyhow::Result<()> {
         |id| peers::get(&layout.host(id), "/readyz?insync").is_ok_and(|it| it.status == 200);
     let passed = wait.pass(&common, doctor::ask_availability, "a check has failed", |facts| {
         let ready = peers::for_each(&pods, is_ready).into_iter().filter(|(_, is_ready)| *is_ready);
-        Ok(judge(&layout, facts, &ready.map(|(id, _)| id).collect()))
+        let mut findings = judge_removal(&layout, facts, &upgrade);
+        if upgrade.replaces_pods {
+            findings.extend(judge_restarts(&layout, facts, &ready.map(|(id, _)| id).collect()));
+        }
+        Ok(findings)
     });
-    passed.context("the upgrade is refused (upgradeCheck.enabled=false skips this check)")
+    passed.context(REFUSED)
 }
 
 /// A timeout, or a DNS server that does not answer, is no evidence of that.
@@ -49,17 +66,29 @@ fn is_stopped(host: &str) -> bool {
     })
 }
 
-fn judge(layout: &Layout, facts: &ClusterFacts, ready: &BTreeSet<i32>) -> Vec<Finding> {
-    let wrong =
-        |check, found: String, advice: &str| Finding::new(check, State::Wrong, found, advice);
-    let mut findings = Vec::new();
-    let voters: Vec<i32> = facts.quorum.iter().flat_map(|it| &it.voters).map(|it| it.id).collect();
-    if let Some(Err(why)) = (!voters.is_empty()).then(|| layout.check_voters(&voters)) {
-        findings.push(wrong("voters", why, ""));
+fn wrong(check: &'static str, found: String, advice: &str) -> Finding {
+    Finding::new(check, State::Wrong, found, advice)
+}
+
+fn voters(facts: &ClusterFacts) -> Vec<i32> {
+    facts.quorum.iter().flat_map(|it| &it.voters).map(|it| it.id).collect()
+}
+
+/// No voter and no replica may go with a pod that the new values lack.
+fn judge_removal(layout: &Layout, facts: &ClusterFacts, upgrade: &Upgrade) -> Vec<Finding> {
+    let (mut findings, voters) = (Vec::new(), voters(facts));
+    if !voters.is_empty() {
+        findings.extend(layout.check_voters(&voters).err().map(|why| wrong("voters", why, "")));
+    } else if upgrade.removes_nodes {
+        findings.push(Finding::unknown("voters", "no active controller names the voters"));
     }
     let partitions = facts.topics.iter().flat_map(|topic| &topic.partitions);
     let holders: BTreeSet<i32> = partitions.flat_map(|it| &it.replicas).copied().collect();
-    for id in holders.into_iter().filter(|id| !layout.brokers().contains(id)) {
+    let is_outside = |id: i32| {
+        let as_pod = address(&layout.host(id), BROKER_PORT);
+        facts.brokers.iter().any(|it| it.id == id && it.address != as_pod)
+    };
+    for id in holders.into_iter().filter(|id| !layout.brokers().contains(id) && !is_outside(*id)) {
         let advice =
             format!("Run `flowstone cluster decommission {id}` before you lower brokers.replicas.");
         findings.push(wrong(
@@ -68,7 +97,12 @@ fn judge(layout: &Layout, facts: &ClusterFacts, ready: &BTreeSet<i32>) -> Vec<Fi
             &advice,
         ));
     }
+    findings
+}
 
+/// The cluster must stay available while each pod is replaced.
+fn judge_restarts(layout: &Layout, facts: &ClusterFacts, ready: &BTreeSet<i32>) -> Vec<Finding> {
+    let (mut findings, voters) = (Vec::new(), voters(facts));
     let is_known = |id: &i32| voters.contains(id) || facts.brokers.iter().any(|it| it.id == *id);
     for set in [layout.brokers(), layout.controllers()] {
         // A StatefulSet replaces its last pod first, and goes on only when the new pod is ready. So the last pods may be down, as
