@@ -9,6 +9,7 @@
 //! | when others may lead in its place | `doubts` lists the causes, and tells the leaders on all shards |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
 //! | for health checks | `health` finds the disks, replicas and metadata that do not work |
+//! | for the log | `ignored_settings` finds the keys of the file that the metadata overrides |
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |
 //! | within this node | `controller_calls` reaches the controller from any shard |
 //!
@@ -24,6 +25,7 @@ pub mod envelope;
 pub mod flushed_run;
 pub mod forward;
 pub mod health;
+pub mod ignored_settings;
 pub mod image_changes;
 pub mod kept_logs;
 pub mod membership;

@@ -1,11 +1,10 @@
 //! Takes part in the metadata quorum, and has every shard follow its images, one after the other.
 
 use super::quorum;
-use super::{flushed_run, image_changes};
+use super::{flushed_run, ignored_settings, image_changes};
 use crate::broker::Broker;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::references;
-use flowstone_config::Source;
 use flowstone_metadata::{ConfigResource, Delta, Image, MetadataRecord};
 use flowstone_quorum::{Follower, MetadataQuorum, Published};
 use flowstone_runtime::{deadline, now, sleep, spawn};
@@ -33,7 +32,7 @@ pub async fn start(
     spawn(note_leader(Rc::clone(broker), quorum.clone()));
     spawn(load_acls(Rc::clone(broker), quorum.clone()));
     spawn(confirm_metadata(Rc::clone(broker), quorum.clone()));
-    spawn(warn_of_ignored_min_isr(Rc::clone(broker), quorum.clone()));
+    spawn(warn_of_ignored_settings(Rc::clone(broker), quorum.clone()));
     Ok(quorum)
 }
 
@@ -48,25 +47,10 @@ async fn note_leader(shard: Rc<Shard>, quorum: MetadataQuorum) {
     }
 }
 
-/// With eligible leader replicas, the cluster keeps the `min.insync.replicas` of its first start. An operator may not know that.
-async fn warn_of_ignored_min_isr(broker: Rc<Broker>, quorum: MetadataQuorum) {
-    const KEY: &str = "min.insync.replicas";
+async fn warn_of_ignored_settings(broker: Rc<Broker>, quorum: MetadataQuorum) {
     quorum.caught_up().await;
-    let image = broker.view.image();
-    let Some(in_force) = image.config(&ConfigResource::all_brokers(), KEY) else { return };
-    let config = &broker.node.config;
-    let own = config.topic(None).min_insync_replicas;
-    let is_set = || {
-        config
-            .describe_broker()
-            .iter()
-            .any(|it| it.name == KEY && it.source == Source::StaticBroker)
-    };
-    if in_force.trim().parse() != Ok(own) && is_set() {
-        warn!(
-            "this node's {KEY}={own} has no effect, because the cluster's dynamic default is {in_force}. To change that, run \
-             `flowstone configs set --brokers {KEY}={own}`"
-        );
+    for text in ignored_settings::find(&broker.view.config(), &broker.view.image()) {
+        warn!("{text}");
     }
 }
 
