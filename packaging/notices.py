@@ -1,6 +1,7 @@
 """The licences of everything that is linked into the programs: their notices must come with the binaries."""
 
 import json
+import platform
 import subprocess
 from functools import cache
 from pathlib import Path
@@ -24,7 +25,8 @@ def linked(repo: Path, is_fips: bool) -> list[dict[str, Any]]:
     tree = cargo("tree", *selection(is_fips), "--edges", "normal", "--prefix", "none")
     used = {tuple(line.split()[:2]) for line in tree.splitlines()}
     features = ["--features", "flowstone-tls/fips"] if is_fips else []
-    known = json.loads(cargo("metadata", "--format-version", "1", "--filter-platform", "x86_64-unknown-linux-gnu", *features))["packages"]
+    host = f"{platform.machine()}-unknown-linux-gnu"
+    known = json.loads(cargo("metadata", "--format-version", "1", "--filter-platform", host, *features))["packages"]
     found = (package for package in known if package["source"] and (package["name"], f"v{package['version']}") in used)
     return sorted(found, key=lambda package: (package["name"], package["version"]))
 

@@ -13,7 +13,8 @@ jobs:
       fail-fast: false
       matrix:
         target: [packages, packages-fips, image]
-    runs-on: ubuntu-24.04
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container:
       # A build on a newer system than Debian 12 needs a glibc that RHEL 9 lacks.
@@ -35,6 +36,6 @@ jobs:
           GOAL: ${{ matrix.target }}
       - uses: actions/upload-artifact@v5
         with:
-          name: ${{ matrix.target }}-${{ github.ref_name }}
+          name: ${{ matrix.target }}-${{ runner.arch }}-${{ github.ref_name }}
           path: /build/${{ matrix.target == 'image' && 'flowstone-image.tar' || 'packages' }}
           if-no-files-found: error

@@ -23,8 +23,6 @@ pub struct Process {
 
 /// The unit of times in /proc: 100 a second on every architecture that Linux supports.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// The unit of memory in /proc.
-const PAGE_BYTES: u64 = 4096;
 
 /// Reads /proc. A value that cannot be read is 0 or `None`. Blocks for some microseconds.
 pub fn look() -> Process {
@@ -35,10 +33,14 @@ pub fn look() -> Process {
         stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|text| text.parse().ok()).unwrap_or(0.0);
     process.cpu_seconds = (ticks(11) + ticks(12)) / TICKS_PER_SECOND;
-    let memory = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let mut pages = memory.split_whitespace().map(|text| text.parse().unwrap_or(0));
-    process.virtual_bytes = pages.next().unwrap_or(0) * PAGE_BYTES;
-    process.resident_bytes = pages.next().unwrap_or(0) * PAGE_BYTES;
+    // This file counts in KiB. Others count in pages, which can have 16 or 64 KiB on ARM.
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = |name| {
+        let number = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
+        number.and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0)
+    };
+    process.virtual_bytes = kib("VmSize:") << 10;
+    process.resident_bytes = kib("VmRSS:") << 10;
     process.open_fds = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));

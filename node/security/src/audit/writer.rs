@@ -212,10 +212,14 @@ impl Writer {
                 break;
             }
         }
-        let lost = self.post.counts.lost.load(Relaxed);
-        if lost > self.lost_told {
-            let since = Timestamp(self.post.counts.lost_since.swap(0, Relaxed));
-            let principals = std::mem::take(&mut *locked(&self.post.counts.lost_principals));
+        let counts = &self.post.counts;
+        if counts.lost.load(Relaxed) > self.lost_told {
+            // Shards change all three under this lock. Without it, the count could be seen before its time.
+            let mut guard = locked(&counts.lost_principals);
+            let lost = counts.lost.load(Relaxed);
+            let since = Timestamp(counts.lost_since.swap(0, Relaxed));
+            let principals = std::mem::take(&mut *guard);
+            drop(guard);
             let principals = Vec::from_iter(principals).join("; ");
             self.recorder.lost(wall_clock(), lost - self.lost_told, since, &principals, lines);
             self.lost_told = lost;

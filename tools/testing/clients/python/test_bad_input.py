@@ -4,6 +4,7 @@ After every test the broker must answer a well-meaning client, take a record and
 """
 
 import gzip
+import os
 import random
 import socket
 import struct
@@ -28,7 +29,7 @@ MEMORY_BYTES_MAX = 256 * 1024 * 1024  # Growth that one test of a few kilobytes 
 
 def resident_bytes(broker):
     with open(f"/proc/{broker.process.pid}/statm") as statm:
-        return int(statm.read().split()[1]) * 4096
+        return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 @pytest.fixture

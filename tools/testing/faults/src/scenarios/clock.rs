@@ -16,7 +16,11 @@ use crate::load::{Load, Plan};
 use crate::stage::Stage;
 
 /// Debian's package libfaketime, where it installs itself.
-const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+const LIBRARY: &str = if cfg!(target_arch = "aarch64") {
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1"
+} else {
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
+};
 const JUMPS: [&str; 6] = ["+3600s", "+0s", "-3600s", "+0s", "+3600s", "-3600s"];
 /// Time in which nothing jumps, and between two jumps of the strobe.
 const CALM_FOR: Duration = Duration::from_secs(2);
