@@ -1,5 +1,7 @@
 """Builds the container image as an OCI archive: `make image`, or `packaging/build_image.py --binaries DIR --out FILE`.
 
+With `--root DIR`, it writes only the image's files, for the Dockerfile.
+
 It needs no container engine and no base image. The shell, its tools and the libraries are those of this machine's Debian packages.
 """
 
@@ -7,12 +9,15 @@ import argparse
 import hashlib
 import io
 import json
+import os
 import platform
 import re
 import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 
@@ -23,6 +28,8 @@ from build import ARCHITECTURES, EXECUTABLE, HERE, PLAIN, PROGRAMS, REPO, SUMMAR
 USER = 1000
 # Health checks and init containers of Compose files use them. BusyBox's nc has no -z.
 TOOLS = {"bash": "bash", "busybox": "busybox", "nc": "nc.openbsd"}
+# The programs load it only for Kerberos, so `ldd` does not name it.
+KERBEROS = Path(f"/usr/lib/{platform.machine()}-linux-gnu/libgssapi_krb5.so.2")
 # Any user may write here. A new volume gets the mode of its directory in the image.
 WRITABLE = ["/run/flowstone", "/var/lib/kafka", "/var/lib/kafka/data", "/bitnami/kafka", "/bitnami/kafka/data", "/tmp/kafka-logs", "/tmp/kraft-combined-logs"]
 # Compose files put KAFKA_LOG_DIRS and JAAS files below these, because the other images give them to their user.
@@ -30,7 +37,9 @@ OWNED = ["/opt/kafka", "/opt/kafka/config", "/opt/bitnami/kafka", "/opt/bitnami/
 # Testcontainers and many scripts wait for one of these sentences in the log.
 READY_LINE = "Kafka Server started (Flowstone). Transitioning from RECOVERY to RUNNING"
 RUN = "/etc/kafka/docker/run"
-RUN_LINKS = ["/etc/confluent/docker/run", "/opt/bitnami/scripts/kafka/run.sh", "/run.sh"]
+# Testcontainers and Compose files edit the scripts in this directory, so they belong to the user.
+CONFLUENT = "/etc/confluent/docker"
+RUN_LINKS = ["/opt/bitnami/scripts/kafka/run.sh", "/run.sh"]
 # Compose files with a command of their own call these. Here, RUN does all the setup.
 ENTRYPOINTS = ["/opt/bitnami/scripts/kafka/entrypoint.sh", "/entrypoint.sh", "/__cacert_entrypoint.sh"]
 SCRIPTS = "/usr/libexec/flowstone/kafka-scripts"
@@ -42,7 +51,8 @@ class Archive:
 
     def __init__(self) -> None:
         self.entries: dict[str, tuple[tarfile.TarInfo, bytes]] = {}
-        self.time = commit_time()
+        # The context of `docker build` has no .git.
+        self.time = commit_time() if (REPO / ".git").exists() or "SOURCE_DATE_EPOCH" in os.environ else int(time.time())
 
     def add(self, path: str, content: bytes = b"", mode: int = PLAIN, kind: bytes = tarfile.REGTYPE) -> tarfile.TarInfo:
         """Adds or replaces an entry, and the directories above it."""
@@ -76,7 +86,8 @@ class Archive:
 def add_system(root: Archive, binaries: Path) -> None:
     """The tools, the libraries of all programs, the public CAs, and the licences of their packages."""
     tools = {name: shutil.which(program) or sys.exit(f"build_image.py: {program} is missing: run `make image`") for name, program in TOOLS.items()}
-    libraries = sorted(set(re.findall(r"(/\S+) \(0x", output("ldd", *tools.values(), *(binaries / name for name in PROGRAMS)))))
+    linked = output("ldd", *tools.values(), KERBEROS, *(binaries / name for name in PROGRAMS))
+    libraries = sorted({str(KERBEROS), *re.findall(r"(/\S+) \(0x", linked)})
     for applet in output(tools["busybox"], "--list").split():
         root.link(f"/usr/bin/{applet}", "busybox")
     for path, source in ({f"/usr/bin/{name}": source for name, source in tools.items()} | {it: it for it in libraries}).items():
@@ -111,18 +122,21 @@ def layer(binaries: Path) -> bytes:
     root.add("/etc/group", f"root:x:0:\nappuser:x:{USER}:\n".encode())
     root.add("/etc/nsswitch.conf", b"hosts: files dns\n")
     root.add("/tmp", mode=0o1777, kind=tarfile.DIRTYPE)
-    for path in WRITABLE + OWNED:
+    root.add("/usr/sbin", mode=EXECUTABLE, kind=tarfile.DIRTYPE)
+    for path in [*WRITABLE, *OWNED, CONFLUENT]:
         root.add(path, mode=0o777 if path in WRITABLE else EXECUTABLE, kind=tarfile.DIRTYPE).uid = USER
     root.add(RUN, (HERE / "image/run").read_bytes(), EXECUTABLE)
     for path in RUN_LINKS:
         root.link(path, RUN)
     for path in ENTRYPOINTS:
         root.add(path, b'#!/bin/sh\nexec "$@"\n', EXECUTABLE)
-    scripts = (HERE / "image/kafka-scripts").read_text()
-    root.add(SCRIPTS, scripts.encode(), EXECUTABLE)
-    for name in re.findall(r"^(kafka-[a-z-]+|cub)\(\)", scripts, re.MULTILINE):
-        root.link(f"/usr/bin/{name}", SCRIPTS)
-        root.link(f"/opt/kafka/bin/{name}.sh", SCRIPTS)
+    for file in (HERE / "image/confluent").iterdir():
+        root.add(f"{CONFLUENT}/{file.name}", file.read_bytes(), EXECUTABLE).uid = USER
+    for file in (HERE / "image/kafka-scripts").iterdir():
+        root.add(f"{SCRIPTS}/{file.name}", file.read_bytes(), EXECUTABLE)
+        for name in re.findall(r"^([a-z]+-[a-z-]+|c?ub)\(\)", file.read_text(), re.MULTILINE):
+            root.link(f"/usr/bin/{name}", f"{SCRIPTS}/main")
+            root.link(f"/opt/kafka/bin/{name}.sh", f"{SCRIPTS}/main")
     root.link("/opt/bitnami/kafka/bin", "/opt/kafka/bin")
     return root.packed()
 
@@ -164,9 +178,15 @@ def main() -> None:
     """Writes the archive, and says how to load it."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binaries", type=Path, required=True, help="directory with flowstone and flowstoned")
-    parser.add_argument("--out", type=Path, required=True, help="the archive")
+    result = parser.add_mutually_exclusive_group(required=True)
+    result.add_argument("--out", type=Path, help="the archive")
+    result.add_argument("--root", type=Path, help="a new directory for the image's files. Only root can give them their owners")
     parser.add_argument("--tag", default="latest", help="the tag of the image, whose name is flowstone")
     asked = parser.parse_args()
+    if asked.root:
+        asked.root.mkdir()
+        subprocess.run(["tar", "--extract", "--same-permissions", "--numeric-owner", "-C", asked.root], input=layer(asked.binaries.resolve()), check=True)
+        return
     size = asked.out.write_bytes(image(asked.binaries.resolve(), asked.tag))
     print(f"The image flowstone:{asked.tag} has {size / 1e6:.0f} MB. Load it with: docker load -i {asked.out}")
 

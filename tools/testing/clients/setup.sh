@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages package-tests machine promtool fips released seaweedfs
+#   base kcat kerberos jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages package-tests machine arm promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -11,6 +11,7 @@ build=${FLOWSTONE_BUILD:-$repo/target}
 mkdir -p "$build/clients"
 build=$(cd "$build" && pwd)
 clients=$build/clients
+libraries=/usr/lib/$(uname -m)-linux-gnu
 
 say() { echo "setup: $*"; }
 
@@ -57,7 +58,7 @@ declare_packages() {
       kerberos)
         want krb5-kdc "a KDC that the tests start on loopback" test -x /usr/sbin/krb5kdc
         want krb5-admin-server "kadmin.local makes its principals" test -x /usr/sbin/kadmin.local
-        want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e /usr/lib/x86_64-linux-gnu/sasl2/libgssapiv2.so ;;
+        want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e "$libraries"/sasl2/libgssapiv2.so ;;
       jars | omb | aiven)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
@@ -80,16 +81,18 @@ declare_packages() {
       network)
         want iproute2 "connects the network namespaces of a cluster" ip -V
         want nftables "cuts and spoils the network between them" nft --version ;;
-      faketime) want libfaketime "moves the clock of the daemon" test -e /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1 ;;
+      faketime) want libfaketime "moves the clock of the daemon" test -e "$libraries"/faketime/libfaketimeMT.so.1 ;;
       packages)
         want dpkg-dev "builds the deb" dpkg-shlibdeps --version
         want rpm "builds the rpm" rpmbuild --version ;;
       image)
         want busybox "the tools in the image" command -v busybox
         want netcat-openbsd "nc -z, for health checks" command -v nc.openbsd
+        want libgssapi-krb5-2 "Kerberos in the image" test -e "$libraries"/libgssapi_krb5.so.2
         want ca-certificates "the public CAs in the image" test -d /usr/share/ca-certificates/mozilla ;;
       containers)
         want iproute2 "the network of the tests' Docker daemon" ip -V
+        want mmdebstrap "a base image for the Dockerfile" mmdebstrap --version
         want iptables "the DNS server within its containers" test -x /usr/sbin/iptables ;;
       package-tests)
         want systemd-container "boots a system to install in" systemd-nspawn --version
@@ -99,6 +102,10 @@ declare_packages() {
         want qemu-system-x86 "a virtual machine to install in" qemu-system-x86_64 --version
         want swtpm "its TPM" swtpm --version
         want mmdebstrap "its system" mmdebstrap --version ;;
+      arm)
+        want gcc-aarch64-linux-gnu "compiles C and links for ARM" aarch64-linux-gnu-gcc --version
+        want libc6-dev-arm64-cross "ARM's C library" test -e /usr/aarch64-linux-gnu/include/stdio.h
+        want qemu-user "runs ARM's programs" qemu-aarch64 --version ;;
       fips)
         want openssl "installs the FIPS module" openssl version
         want perl "builds the FIPS module" perl -MFindBin -e 1
@@ -275,10 +282,11 @@ bring_promtool() {
   rm "$build"/tools/prometheus_*.deb
 }
 
-# Docker is unpacked, not installed: the tests start a daemon of their own. Needs `jars`.
+# Docker is unpacked, not installed: the tests start a daemon of their own. Needs `jars` and `python`.
 bring_containers() {
-  command -v micromamba >/dev/null && command -v go >/dev/null || { say "no micromamba or no go on this machine: the container tests are left out"; return; }
-  local stamp=containers-$(sum_of "$here/containers/testcontainers/pom.xml") tools=$build/tools profiles=github.com/moby/profiles/seccomp@v0.3.0
+  hash micromamba go npm 2>/dev/null || { say "no micromamba, go or npm on this machine: the container tests are left out"; return; }
+  local modules=$here/containers/testcontainers
+  local stamp=containers-$(sum_of "$modules"/{pom.xml,python/requirements.txt,node/package.json,go/*}) tools=$build/tools profiles=github.com/moby/profiles/seccomp@v0.3.0
   done_before "$stamp" && return
   say "Docker with its current seccomp profile, Compose, Testcontainers, Helm and a Kubernetes API server into $tools"
   mkdir -p "$tools/docker"
@@ -291,9 +299,31 @@ bring_containers() {
   )
   [ -x "$tools/kubernetes/bin/helm" ] ||
     micromamba create -q -y -p "$tools/kubernetes" -c conda-forge docker-compose=5.5 kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 etcd
-  rm -rf "$tools/testcontainers"
-  pom=$here/containers/testcontainers/pom.xml copy_jars "$tools/testcontainers"
+  rm -rf "$tools"/testcontainers{,-python,-node,-go}
+  pom=$modules/pom.xml copy_jars "$tools/testcontainers"
+  "$clients/venv/bin/pip" -q --disable-pip-version-check install --target "$tools/testcontainers-python" -r "$modules/python/requirements.txt"
+  cp -r "$modules/node" "$tools/testcontainers-node"
+  (cd "$tools/testcontainers-node" && npm install --ignore-scripts --no-audit --no-fund --loglevel=error)
+  cp -r "$modules/go" "$tools/testcontainers-go"
+  (cd "$tools/testcontainers-go" && GOTOOLCHAIN=local go build -mod=mod -o with_kafka .)
   mark_done "$stamp"
+}
+
+# With package lists of its own, so that this machine's packages keep their one architecture.
+bring_arm() {
+  local folder=$build/tools/arm64
+  [ -e "$folder/usr/include/openssl/opensslconf.h" ] && return
+  say "OpenSSL for arm64 into $folder"
+  mkdir -p "$folder"/{lists,cache/archives}/partial
+  local apt=(apt-get -qq -o APT::Architecture=arm64 -o APT::Architectures=arm64 -o "Dir::State::Lists=$folder/lists" -o "Dir::Cache=$folder/cache" -o Dir::State::status=/dev/null)
+  (
+    cd "$folder"
+    # Other sources than Debian's may lack that architecture.
+    "${apt[@]}" update || true
+    "${apt[@]}" download libssl3 libssl-dev
+    for package in *.deb; do dpkg-deb -x "$package" . && rm "$package"; done
+    cp usr/include/aarch64-linux-gnu/openssl/* usr/include/openssl/
+  )
 }
 
 # With openssl.cnf for OPENSSL_CONF, made as the package makes its own.

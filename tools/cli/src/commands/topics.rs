@@ -10,8 +10,9 @@ use flowstone_wire::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
 };
 use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::{
-    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
+    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest,
 };
 use flowstone_wire::tiered::TieredPartition;
 use flowstone_wire::{ErrorCode, string, topic_name};
@@ -23,7 +24,7 @@ use super::offsets::KnownOffsets;
 use super::trim::Trim;
 use super::undelete::{self, Undelete};
 use super::{for_each, key_value, who};
-use crate::client::{Cluster, Topic};
+use crate::client::{Cluster, Topic, until};
 use crate::failure::{Failure, check};
 use crate::output::{Table, done, print_json, say};
 use crate::{Common, units};
@@ -112,6 +113,16 @@ pub enum Topics {
     },
     /// Bring a deleted topic back, with its records and configs
     Undelete(Undelete),
+    /// Let the brokers create a topic if they do that for a client, and wait for it, for the image's console scripts
+    #[command(hide = true)]
+    Await {
+        /// The topic
+        #[arg(long)]
+        topic: String,
+        /// How long to wait
+        #[arg(long, value_name = "TIME", value_parser = units::duration)]
+        wait: Duration,
+    },
 }
 
 /// `flowstone topics create`.
@@ -163,6 +174,7 @@ impl Topics {
                     format_args!("{topic} {verb} {partitions} partitions"),
                 )?)
             }
+            Self::Await { topic, wait } => Ok(await_topic(&mut cluster, &topic, wait)?),
             Self::Trim(trim) => trim.run(common, &mut cluster),
             Self::Undelete(undelete) => undelete.run(common, &mut cluster),
             Self::Delete { topics, if_exists, dry_run: true, .. } => for_each(&topics, |topic| {
@@ -250,6 +262,19 @@ impl Create {
         }
         Ok(answer)
     }
+}
+
+/// Asks for a topic as Kafka's producer and consumer do, so `auto.create.topics.enable` applies.
+fn await_topic(cluster: &mut Cluster, name: &str, wait: Duration) -> Result<(), Failure> {
+    let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+    let request = MetadataRequest::default()
+        .with_topics(Some(vec![wanted]))
+        .with_allow_auto_topic_creation(true);
+    until(wait, || {
+        let response = cluster.call_any(|_| request.clone())?;
+        let mut found = response.topics.iter();
+        found.try_for_each(|it| check(|| format!("topic {name}"), it.error_code, None))
+    })
 }
 
 /// Creates a topic of so many partitions, for `bench`.

@@ -16,6 +16,7 @@ CLIENTS = {
     "apache-jaas-file": f"sasl.mechanism=PLAIN {SHOP} security.protocol=sasl_plaintext",
     "confluent-kraft": "",
     "confluent-dedicated-controller": "",
+    "confluent-edited-scripts": "",
     "confluent-zookeeper": "",
     "bitnami-three-nodes": "",
     "bitnami-sasl-tls": f"sasl.mechanism=PLAIN {SHOP} ssl.ca.location={{0}}/ca.pem security.protocol=sasl_ssl",
@@ -56,6 +57,7 @@ def test_it_serves_and_keeps_its_data_in_a_new_container(docker, project, file):
 
 
 def test_what_cannot_run_names_its_variable(docker, project):
-    for service, variable in {"second-broker": "KAFKA_ZOOKEEPER_CONNECT", "role-based-access": "KAFKA_AUTHORIZER_CLASS_NAME"}.items():
+    zookeeper = dict.fromkeys(("second-broker", "perhaps-second-broker"), "KAFKA_ZOOKEEPER_CONNECT")
+    for service, variable in (zookeeper | {"role-based-access": "KAFKA_AUTHORIZER_CLASS_NAME"}).items():
         done = docker.run("docker-compose", "-f", project / "confluent-refused.yml", "run", "-T", service)
         assert (done.returncode, f"{variable}: " in done.stderr) == (2, True), done.stderr

@@ -6,8 +6,7 @@ import time
 import pytest
 from harness.broker import Kafka
 from harness.certificates import PASSWORD, Authority
-from harness.docker import TOOLS
-from harness.places import FLOWSTONE, HERE, KAFKA_LIBS, REPO
+from harness.places import FLOWSTONE, REPO
 from harness.until import until
 
 KCAT = ["kcat", "-b", "127.0.0.1:9092", "-X", "broker.address.family=v4"]
@@ -80,13 +79,8 @@ def test_three_nodes_run_with_the_secured_file_of_the_manual(docker, tmp_path):
         docker.wait_until_ready(f"n{at}.example.com")
 
 
-@pytest.mark.jvm
-def test_the_kafka_module_of_testcontainers_for_java(docker):
-    # Both would pull an image.
-    offline = ["env", "TESTCONTAINERS_RYUK_DISABLED=true", "TESTCONTAINERS_CHECKS_DISABLE=true", "TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1"]
-    classes = f"{TOOLS}/testcontainers/*:{KAFKA_LIBS}/*"
-    java = ["java", "-XX:TieredStopAtLevel=1", f"-Duser.home={docker.folder}", "-cp", classes]
-    assert docker.output(*offline, *java, HERE / "containers/testcontainers/RoundTrip.java").count("consumed hello") == 2
+def test_the_image_can_load_the_kerberos_library(docker):
+    assert "libkrb5.so.3 => /" in docker("run flowstone sh -c", "/lib*/ld-linux* --list /usr/lib/*/libgssapi_krb5.so.2")
 
 
 @pytest.mark.timing

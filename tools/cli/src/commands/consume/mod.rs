@@ -1,6 +1,7 @@
 //! `flowstone consume`: prints records, alone or as a member of a group.
 
 mod decoded;
+mod kafka_lines;
 mod start;
 
 use std::collections::BTreeMap;
@@ -16,13 +17,15 @@ use flowstone_batch::Record;
 use flowstone_client::OffsetReset;
 
 use super::decrypt::Decryption;
+use super::key_value;
 use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
 use crate::decode::RegistryOption;
 use crate::failure::Failure;
 use crate::output::{inert, time_text};
 use crate::time::Time;
-use crate::{Common, record_json, streams};
+use crate::{Common, record_json, streams, units};
 use decoded::Decoding;
+use kafka_lines::KafkaLines;
 use start::Start;
 
 const EXAMPLES: &str = "\
@@ -83,6 +86,12 @@ pub struct Consume {
     decode: bool,
     #[command(flatten)]
     registry: RegistryOption,
+    /// Stop after this time without a record, for the image's kafka-console-consumer
+    #[arg(long, value_name = "TIME", value_parser = units::duration, hide = true)]
+    idle: Option<Duration>,
+    /// Print as kafka-console-consumer does with this property, for the same script
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value, hide = true, conflicts_with = "decode")]
+    formatter_property: Vec<(String, String)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -158,11 +167,12 @@ impl Consume {
         let mut decryption = self.decrypt.as_deref().map(decryption).transpose()?;
         let decoding = || Decoding::new(self.registry.settings(common)?, &self.topic);
         let mut decoding = self.decode.then(decoding).transpose()?;
+        let mut as_kafka = KafkaLines::new(&self.formatter_property, cluster, &self.topic)?;
         let mut out = BufWriter::new(io::stdout().lock());
         let format = if common.json { Format::Json } else { self.format };
         let mut left = self.count.unwrap_or(u64::MAX);
         let (mut committed_at, mut looked_at) = (Instant::now(), Instant::now());
-        let mut told = String::new();
+        let (mut told, mut printed_at) = (String::new(), Instant::now());
         // `flowstone consume | head` ends when `head` has what it wants.
         let is_read = |written: io::Result<()>| match written {
             Err(why) if streams::is_gone(&why) => Ok(false),
@@ -171,6 +181,7 @@ impl Consume {
         'reading: while left > 0
             && !stop.load(Ordering::Relaxed)
             && !(self.exits() && reading.is_done())
+            && self.idle.is_none_or(|idle| printed_at.elapsed() < idle)
         {
             if let Some(member) = &mut member {
                 if committed_at.elapsed() >= COMMIT_EVERY {
@@ -211,7 +222,7 @@ impl Consume {
                 other => other?,
             };
             told.clear();
-            let mut printed = BTreeMap::new();
+            let (mut printed, left_before) = (BTreeMap::new(), left);
             for mut part in fetched {
                 for record in &mut part.records {
                     if left == 0
@@ -223,8 +234,8 @@ impl Consume {
                     if let Some(decryption) = &mut decryption {
                         decryption.apply(&self.topic, part.partition, record)?;
                     }
-                    let written = match &mut decoding {
-                        Some(decoding) => {
+                    let written = match (&mut decoding, &mut as_kafka) {
+                        (Some(decoding), _) => {
                             let separator = self.key_separator.as_deref();
                             writeln!(
                                 out,
@@ -232,7 +243,8 @@ impl Consume {
                                 decoding.line(format, separator, part.partition, record)
                             )
                         }
-                        None => self.print(&mut out, format, part.partition, record),
+                        (None, Some(lines)) => lines.print(&mut out, part.partition, record),
+                        (None, None) => self.print(&mut out, format, part.partition, record),
                     };
                     if !is_read(written)? {
                         break 'reading;
@@ -248,9 +260,15 @@ impl Consume {
                 break;
             }
             reading.printed.append(&mut printed); // Only now: a full disk has not got them.
+            if left < left_before {
+                printed_at = Instant::now();
+            }
             if self.until.is_some() {
                 reading.fetcher.positions.retain(|index, at| *at < reading.ends[index]);
             }
+        }
+        if let Some(lines) = as_kafka {
+            eprintln!("Processed a total of {} messages", lines.count);
         }
         decryption.as_ref().map_or(Ok(()), Decryption::finish)?;
         decoding.as_ref().map_or(Ok(()), Decoding::finish)
