@@ -13,7 +13,7 @@ VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time and profile-guided optimisation. That takes about 30 minutes on two cores.
 TRAINING := $(if $(PROFDATA),,jars python profdata)
 
-.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid check test test-all test-status fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
+.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -27,9 +27,10 @@ build: cargo ## Builds flowstoned and flowstone, optimised, into the build direc
 	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 8 minutes on two cores."
 	$(VERSIONED) cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
-image: build ## Builds the container image, without a base image or a container engine, into the build directory.
-	@$(SETUP) image
-	@python3 packaging/build_image.py --binaries $(BUILD)/release --out $(BUILD)/flowstone-image.tar
+# The Dockerfile calls this with IMAGE_ROOT, and gets the image's files in that directory.
+image: $(if $(IMAGE_PROGRAMS),cargo,build) ## Builds the container image, without a container engine, into the build directory. IMAGE_PROGRAMS= names a directory with ready programs.
+	@$(SETUP) base image
+	@python3 packaging/build_image.py --binaries $(or $(IMAGE_PROGRAMS),$(BUILD)/release) $(if $(IMAGE_ROOT),--root $(IMAGE_ROOT),--out $(BUILD)/flowstone-image.tar)
 
 packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory.
 	@$(SETUP) base packages $(TRAINING)
@@ -70,6 +71,15 @@ test-all: cargo ## Every test. Takes hours, and continues where it stopped. ONLY
 
 test-status: ## Shows which parts of test-all have passed on which commit, and how long the others take.
 	@$(TESTS) --status $(ONLY)
+
+test-arm: cargo ## Cross-compiles for ARM, and runs the tests of the runtime, the batch and TLS and the demo's steps under qemu-user. ONLY=tests or ONLY=demo.
+	@$(SETUP) base kcat arm
+	@python3 tools/testing/gate/arm.py $(addprefix --only=,$(ONLY))
+
+test-kernel: build ## Runs the runtime's tests and power losses on Debian's Linux 6.1, in a virtual machine. Needs root.
+	@$(SETUP) python machine
+	@python3 tools/testing/gate/rust.py
+	@PYTHONPATH=packaging $(PYTEST) packaging/test_kernel.py
 
 mutants: cargo ## Breaks one rule of the product after another on purpose, and shows that the simulators find each.
 	@$(SETUP) base

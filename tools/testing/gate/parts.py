@@ -341,7 +341,7 @@ ALL = {
     "librdkafka": Part(librdkafka, 20),
     "fips": Part(fips, 15),
     "packages": Part(packages, 30),
-    "containers": Part(containers, 5),
+    "containers": Part(containers, 35),
     "faults": Part(faults, 50),
     "epoll": Part(epoll, 15),
     "timing": Part(timing, 45),

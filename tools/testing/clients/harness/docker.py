@@ -27,9 +27,9 @@ class Docker:
         self.enter = ["nsenter", f"--target={pid}", "--net", "--mount"]
         self.env = {"PATH": PATH, "HOME": str(folder), "DOCKER_HOST": f"unix://{folder}/socket"}
 
-    def run(self, *words: str | Path, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    def run(self, *words: str | Path, stdin: str = "", seconds: int = 2 * HANG_SECONDS) -> subprocess.CompletedProcess[str]:
         """The exit status and the output of a command."""
-        return subprocess.run([*self.enter, *words], input=stdin, env=self.env, capture_output=True, text=True, timeout=2 * HANG_SECONDS, check=False)
+        return subprocess.run([*self.enter, *words], input=stdin, env=self.env, capture_output=True, text=True, timeout=seconds, check=False)
 
     def output(self, *words: str | Path, stdin: str = "") -> str:
         """What a command prints. It must succeed."""
