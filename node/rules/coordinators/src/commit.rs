@@ -2,7 +2,8 @@
 
 use crate::classic::State;
 use crate::config::{
-    Config, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, PENDING_OFFSETS_MAX,
+    Config, OFFSET_METADATA_UNITS_MAX, OFFSETS_PER_GROUP_MAX, OVERDUE_WRITES_MAX,
+    PENDING_OFFSETS_MAX,
 };
 use crate::error::Error;
 use crate::group::{Group, Kind};
@@ -32,7 +33,9 @@ impl Groups {
     ) {
         let key = commit.group.clone();
         let new = !self.by_id.contains_key(&key);
+        let is_behind = self.is_overdue && self.writes.count() >= OVERDUE_WRITES_MAX;
         let allowed = match self.kind(&key) {
+            _ if is_behind => Err(Error::CoordinatorNotAvailable),
             Some(kind) => kind.may_commit(&commit, transaction.is_some()),
             // A group without members is created by its first offset.
             None if commit.generation < 0 => Ok(()),

@@ -145,6 +145,9 @@ pub const JOIN_BYTES_MAX: usize = 1_000_000;
 /// Maximum memory for the members of one group. The leader gets all of it in one response, and the part for the
 /// chosen protocol must fit into a record. Real groups need far less.
 pub const GROUP_BYTES_MAX: usize = 64 << 20;
+/// After a timeout, offset commits are refused while so many writes are in progress. Clients repeat their commits, and each one
+/// would wait in memory for as long as a disk hangs.
+pub const OVERDUE_WRITES_MAX: usize = 64;
 /// Maximum number of offsets in one group. The API accepts only partitions that exist.
 pub const OFFSETS_PER_GROUP_MAX: usize = 500_000;
 /// Maximum number of open transactions with an offset of one group for one partition. A partition has one

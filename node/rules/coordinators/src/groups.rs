@@ -135,6 +135,8 @@ pub struct Groups {
     pub(crate) held: BTreeMap<(WriteId, RequestId), Answer>,
     /// Whether the writes in progress wait for disk space.
     pub(crate) is_stalled: bool,
+    /// Whether a request has timed out, and no write has become durable since.
+    pub(crate) is_overdue: bool,
     /// The total length of all pauses of the process. Every timeout is extended by this time.
     stood_still: Duration,
     /// When the last pause ended, by the clock that also runs during a pause.
@@ -190,6 +192,7 @@ impl Groups {
             stable_fetches: VecDeque::new(),
             transactions: BTreeMap::new(),
             is_stalled: false,
+            is_overdue: false,
             stood_still: Duration::ZERO,
             went_on: now.clock,
         }
@@ -234,6 +237,7 @@ impl Groups {
             Input::Refused { write, refusal } => self.refused(now, write, refusal, effects),
             Input::Stalled => self.stalled(effects),
             Input::TimedOut { id } => {
+                self.is_overdue = self.writes.oldest().is_some();
                 self.give_up_fetch(id, effects);
                 self.give_up_answer(id, effects);
             }

@@ -73,9 +73,8 @@ pub(crate) struct Replacement {
     pub version: i16,
 }
 
-/// There is at most one write for each request in progress, and a few for each timer. So the number of
-/// connections limits them. Clients repeat a commit that takes too long: then the log soon refuses more, because its
-/// disk is full or too few replicas are in sync.
+/// There is at most one write for each request in progress, and a few for each timer. So the number of connections limits them.
+/// A write outlives a commit that times out, and so `OVERDUE_WRITES_MAX` limits those.
 #[derive(Debug)]
 pub(crate) struct Writes {
     next: WriteId,
@@ -106,6 +105,11 @@ impl Writes {
 
     pub fn is_in_progress(&self, write: WriteId) -> bool {
         self.in_flight.contains_key(&write)
+    }
+
+    /// How many writes are in progress.
+    pub fn count(&self) -> usize {
+        self.in_flight.len()
     }
 
     /// The oldest write in progress.

@@ -182,6 +182,21 @@ fn a_fetch_that_took_too_long_waits_no_more() {
     assert_eq!(c.offset(GROUP, "t"), 2);
 }
 
+#[test]
+fn commits_do_not_pile_up_behind_a_disk_that_hangs() {
+    let mut c = Coordinator::new();
+    c.prompt = false;
+    let ids: Vec<_> =
+        (1..=100).map(|offset| c.ask(Request::Commit(commit(GROUP, "t", offset)))).collect();
+    assert!(ids.iter().all(|id| c.waits(*id)), "a burst is not refused");
+    c.input(Input::TimedOut { id: ids[0] });
+    assert_eq!(c.commit(commit(GROUP, "t", 101)), Some(Error::CoordinatorNotAvailable));
+    c.flush();
+    assert_eq!(c.offset(GROUP, "t"), 100);
+    c.prompt = true;
+    assert_eq!(c.commit(commit(GROUP, "t", 102)), None);
+}
+
 /// OffsetFetch with a null topic list: all there is.
 #[test]
 fn all_offsets_of_a_group() {
