@@ -214,10 +214,11 @@ impl RemoteLog {
             Admission::Unchecked { until: Some(until), .. } => until,
             Admission::Unchecked { until: None, .. } => {
                 self.wake();
-                now().after(WAIT_MAX)
+                // All partitions share this time, because requests with acks=0 wait one after the other.
+                self.tier.unanswered_since().unwrap_or_else(now).after(WAIT_MAX)
             }
         };
-        // An empty log has the most to lose, so it also waits for a store that is down.
+        // An empty log has the most to lose, so it also waits for a store that has just failed.
         // A refusal would lose the records of a producer with acks=0 whose request has not waited.
         let cannot_wait = self.tier.is_down() || (!retries && !self.is_unclean.get());
         let is_hopeless = cannot_wait && log_end > Offset::ZERO;

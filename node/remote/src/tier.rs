@@ -49,7 +49,8 @@ enum Availability {
     Unknown,
     /// Since then.
     Probing(Instant),
-    Down,
+    /// The probes since then have failed.
+    Down(Instant),
     Up,
 }
 
@@ -131,7 +132,7 @@ impl Tier {
         let (since, limit) = match self.availability.get() {
             Availability::Probing(since) => (Some(since), SILENCE_SHOWN_AFTER),
             Availability::Up => (self.checking_since.get(), LATER_SILENCE_SHOWN_AFTER),
-            Availability::Unknown | Availability::Down => (None, Duration::MAX),
+            Availability::Unknown | Availability::Down(_) => (None, Duration::MAX),
         };
         if let Some(silence) = since.map(|it| now().since(it)).filter(|it| *it >= limit) {
             let (store, seconds) = (&self.settings.location, silence.as_secs());
@@ -224,7 +225,7 @@ impl Tier {
             match self.availability.get() {
                 Availability::Unknown => self.probe(),
                 Availability::Probing(_) => self.probed.notified().await,
-                Availability::Down => return Err(self.problem().expect("a probe has failed")),
+                Availability::Down(_) => return Err(self.problem().expect("a probe has failed")),
                 Availability::Up => return Ok(()),
             }
         }
@@ -235,7 +236,15 @@ impl Tier {
     }
 
     pub(crate) fn is_down(&self) -> bool {
-        self.availability.get() == Availability::Down
+        matches!(self.availability.get(), Availability::Down(_))
+    }
+
+    /// Since when the store is probed without success.
+    pub(crate) fn unanswered_since(&self) -> Option<Instant> {
+        match self.availability.get() {
+            Availability::Probing(since) | Availability::Down(since) => Some(since),
+            Availability::Unknown | Availability::Up => None,
+        }
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -253,7 +262,7 @@ impl Tier {
     async fn probe_until_up(&self) {
         // One failure is not logged: the cluster's object may be on its way.
         const LOGGED_FROM: u64 = 2;
-        let (mut failures, shard) = (0, self.base.index);
+        let (mut failures, shard, since) = (0, self.base.index, now());
         while let Err(error) = Box::pin(self.read_cluster()).await {
             failures += 1;
             if failures == LOGGED_FROM {
@@ -263,7 +272,7 @@ impl Tier {
                 );
             }
             self.problem.replace(Some(error));
-            self.availability.set(Availability::Down);
+            self.availability.set(Availability::Down(since));
             self.probed.notify_all();
             if self.is_stopping() {
                 return;

@@ -214,6 +214,7 @@ impl Claimer {
                     active_for: is_active
                         .then(|| now().since(*self.active_since.entry(id).or_insert_with(now))),
                     is_outdated: is_active
+                        && object.incarnation != it.incarnation_id
                         && told.is_some_and(|told| told.incarnation == it.incarnation_id),
                 }
             });
