@@ -152,6 +152,7 @@ impl Fetcher {
             && let Some(link) = self.link.take()
         {
             self.session.borrow_mut().reset();
+            self.size.borrow_mut().release();
             link.close("the broker is not active");
         }
     }
