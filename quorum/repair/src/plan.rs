@@ -197,6 +197,9 @@ pub fn plan(
             *change = TopicChange::NewerWithOtherAcls;
         }
     }
+    if has_other_acls {
+        changes.extend(topic_states::compare_kept(&sources, &image));
+    }
     changes.extend(topic_states::compare_other_resources(&sources, &image));
     set(&mut image, ConfigResource::all_brokers(), REPAIR_PENDING_KEY, "true");
     let mut id = SnapshotId { end: Offset(counters.offset), epoch: counters.quorum_epoch };

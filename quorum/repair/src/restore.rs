@@ -4,7 +4,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
-use flowstone_config::{Overrides, listener_key, topic_key};
+use flowstone_config::{MirrorState, Overrides, listener_key, topic_key};
 use flowstone_metadata::records::AccessControlEntryRecord as Acl;
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
 use flowstone_types::{AclPattern, AclResource};
@@ -40,13 +40,23 @@ pub fn merge(latest: &Image, backup: &Image, restores_credentials: bool) -> Imag
     let is_of_changed_user = |acl: &Acl| {
         acl.principal.strip_prefix("User:").is_some_and(|user| changed_users.contains(user))
     };
-    // A topic that was created again is newer too.
-    let is_newer: BTreeMap<&str, bool> = latest
-        .topics
-        .iter()
-        .map(|it| (&*it.name, backup.topics.with_id(it.id).is_none()))
+    // A newer topic that can be undeleted counts too, unless a topic has its name.
+    let mut is_newer: BTreeMap<&str, bool> = latest
+        .kept
+        .all()
+        .filter(|it| it.released_by.is_none() && backup.kept.with_id(it.topic.id).is_none())
+        .filter(|it| backup.topics.with_id(it.topic.id).is_none())
+        .map(|it| (&*it.topic.name, true))
         .collect();
-    let stays = |acl: &Acl| is_of_changed_user(acl) || is_of_newer_topics(acl, &is_newer);
+    // A topic that was created again is newer too.
+    for topic in latest.topics.iter() {
+        is_newer.insert(&topic.name, backup.topics.with_id(topic.id).is_none());
+    }
+    let stays = |acl: &Acl| {
+        is_of_changed_user(acl)
+            || is_of_newer_topics(acl, &is_newer)
+            || is_of_mirror_topic(acl, latest)
+    };
     let restored = backup.acls.values().filter(|acl| !stays(acl));
     let acls = restored.chain(latest.acls.values().filter(|acl| stays(acl)));
     let acls = acls.map(|acl| (acl.id, Arc::clone(acl))).collect();
@@ -62,6 +72,15 @@ fn is_of_newer_topics<'a>(acl: &'a Acl, is_newer: &BTreeMap<&'a str, bool>) -> b
     acl.resource_type == AclResource::Topic.number()
         && topics.peek().is_some()
         && topics.all(|(_, is_newer)| *is_newer)
+}
+
+/// Whether an ACL has the name of a topic that follows a source. The mirror lists the ACLs that it has copied in a topic,
+/// which stays as it is. So it would never remove one that the source has revoked since the backup.
+fn is_of_mirror_topic(acl: &Acl, latest: &Image) -> bool {
+    acl.resource_type == AclResource::Topic.number()
+        && acl.pattern_type == AclPattern::Literal.number()
+        && latest.config(&ConfigResource::topic(&acl.resource_name), MirrorState::KEY)
+            == Some(MirrorState::Following.name())
 }
 
 fn users(image: &Image) -> BTreeSet<&str> {

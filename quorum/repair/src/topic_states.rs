@@ -1,5 +1,6 @@
 //! Describes a topic before and after a repair, for the plan that all commands share.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use flowstone_metadata::records::AccessControlEntryRecord as Acl;
 use flowstone_metadata::{ConfigResource, Image};
@@ -41,6 +42,23 @@ pub fn compare(
         after.logs.insert(index, Log::new(start, log.end));
     }
     differences(topic.name, &before, &after)
+}
+
+/// The rows for the ACLs of the deleted topics that can be undeleted. A topic with the same name has these rows already.
+pub fn compare_kept(sources: &Sources<'_>, image: &Image) -> Vec<Difference> {
+    let kept = image.kept.all().filter(|it| it.released_by.is_none());
+    let mut names: BTreeSet<&str> = kept.map(|it| &*it.topic.name).collect();
+    for topic in image.topics.iter() {
+        names.remove(&*topic.name);
+    }
+    let rows = |name: &str| {
+        let [before, after] = [&sources.latest, image].map(|image| TopicState {
+            access: access(image, name).in_cluster(sources.is_open_without_acls()),
+            ..TopicState::default()
+        });
+        differences(name, &before, &after)
+    };
+    names.into_iter().flat_map(rows).collect()
 }
 
 /// The rows for the ACLs of the cluster, of groups and of the other resources that are no topics.

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use flowstone_config::Config;
 use flowstone_log::{FileKind, names};
 use flowstone_metadata::features::{ELR_VERSION, bootstrap_records};
+use flowstone_metadata::kept::keep_record;
 use flowstone_metadata::records::{
     AccessControlEntryRecord, ConfigRecord, ProducerIdsRecord, RegisterBrokerRecord,
     RemoveTopicRecord, TopicRecord, UserScramCredentialRecord,
@@ -877,6 +878,49 @@ fn a_restore_says_what_it_opens_to_everybody() {
         let rows = plan.changes.iter().filter(|row| row.effect.name() == "exposes");
         assert_eq!(rows.map(|row| &*row.topic).collect::<Vec<_>>(), exposed);
         assert_eq!(plan.topics, [("tax".to_owned(), TopicChange::NewerWithOtherAcls)]);
+    }
+}
+
+/// Allows anna to read.
+fn reader(id: u128, name: &str, pattern_type: i8) -> MetadataRecord {
+    AccessControlEntryRecord {
+        id: Uuid(id),
+        resource_type: 2,
+        resource_name: name.into(),
+        pattern_type,
+        principal: "User:anna".into(),
+        host: "*".into(),
+        operation: 3,
+        permission_type: 3,
+        ..Default::default()
+    }
+    .into()
+}
+
+#[test]
+fn a_topic_that_can_be_undeleted_keeps_its_acls_or_is_in_the_plan() {
+    for (acl, kept, exposed) in
+        [(reader(11, "tax", 3), 1, &[][..]), (reader(11, "t", 4), 0, &["t", "tax"][..])]
+    {
+        let (then, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+        let now = with(then.clone(), topic("tax", Uuid(501), &[5], &[5], 0));
+        let now = with(now, [acl, keep_record(Uuid(501), Timestamp(0), Timestamp(9))]);
+        nodes[1].metadata = metadata(&now, 2, 20);
+        let plan = plan(Some(&backup(&then)), &nodes, &[]).unwrap();
+        let rows = plan.changes.iter().filter(|row| row.effect.name() == "exposes");
+        assert_eq!(rows.map(|row| &*row.topic).collect::<Vec<_>>(), exposed);
+        assert_eq!(image_of(&plan).acls.len(), kept);
+    }
+}
+
+#[test]
+fn a_mirror_topic_does_not_get_a_revoked_acl_back() {
+    for (state, acls) in [("following", 0), ("promoted", 1)] {
+        let now = with(cluster(&[4], &[4], 0), [config("t", "flowstone.mirror.state", state)]);
+        let (then, mut nodes) = (with(now.clone(), [reader(11, "t", 3)]), nodes());
+        nodes[1].metadata = metadata(&now, 2, 20);
+        let image = image_of(&plan(Some(&backup(&then)), &nodes, &[]).unwrap());
+        assert_eq!(image.acls.len(), acls, "{state}");
     }
 }
 
