@@ -39,6 +39,21 @@ pub struct RestoredAcls {
 }
 
 impl Authorizer {
+    /// Whether the topic `name`, which is restored from `topic`, may need ACLs in a cluster that `is_source`, or in another.
+    pub fn is_needed(manifest: &Manifest, (topic, name): (&Topic, &str), is_source: bool) -> bool {
+        let all = manifest.acls.iter().chain(topic.last_patterns.iter().flatten());
+        let mut lacking: Vec<&Acl> = all.filter(|it| it.applies_to(&topic.name)).collect();
+        // The backup's own cluster has its patterns. The plan asks if it hides those of another name.
+        if is_source {
+            let covers = |acl: &Acl| acl.applies_to(name) && manifest.acls.contains(acl);
+            lacking.retain(|it| !it.rule().allows() && !covers(it));
+        }
+        let denies = lacking.iter().any(|it| !it.rule().allows());
+        !topic.acls.is_empty()
+            || denies
+            || Access::of(lacking, &topic.name).in_cluster(true).refuses_readers()
+    }
+
     /// The ACLs of the topic `name`, which is restored from `topic`. `has_original` says whether the cluster has another
     /// topic with the original's name.
     pub fn restored(
@@ -76,10 +91,14 @@ impl Authorizer {
             );
             let limits = original.for_copy(&copy, self.is_open.unwrap_or(true));
             restored.new.extend(limits.into_iter().map(|rule| Acl::on(name, rule)));
-            // `--all-acls` comes last. A DENY cannot wait, and must not come without the ALLOWs that it limits.
-            if !restored.new.is_empty() || later.iter().any(|acl| !acl.rule().allows()) {
-                restored.new.extend(later.into_iter().cloned());
-            }
+            // `--all-acls` comes last, but these cannot wait. A pattern brings the DENYs of the other topics that it matches.
+            let is_limit = |acl: &&Acl| {
+                acl.resource_type == AclResource::Topic.number()
+                    && later.iter().any(|it| it.applies_to(&acl.resource_name))
+                    && !acl.rule().allows()
+            };
+            restored.new.extend(manifest.acls.iter().filter(is_limit).cloned());
+            restored.new.extend(later.into_iter().cloned());
             restored.new.retain(|acl| !self.acls.contains(acl));
         }
         let later = manifest.acls.iter().filter(|_| options.all_acls);

@@ -103,7 +103,10 @@ impl Options {
             }
         }
         let mut restored = Vec::new();
+        let mut created = BTreeSet::new();
         for mut plan in plans {
+            // Several topics may need one pattern.
+            plan.acls.new.retain(|acl| created.insert(acl.clone()));
             let ends = Box::pin(target.topic(&mut plan)).await;
             let ends = ends.map_err(|cause| {
                 CommandError::caused(format!("{} is not restored", plan.name), cause)

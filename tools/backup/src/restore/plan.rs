@@ -74,13 +74,8 @@ impl<N: Network> Target<'_, N> {
         let (options, manifest) = (self.options, self.manifest);
         self.retry(async |cluster| cluster.refresh(Some(&[])).await).await?;
         let is_source = self.is_source();
-        let has_acls = |Plan { topic, name, .. }: &Plan<'_>| {
-            let all = manifest.acls.iter().chain(topic.last_patterns.iter().flatten());
-            let mut denies = all.filter(|it| !it.rule().allows() && it.applies_to(&topic.name));
-            !topic.acls.is_empty()
-                || denies
-                    .any(|it| !is_source || !it.applies_to(name) || !manifest.acls.contains(it))
-        };
+        let has_acls =
+            |it: &Plan<'_>| Authorizer::is_needed(manifest, (it.topic, it.name), is_source);
         let is_needed = (!options.no_acls
             && plans.iter().any(|it| it.takes_records() && has_acls(it)))
             || (options.all_acls && !manifest.acls.is_empty());

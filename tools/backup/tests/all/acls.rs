@@ -129,3 +129,35 @@ fn a_deleted_topic_keeps_the_patterns_that_protected_it() {
         assert_eq!(restored.new, acls(new), "{before}");
     }
 }
+
+#[test]
+fn with_all_acls_a_topic_has_its_patterns_before_its_records() {
+    for (backup, new) in [
+        ("+anna:pay* +bob:tax*", "+anna:pay*"),
+        ("+anna:pay* -anna:payments -anna:tax", "+anna:pay* -anna:payments"),
+    ] {
+        let manifest = Manifest { acls: acls(backup), ..Manifest::default() };
+        let topic = Topic { name: "payroll".to_owned(), ..Topic::default() };
+        let authorizer = Authorizer { is_open: Some(true), ..Authorizer::default() };
+        let options = Options { all_acls: true, ..Options::default() };
+        let restored = authorizer.restored((&manifest, &options), (&topic, "payroll"), false);
+        assert_eq!(restored.new, acls(new), "{backup}");
+    }
+}
+
+#[test]
+fn a_topic_that_only_a_pattern_protects_needs_an_authorizer_in_another_cluster() {
+    for (backup, is_source, is_needed) in [
+        ("+anna:pay*", false, true),
+        ("+anna:pay*", true, false),
+        ("+anna:tax*", false, false),
+        ("+*:*", false, false),
+        ("+*:* -eve:pay*", false, true),
+        ("+*:* -eve:pay*", true, false),
+    ] {
+        let manifest = Manifest { acls: acls(backup), ..Manifest::default() };
+        let topic = Topic { name: "payroll".to_owned(), ..Topic::default() };
+        let found = Authorizer::is_needed(&manifest, (&topic, "payroll"), is_source);
+        assert_eq!(found, is_needed, "{backup} {is_source}");
+    }
+}
