@@ -56,6 +56,11 @@ impl ClusterAcls {
         self.literal.get(topic).into_iter().flat_map(|it| &it.0)
     }
 
+    /// Whether any ACL is for a prefix or for `*`.
+    pub fn has_patterns(&self) -> bool {
+        !self.patterns.is_empty()
+    }
+
     /// All rules that apply to it.
     pub fn access(&self, topic: &str) -> Access {
         self.literal(topic).cloned().chain(Access::of(&self.patterns, topic).0).collect()
@@ -73,6 +78,8 @@ pub(crate) struct Copying<'a> {
     pub copy: &'a str,
     /// Otherwise the copy only gets the rules that refuse readers.
     pub gets_allows: bool,
+    /// The copy gets no new reader, because the source's name may no longer stand for its records.
+    pub only_narrows: bool,
     /// A field rule is there to give the copy other readers.
     pub is_protected: bool,
     /// The digests of the ALLOWs that the copy must not get again.
@@ -127,11 +134,12 @@ impl Copying<'_> {
         let (mut wanted, mut remove) = (BTreeSet::new(), Vec::new());
         if self.gets_allows {
             wanted = self.copied_rules(source, target);
+            wanted.retain(|it| !self.only_narrows || !it.allows() || present.0.contains(it));
             let is_revoked = |it: &&Rule| {
                 self.has_copied(it)
                     && !self.is_own(it)
                     && !wanted.contains(*it)
-                    && (it.allows() || self.is_lifted(it, source))
+                    && (it.allows() || (!self.only_narrows && self.is_lifted(it, source)))
             };
             remove = target.literal(self.copy).filter(is_revoked).cloned().collect();
             remove.reverse(); // No ALLOW is in force without its DENY.
@@ -139,8 +147,8 @@ impl Copying<'_> {
         let kept = target.literal(self.copy).filter(|it| !remove.contains(it)).cloned();
         let of_patterns = Access::of(&target.patterns, self.copy).0;
         let mut after: Access = kept.chain(of_patterns).chain(wanted.iter().cloned()).collect();
-        if self.must_refuse(source) {
-            let mut denies = self.denies(source);
+        if self.must_refuse(source) || (self.only_narrows && !remove.is_empty()) {
+            let mut denies = if self.is_protected { Vec::new() } else { self.denies(source) };
             // The ALLOWs that are removed are in force until then.
             denies.retain(|it| after.is_limited_by(it) || present.is_limited_by(it));
             let is_open = after.0.is_empty() && denies.is_empty() && target.is_open != Some(false);
@@ -148,6 +156,7 @@ impl Copying<'_> {
             after.0.extend(denies.iter().cloned());
             wanted.extend(denies);
         } else if self.gets_allows
+            && !self.only_narrows
             && target.is_open == Some(true)
             && after.0.iter().all(|it| self.is_own(it) && !wanted.contains(it))
         {
@@ -168,6 +177,17 @@ impl Copying<'_> {
         let may_be_open = target.has_authorizer && target.is_open != Some(false);
         let closes = may_be_open && present.0.is_empty() && !create.is_empty();
         AclSteps { create: create.into_iter().collect(), remove, copied, after, closes }
+    }
+
+    /// The source's ALLOWs that the mirror gives the copy, and that the copy lacks. One of a pattern counts if the copy has had it.
+    pub fn lost_allows(&self, source: &ClusterAcls, target: &ClusterAcls) -> Vec<Rule> {
+        let present = target.access(self.copy);
+        let mut given = Access::of(&source.patterns, self.source).0;
+        given.retain(|it| self.has_copied(it) || self.is_revoked(it));
+        given.extend(source.literal(self.source).cloned());
+        let is_lost =
+            |rule: &Rule| rule.allows() && as_copied(rule).is_some_and(|it| !present.includes(&it));
+        given.into_iter().filter(is_lost).collect()
     }
 
     /// Whether the source has a literal ACL that MirrorMaker 2 copies too.
@@ -196,19 +216,21 @@ impl Copying<'_> {
         self.copied.is_some_and(|it| it.contains(&entry(rule)))
     }
 
+    fn is_revoked(&self, rule: &Rule) -> bool {
+        rule.allows() && self.revoked.iter().any(|it| it == ALL_REVOKED || *it == digest(rule))
+    }
+
     /// Whether it is the ALLOW that the mirror has given itself.
-    fn is_own(&self, rule: &Rule) -> bool {
+    pub fn is_own(&self, rule: &Rule) -> bool {
         rule.allows() && self.copied.is_some_and(|it| it.contains(&own_entry(rule)))
     }
 
     /// The literal ACLs, as in MirrorMaker 2, and each DENY of a prefix or of `*` that limits one of them.
     /// A copy that would be open to all gets the ALLOWs of these patterns too, so that the source's clients keep their access.
     fn copied_rules(&self, source: &ClusterAcls, target: &ClusterAcls) -> BTreeSet<Rule> {
-        let is_revoked = |rule: &Rule| {
-            rule.allows() && self.revoked.iter().any(|it| it == ALL_REVOKED || *it == digest(rule))
-        };
-        let literal = source.literal(self.source).filter_map(as_copied);
-        let mut rules: BTreeSet<Rule> = literal.filter(|it| !is_revoked(it)).collect();
+        let literal = source.literal(self.source).filter(|it| !self.is_revoked(it));
+        let mut rules: BTreeSet<Rule> =
+            literal.filter_map(as_copied).filter(|it| !self.is_revoked(it)).collect();
         let in_target = target.access(self.copy).0;
         let of_others = in_target.iter().filter(|it| !self.has_copied(it) && !self.is_own(it));
         let would_be_open = target.is_open == Some(true)
@@ -218,7 +240,7 @@ impl Copying<'_> {
             Access::of(&source.patterns, self.source).0.into_iter().partition(Rule::allows);
         let stays = |it: &Rule| !self.is_protected && self.has_copied(it);
         rules.extend(
-            allows.into_iter().filter(|it| (would_be_open || stays(it)) && !is_revoked(it)),
+            allows.into_iter().filter(|it| (would_be_open || stays(it)) && !self.is_revoked(it)),
         );
         let all = AclOperation::All.number();
         let implied =
@@ -249,7 +271,7 @@ impl Copying<'_> {
 }
 
 /// What a copy gets of a literal ACL.
-pub(crate) fn as_copied(rule: &Rule) -> Option<Rule> {
+fn as_copied(rule: &Rule) -> Option<Rule> {
     match AclOperation::from_number(rule.operation).filter(|_| rule.allows()) {
         Some(AclOperation::Write) => None,
         Some(AclOperation::All) => {
@@ -287,6 +309,16 @@ mod tests {
 
     const CLOSED: &str = "-flowstone-nobody:read";
 
+    const PAY: Copying<'static> = Copying {
+        source: "pay",
+        copy: "pay",
+        gets_allows: true,
+        only_narrows: false,
+        is_protected: false,
+        revoked: &[],
+        copied: None,
+    };
+
     /// ACLs of the topic `pay`, such as `+anna:read -@guests:all*`. The last one is for a group, and for a prefix.
     fn acls(text: &str) -> BTreeSet<Acl> {
         let acl = |word: &str| {
@@ -319,14 +351,7 @@ mod tests {
         let listed =
             |it: &Rule| if it.principal == "User:mirror" { own_entry(it) } else { entry(it) };
         let copied = rules(copied).iter().map(listed).collect();
-        let copying = Copying {
-            source: "pay",
-            copy: "pay",
-            gets_allows,
-            is_protected: false,
-            revoked: &[],
-            copied: Some(&copied),
-        };
+        let copying = Copying { gets_allows, copied: Some(&copied), ..PAY };
         let source = ClusterAcls::new(Some(acls(source)), Some(true));
         let steps = copying.steps(&source, &ClusterAcls::new(Some(acls(target)), is_open));
         assert!(
@@ -357,6 +382,57 @@ mod tests {
                 "{source} / {target}"
             );
         }
+    }
+
+    fn open_cluster(text: &str) -> ClusterAcls {
+        ClusterAcls::new(Some(acls(text)), Some(true))
+    }
+
+    #[test]
+    fn a_copy_without_its_source_only_loses_readers() {
+        for (source, target, create, remove) in [
+            ("", "", "", ""),
+            ("", "+anna:read", CLOSED, "+anna:read"),
+            ("", CLOSED, "", ""),
+            ("+anna:read +bob:read", "+anna:read", "", ""),
+            ("+*:read -bob:read*", "+*:read", "-bob:read", ""),
+            ("+*:read", "+*:read -bob:read", "", ""),
+        ] {
+            let copied = rules(target).iter().map(entry).collect();
+            let copying = Copying { only_narrows: true, copied: Some(&copied), ..PAY };
+            let it = copying.steps(&open_cluster(source), &open_cluster(target));
+            assert_eq!(
+                (it.create, it.remove),
+                (rules(create), rules(remove)),
+                "{source} / {target}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_allow_that_a_promoted_copy_has_lost_is_found_and_not_copied_again() {
+        for (original, copied, lost) in [
+            ("+anna:read", "", "+anna:read"),
+            ("+anna:all", "", "+anna:all"),
+            ("+anna:read*", "+anna:read", "+anna:read"),
+            ("+anna:read*", "", ""),
+        ] {
+            let (original, copy) = (open_cluster(original), open_cluster("+shop:all"));
+            let copied = rules(copied).iter().map(entry).collect();
+            let copying = Copying { copied: Some(&copied), ..PAY };
+            let found = copying.lost_allows(&original, &copy);
+            assert_eq!(found, rules(lost));
+            let revoked = digests(&found);
+            assert_eq!(Copying { revoked: &revoked, ..PAY }.lost_allows(&original, &copy), found);
+            let again = Copying { revoked: &revoked, ..copying }.steps(&original, &copy);
+            assert_eq!(again.create, rules(""), "{lost}");
+        }
+    }
+
+    #[test]
+    fn an_allow_that_both_clusters_have_follows_the_source() {
+        let it = steps("+anna:read", ("+anna:read +ops:read", Some(false)), "", true);
+        assert_eq!(it.copied, rules("+anna:read").iter().map(entry).collect::<BTreeSet<_>>());
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //!
 //! - A topic that owns its ACLs gets no ALLOW: a reader of the protected copy must not read the original.
 //! - An ACL that a promoted topic has lost is not created there again.
+//! - A copy that is no longer written, as after the deletion of its source, still loses readers. It gets no new ones.
 //! - The mirror lists an ACL before it creates it, so a revocation arrives also after a crash.
 //! - The first ACL of a copy in an open cluster does not refuse the mirror. `principal.rs` finds its principal.
 
@@ -11,6 +12,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_client::mirror::MirrorState;
 use flowstone_client::{Acl, Cluster, Error, Network, check};
 use flowstone_plan::{Access, Rule};
 use flowstone_types::AclOperation;
@@ -18,14 +20,15 @@ use flowstone_wire::messages::DeleteAclsRequest;
 use flowstone_wire::messages::delete_acls_request::DeleteAclsFilter;
 use flowstone_wire::string;
 
-use crate::acl_steps::{AclSteps, ClusterAcls, Copying, as_copied};
+use crate::acl_steps::{AclSteps, ClusterAcls, Copying};
 use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::groups::following;
+use crate::mark::Mark;
 use crate::principal::Principal;
 use crate::state::Route;
-use crate::survey::{Step, Surveyed};
+use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
 use crate::tasks::race;
 
 /// The ACLs of both clusters. A cluster that refuses to show them has its error.
@@ -33,6 +36,8 @@ pub(crate) struct BothAcls {
     pub source: Result<ClusterAcls, Error>,
     pub target: Result<ClusterAcls, Error>,
     copied: CopiedAcls,
+    /// What the opposite flow has copied into the source.
+    copied_to_source: CopiedAcls,
 }
 
 impl BothAcls {
@@ -48,6 +53,7 @@ impl Route {
             source: &self.source,
             copy: &self.target,
             gets_allows: true,
+            only_narrows: false,
             is_protected: self.is_protected,
             revoked: &self.revoked,
             copied: None,
@@ -56,11 +62,17 @@ impl Route {
 }
 
 impl Surveyed {
+    /// Whether the mirror changes the ACLs of the target's topic. An original that still exists keeps its own.
+    pub(crate) fn gets_acls(&self) -> bool {
+        !self.is_to_original || self.is_unrelated() || self.step == Step::Create
+    }
+
     fn copying(&self) -> Copying<'_> {
         Copying {
             source: &self.source.name,
             copy: &self.name,
             gets_allows: !self.is_to_original,
+            only_narrows: false,
             is_protected: self.rule.is_some(),
             revoked: &self.source_mark.revoked,
             copied: None,
@@ -82,7 +94,9 @@ impl<N: Network + Clone> Flow<N> {
                 .map(|it| it.borrow().route.clone())
                 .collect();
             seen = routes.len();
-            if let Err(error) = Box::pin(self.sync_acls(&mut source, &mut target, &routes)).await {
+            let synced = Box::pin(self.sync_acls(&mut source, &mut target, &routes)).await;
+            let narrowed = Box::pin(self.narrow_acls(&mut source, &mut target, &routes)).await;
+            if let Err(error) = synced.and(narrowed) {
                 self.warn(format_args!("ACLs are not copied: {error}"));
                 if error.may_pass() {
                     seen = 0;
@@ -106,20 +120,61 @@ impl<N: Network + Clone> Flow<N> {
         self.perform_acl_steps((source, target), topics, false).await
     }
 
-    /// Before these topics get their first records: gives them the ACLs with which they refuse whom their sources refuse.
-    pub(crate) async fn deny_readers(&self, topics: &[&Surveyed]) -> Result<(), Error> {
-        if self.config.every.acls.is_none() {
+    /// Brings revocations and DENYs to the mirror topics without a route: their sources are deleted, or are refused.
+    async fn narrow_acls(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        routes: &[Rc<Route>],
+    ) -> Result<(), Error> {
+        if self.config.mode != Mode::Exact {
             return Ok(());
+        }
+        source.refresh(Some(&[])).await?;
+        target.refresh(None).await?;
+        let routed: BTreeSet<&String> = routes.iter().map(|it| &it.target).collect();
+        let mut names = self.selected_in(target);
+        names
+            .retain(|it| !routed.contains(it) && self.own_share().has(&self.name_in_source(it), 0));
+        let mut copies = Vec::new();
+        for names in names.chunks(TOPICS_AT_ONCE) {
+            for (name, configs) in target.topic_configs(names).await? {
+                let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
+                let is_copy = state == MirrorState::Following
+                    && mark.stage.is_none()
+                    && !(mark.is_original || mark.is_owner_unknown);
+                if is_copy && mark.cluster() == source.id.as_deref() {
+                    copies.push((self.name_in_source(&name), name));
+                }
+            }
+        }
+        let topics = copies.iter().map(|(original, copy)| Copying {
+            source: original,
+            copy,
+            gets_allows: true,
+            only_narrows: true,
+            is_protected: self.host.rule_for(original, false) != Ok(None),
+            revoked: &[],
+            copied: None,
+        });
+        self.perform_acl_steps((source, target), topics.collect(), false).await
+    }
+
+    /// Before these topics get their first records: gives them the ACLs with which they refuse whom their sources refuse.
+    /// Returns whether the target has taken them.
+    pub(crate) async fn deny_readers(&self, topics: &[&Surveyed]) -> Result<bool, Error> {
+        if self.config.every.acls.is_none() {
+            return Ok(false);
         }
         let (mut source, mut target) = self.clients();
         let topics = topics.iter().filter(|it| it.rule.is_none()).map(|it| it.copying()).collect();
         match Box::pin(self.perform_acl_steps((&mut source, &mut target), topics, true)).await {
             Err(error) if !error.may_pass() => {
                 self.warn(format_args!("ACLs are not copied: {error}"));
+                Ok(false)
             }
-            performed => performed?,
+            performed => performed.map(|()| true),
         }
-        Ok(())
     }
 
     /// Topics that `are_new` are no mirror topics yet.
@@ -271,9 +326,13 @@ impl<N: Network + Clone> Flow<N> {
             source: unless_passing(read(&mut source, topic.map(|it| &*it.source.name)).await)?,
             target: unless_passing(read(&mut target, topic.map(|it| &*it.name)).await)?,
             copied: CopiedAcls::new(),
+            copied_to_source: CopiedAcls::new(),
         };
         if acls.both().is_ok_and(|(ours, theirs)| ours.has_authorizer && theirs.has_authorizer) {
             acls.copied = Box::pin(self.copied_acls(&mut target)).await?;
+            if acls.target.as_ref().is_ok_and(ClusterAcls::has_patterns) {
+                acls.copied_to_source = Box::pin(self.stored_acls(&mut source)).await?;
+            }
         }
         Ok(acls)
     }
@@ -283,7 +342,7 @@ impl<N: Network + Clone> Flow<N> {
         let (ours, theirs) = acls.both().ok()?;
         let is_copied =
             self.config.every.acls.is_some() && ours.has_authorizer && theirs.has_authorizer;
-        if !is_copied || (topic.is_to_original && !topic.is_unrelated()) {
+        if !is_copied || !topic.gets_acls() {
             return Some(theirs.access(&topic.name));
         }
         let copying = Copying { copied: acls.copied.get(&topic.name), ..topic.copying() };
@@ -295,10 +354,17 @@ impl<N: Network + Clone> Flow<N> {
         let is_compared = self.config.every.opposite_acls && topic.mark_of_copy().is_original;
         let both = acls.both().ok().filter(|(ours, _)| is_compared && ours.has_authorizer);
         let Some((ours, theirs)) = both else { return Vec::new() };
-        let in_use = ours.access(&topic.source.name);
-        let is_lost =
-            |rule: &&Rule| rule.allows() && as_copied(rule).is_some_and(|it| !in_use.includes(&it));
-        theirs.literal(&topic.name).filter(is_lost).cloned().collect()
+        let opposite = Copying {
+            source: &topic.name,
+            copy: &topic.source.name,
+            revoked: &topic.target_mark.revoked,
+            copied: acls.copied_to_source.get(&topic.source.name),
+            ..topic.copying()
+        };
+        let here = Copying { copied: acls.copied.get(&topic.name), ..topic.copying() };
+        let mut lost = opposite.lost_allows(theirs, ours);
+        lost.retain(|it| !here.is_own(it));
+        lost
     }
 
     /// A sentence for each permission on these topics that only one cluster gives.

@@ -113,12 +113,21 @@ impl<N: Network + Clone> Flow<N> {
             target.refresh(None).await?;
             fork = fork_state(&mut target, &fork_topic(name)).await?;
         }
+        let acls = self.both_acls(Some(topic)).await?;
+        if let Err(error) = acls.both() {
+            self.warn(format_args!("the ACLs cannot be compared: {error}"));
+        }
         let is_whole = topic.target_mark.stage != Some(Stage::Filling);
         let Some(original) = topic.target.as_ref().filter(|_| is_whole) else {
             let Mark { gaps, stale_keys, .. } =
                 Mark::of(fork.1.as_ref().unwrap_or(&topic.target_configs.own)).1;
-            let has_begun = topic.is_half_returned();
-            return Ok(ReturnPlan { has_begun, stale_keys, gaps, ..ReturnPlan::default() });
+            return Ok(ReturnPlan {
+                has_begun: topic.is_half_returned(),
+                stale_keys,
+                gaps,
+                differences: self.differences_of_access(topic, &acls, true),
+                ..ReturnPlan::default()
+            });
         };
         let mut plan = self.compare_records(topic, original).await?;
         plan.has_begun = fork.0 == ForkTopic::Receiving;
@@ -134,12 +143,8 @@ impl<N: Network + Clone> Flow<N> {
             plan.obstacles.extend(active.map(|it| has_members(&it.listed.name, name)));
         }
         plan.differences = self
-            .differences_of_return(&mut target, (topic, original), &plan.forks, &groups)
+            .differences_in_target(&mut target, (topic, original), &plan.forks, &groups)
             .await?;
-        let acls = self.both_acls(Some(topic)).await?;
-        if let Err(error) = acls.both() {
-            self.warn(format_args!("the ACLs cannot be compared: {error}"));
-        }
         let clusters = (&mut source, &mut target);
         let mut states = self.states_for_clients(clusters, (topic, original), &acls).await?;
         // The mirror copies the promoted topic's later records and partitions.
@@ -279,8 +284,10 @@ impl<N: Network + Clone> Flow<N> {
             return Err(Error::Invalid(why));
         }
         target.refresh(None).await?;
+        // The plan has counted on these ACLs, so they come before the first record.
+        let takes_acls = topic.gets_acls() && self.deny_readers(&[topic]).await?;
+        self.check_readers(topic, takes_acls, &plan.differences).await?;
         if topic.step == Step::Create {
-            self.deny_readers(&[topic]).await?;
             return self.create_copy(&mut target, topic).await.map(|()| Forks::new());
         }
         Box::pin(self.perform_return(target, topic, plan, progress)).await

@@ -376,8 +376,8 @@ impl<N: Network + Clone> Flow<N> {
         attempt.run(Steps::new(original, fork, false)).await.map(|_| true)
     }
 
-    /// The mark with which an original is closed, and its own configs. A topic that only has the original's name first gets
-    /// the promoted topic's DENY rules. The result has the promoted topic's configs then, but they are not applied yet.
+    /// The mark with which an original is closed, and its own configs. For a topic that only has the original's name, the
+    /// result has the promoted topic's configs, but they are not applied yet.
     async fn first_mark(
         &self,
         target: &mut Cluster<N>,
@@ -386,7 +386,6 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(Mark, Configs), Error> {
         let mut configs = topic.target_configs.clone();
         if topic.is_unrelated() {
-            self.deny_readers(&[topic]).await?;
             configs.effective = self.next_configs(target, topic).await?;
             let decision = self.plan_configs(target, topic).await?;
             configs.own.retain(|key, _| !decision.delete.contains(key));

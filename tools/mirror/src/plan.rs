@@ -1,12 +1,14 @@
 //! Describes a topic before and after a promotion or a return, for the plan that all commands share. Nothing is changed here.
 //!
-//! Both commands move the clients of the source's topic to the target's. A return also changes the target's topic itself.
+//! Both commands move the clients of the source's topic to the target's. Both also change the target's topic itself.
 
 use std::collections::BTreeMap;
 
 use flowstone_client::mirror::MirrorState;
 use flowstone_client::{Cluster, Configs, Error, Network, NewTopic, Topic};
-use flowstone_plan::{Access, Difference, Effect, Log, Subject, TopicState, differences};
+use flowstone_plan::{
+    Access, Difference, Effect, Log, Subject, TopicState, differences, needs_consent,
+};
 
 use crate::acls::BothAcls;
 use crate::failback::Forks;
@@ -16,13 +18,12 @@ use crate::lane::resume::{EARLIEST, LATEST};
 use crate::names::fork_topic;
 use crate::reader::{Reader, end_of};
 use crate::survey::Surveyed;
-use crate::topic_configs::number;
+use crate::topic_configs::{RETENTION_KEYS, number};
 
 /// The clock of this host may be so far behind a broker's.
 const CLOCK_SKEW_MS: i64 = 300_000;
 /// The time at which ListOffsets finds the first record. The log start of a mirror topic may be lower.
 const FIRST_RECORD: i64 = 0;
-const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 /// The size of a partition is estimated from so many samples, each of so many bytes.
 const SAMPLES: i64 = 4;
 const SAMPLE_BYTES: usize = 32 << 10;
@@ -56,8 +57,7 @@ impl<N: Network + Clone> Flow<N> {
         let revoked = self.revoked(topic, acls);
         // A field rule is there to give other readers a copy.
         let has_same_readers = topic.rule.is_none();
-        let has_own_acls = topic.is_to_original && !topic.is_rebuilt && !topic.is_unrelated();
-        let may_open = has_same_readers && !has_own_acls && before.access.refuses_readers();
+        let may_open = has_same_readers && before.access.refuses_readers();
         let mut rows = differences(&topic.name, before, after);
         for row in &mut rows {
             row.needs_consent &= match &row.subject {
@@ -85,6 +85,54 @@ impl<N: Network + Clone> Flow<N> {
             rows.push(Difference::unknown(&topic.name, Subject::Acls, &why));
         }
         rows
+    }
+
+    /// The rows for the ACLs alone. Unless the target `takes_acls`, the mirror's changes of them do not count.
+    pub(crate) fn differences_of_access(
+        &self,
+        topic: &Surveyed,
+        acls: &BothAcls,
+        takes_acls: bool,
+    ) -> Vec<Difference> {
+        let in_target = if takes_acls {
+            self.next_access(topic, acls)
+        } else {
+            acls.target.as_ref().ok().map(|it| it.access(&topic.name))
+        };
+        self.differences_for_clients(topic, &access_states(topic, acls, in_target), acls)
+    }
+
+    /// Before a topic that returns gets a record: fails for a reader whom the `confirmed` rows do not cover.
+    pub(crate) async fn check_readers(
+        &self,
+        topic: &Surveyed,
+        takes_acls: bool,
+        confirmed: &[Difference],
+    ) -> Result<(), Error> {
+        let acls = Box::pin(self.both_acls(Some(topic))).await?;
+        let rows = self.differences_of_access(topic, &acls, takes_acls);
+        let Some(row) = rows.iter().find(|it| it.needs_consent && !confirmed.contains(it)) else {
+            return Ok(());
+        };
+        Err(Error::Invalid(format!(
+            "{} in {} may have readers whom {} refuses ({}). Correct its ACLs, or allow the mirror Describe and Alter on the cluster. `flowstone mirror return` shows the plan, and asks",
+            topic.name, self.config.target.alias, self.config.source.alias, row.subject
+        )))
+    }
+
+    /// The rows for the configs that the target's topic gets from the source, if they delete records. Otherwise none.
+    pub(crate) async fn losses_by_configs(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<Vec<Difference>, Error> {
+        let Some(copy) = &topic.target else { return Ok(Vec::new()) };
+        if !self.plan_configs(target, topic).await?.changes_retention() {
+            return Ok(Vec::new());
+        }
+        let forks = Forks::new();
+        let rows = Box::pin(self.differences_in_target(target, (topic, copy), &forks, &[])).await?;
+        Ok(if needs_consent(&rows) { rows } else { Vec::new() })
     }
 
     /// Leaves the target only those records before the source's log start that retention cannot have deleted there. The
@@ -121,9 +169,9 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
-    /// What a return changes in the target's topic itself: its end, the offsets of its `groups`, and the configs that it
+    /// What a command changes in the target's topic itself: its end, the offsets of its `groups`, and the configs that it
     /// gets from the source, with the records that these delete.
-    pub(crate) async fn differences_of_return(
+    pub(crate) async fn differences_in_target(
         &self,
         target: &mut Cluster<N>,
         (topic, original): (&Surveyed, &Topic),
@@ -201,7 +249,7 @@ impl<N: Network + Clone> Flow<N> {
 }
 
 /// Who may use the source's topic, and who may use the target's if it has the rules `in_target`.
-pub(crate) fn access_states(
+fn access_states(
     topic: &Surveyed,
     acls: &BothAcls,
     in_target: Option<Access>,

@@ -3,6 +3,7 @@
 //! Invariants:
 //!
 //! - A topic's end offsets are in its mark before anything else is appended, so a second attempt records the same.
+//! - A config deletes records only if the plan has shown that, and the promotion is not forced.
 //! - A promotion leaves an odd number of control records, also if its requests were repeated. `verify` counts them to find
 //!   the cluster in which a record was written.
 
@@ -12,7 +13,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network, Topic, check};
-use flowstone_plan::Difference;
+use flowstone_plan::{Difference, Subject};
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;
 
@@ -23,9 +24,9 @@ use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
 use crate::names::fork_topic;
 use crate::operations::PartitionStatus;
-use crate::plan::access_states;
 use crate::reader::{Reader, offset_of};
 use crate::survey::{Step, Surveyed};
+use crate::topic_configs::RETENTION_KEYS;
 
 /// The promotion of some topics of one flow.
 pub struct Promotion<'a, N> {
@@ -40,6 +41,10 @@ pub struct Promotion<'a, N> {
     promoted: BTreeMap<String, BTreeMap<i32, i64>>,
     /// The digests of each original's ACLs that its source lacks, if they were compared.
     revoked: BTreeMap<String, Vec<String>>,
+    /// The rows of the plan for configs that delete records.
+    planned_losses: Vec<Difference>,
+    /// Nobody is asked, so the topics get no config that deletes records.
+    pub is_forced: bool,
     /// The operator says that the topics own their configs and ACLs.
     pub are_originals: bool,
     /// Tells the operator.
@@ -71,6 +76,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             fenced: BTreeMap::new(),
             promoted: BTreeMap::new(),
             revoked: BTreeMap::new(),
+            planned_losses: Vec::new(),
+            is_forced: false,
             are_originals: false,
             note,
         }
@@ -145,9 +152,10 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
     }
 
-    /// What the clients of the surveyed topics will find different in the target. The configs and the groups never need
-    /// consent, because the file says which are copied. So they are compared only for a `full` plan.
-    pub async fn plan(&self, is_full: bool) -> Result<Vec<Difference>, Error> {
+    /// What the clients of the surveyed topics will find different in the target, and the records that the source's configs
+    /// delete there. The other configs and the groups never need consent, because the file says which are copied. So they
+    /// are compared only for a `full` plan.
+    pub async fn plan(&mut self, is_full: bool) -> Result<Vec<Difference>, Error> {
         let flow = self.flow;
         let (mut source, mut target) = flow.clients();
         let acls = flow.both_acls(None).await?;
@@ -157,14 +165,25 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 (groups_in(&mut source, |_| true).await?, groups_in(&mut target, |_| true).await?);
         }
         let mut rows = Vec::new();
+        self.planned_losses.clear();
         for topic in &self.topics {
             let Some(copy) = &topic.target else { continue };
             let clusters = (&mut source, &mut target);
             let mut states = flow.states_for_clients(clusters, (topic, copy), &acls).await?;
+            let losses = match flow.losses_by_configs(&mut target, topic).await {
+                // The hand-over names the error, and changes no config.
+                Err(error) if !error.may_pass() => Vec::new(),
+                losses => losses?,
+            };
             if is_full {
                 let (before, after) = &mut states;
                 before.configs = topic.source_configs.effective.clone();
                 after.configs = flow.next_configs(&mut target, topic).await?;
+                if self.is_forced && !losses.is_empty() {
+                    let mut kept = topic.target_configs.effective.clone();
+                    kept.retain(|key, _| RETENTION_KEYS.contains(&key.as_str()));
+                    after.configs.extend(kept);
+                }
                 before.configs.retain(|key, _| {
                     after.configs.contains_key(key) && !key.starts_with("flowstone.")
                 });
@@ -177,17 +196,19 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 after.offsets.extend(copied);
             }
             rows.extend(flow.differences_for_clients(topic, &states, &acls));
+            if !self.is_forced {
+                self.planned_losses.extend(losses);
+            }
         }
+        rows.extend_from_slice(&self.planned_losses);
         Ok(rows)
     }
 
     /// The rows for the ACLs as they are. After the hand-over, they show the steps of the plan that have failed.
     pub async fn present_access(&self) -> Result<Vec<Difference>, Error> {
         let acls = self.flow.both_acls(None).await?;
-        let rows = self.topics.iter().flat_map(|topic| {
-            let in_target = acls.target.as_ref().ok().map(|it| it.access(&topic.name));
-            self.flow.differences_for_clients(topic, &access_states(topic, &acls, in_target), &acls)
-        });
+        let rows =
+            self.topics.iter().flat_map(|it| self.flow.differences_of_access(it, &acls, false));
         Ok(rows.collect())
     }
 
@@ -294,9 +315,9 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         let (mut source, mut target) = flow.clients();
         flow.hand_over_groups(&self.topics, self.note).await?;
         for topic in &self.topics {
-            let differences = match flow.sync_configs(&mut target, topic).await {
+            let differences = match self.hand_over_configs(&mut target, topic).await {
                 Err(error) if !error.may_pass() => vec![error.to_string()],
-                synced => synced?.differences,
+                synced => synced?,
             };
             for difference in differences {
                 (self.note)(format!("{}: {difference}", topic.name));
@@ -319,6 +340,25 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             Err(error) => (self.note)(format!("the ACLs cannot be compared: {error}")),
         }
         Ok(())
+    }
+
+    /// Returns a sentence for each config that stays different. The source's configs may have changed since the plan.
+    async fn hand_over_configs(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+    ) -> Result<Vec<String>, Error> {
+        let mut decision = self.flow.plan_configs(target, topic).await?;
+        let is_unplanned = |row: &Difference| {
+            matches!(row.subject, Subject::Config(_)) && !self.planned_losses.contains(row)
+        };
+        if decision.changes_retention()
+            && self.flow.losses_by_configs(target, topic).await?.iter().any(is_unplanned)
+        {
+            decision.keep_retention();
+        }
+        self.flow.change_configs(target, topic, &decision).await?;
+        Ok(decision.differences)
     }
 
     /// Promotes one topic after the other. An error names the topic that has failed.

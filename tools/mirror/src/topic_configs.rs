@@ -20,6 +20,8 @@ const RETENTIONS: [&str; 4] =
     ["delete.retention.ms", "min.compaction.lag.ms", "retention.bytes", "retention.ms"];
 /// With another value, a topic keeps other records.
 const POLICIES: [&str; 2] = ["cleanup.policy", "message.timestamp.type"];
+/// These decide whether a stored record is deleted.
+pub const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 /// Further configs whose difference is reported even if both topics have their brokers' defaults.
 const GUARANTEES: [&str; 4] =
     [BATCH_LIMIT, "max.compaction.lag.ms", "min.insync.replicas", "unclean.leader.election.enable"];
@@ -41,6 +43,24 @@ pub struct Decision {
     pub changes: Vec<String>,
     /// A sentence for each config that differs from the source's after the changes.
     pub differences: Vec<String>,
+}
+
+impl Decision {
+    /// Whether one of [`RETENTION_KEYS`] changes.
+    pub fn changes_retention(&self) -> bool {
+        self.set.keys().chain(&self.delete).any(|key| RETENTION_KEYS.contains(&key.as_str()))
+    }
+
+    /// Leaves out the changes of [`RETENTION_KEYS`], and names each as a difference.
+    pub fn keep_retention(&mut self) {
+        let stays =
+            |text: &str| RETENTION_KEYS.iter().any(|it| text.split(' ').next() == Some(*it));
+        self.set.retain(|key, _| !stays(key));
+        self.delete.retain(|key| !stays(key));
+        for change in self.changes.extract_if(.., |it| stays(it)) {
+            self.differences.push(format!("left out, so that no record is deleted: {change}"));
+        }
+    }
 }
 
 /// `target` has the defaults of its cluster if the topic is new. Unless it `follows`, it keeps its configs.
@@ -204,6 +224,17 @@ mod tests {
                 "{keys} {source}"
             );
         }
+    }
+
+    #[test]
+    fn a_topic_that_keeps_its_retention_gets_the_other_configs() {
+        let source = "retention.ms=1 cleanup.policy=compact max.message.bytes=50";
+        let mut it = decided("mode=exact", source, "retention.bytes=-1", true, 0);
+        assert!(it.changes_retention());
+        it.keep_retention();
+        assert!(!it.changes_retention());
+        assert_eq!((it.changes.len(), it.differences.len()), (1, 3));
+        assert_eq!(it.set, configs("max.message.bytes=50"));
     }
 
     #[test]

@@ -78,14 +78,17 @@ impl<N: Network + Clone> Flow<N> {
         topics: &[Surveyed],
     ) {
         let new: Vec<_> = topics.iter().filter(|it| it.step == Step::Create).collect();
-        if let Err(error) = self.deny_readers(&new).await {
-            self.warn(error);
-            return self.change(|state| state.is_stale = true);
-        }
+        let takes_acls = match self.deny_readers(&new).await {
+            Ok(takes_acls) => takes_acls,
+            Err(error) => {
+                self.warn(error);
+                return self.change(|state| state.is_stale = true);
+            }
+        };
         let mut refused = BTreeMap::new();
         for topic in topics {
             let name = &topic.source.name;
-            let why = match self.prepare(source, target, topic).await {
+            let why = match self.prepare(source, target, topic, takes_acls).await {
                 Ok(()) => continue,
                 Err(error)
                     if error.may_pass() || DONE_BY_ANOTHER.iter().any(|it| error.is(*it)) =>
@@ -113,6 +116,7 @@ impl<N: Network + Clone> Flow<N> {
         source: &mut Cluster<N>,
         target: &mut Cluster<N>,
         topic: &Surveyed,
+        takes_acls: bool,
     ) -> Result<(), Error> {
         let (name, partitions) = (&topic.name, topic.source.partitions.len());
         match &topic.step {
@@ -121,6 +125,10 @@ impl<N: Network + Clone> Flow<N> {
             Step::Refused(why) => Err(Error::Invalid(why.clone())),
             Step::Unknown(error) => Err(error.clone()),
             Step::Create => {
+                if topic.returns && self.config.mode == Mode::Exact {
+                    // This is the return to a rebuilt site, and nobody can be asked.
+                    self.check_readers(topic, takes_acls, &[]).await?;
+                }
                 self.create_copy(target, topic).await?;
                 self.change(|state| state.is_stale = true);
                 Ok(())
@@ -130,7 +138,7 @@ impl<N: Network + Clone> Flow<N> {
                     target.create_partitions(name, partitions as i32).await?;
                     self.change(|state| state.is_stale = true);
                 }
-                self.sync_configs(target, topic).await.map(drop)
+                self.sync_configs(target, topic).await
             }
         }
     }
@@ -173,13 +181,22 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         target: &mut Cluster<N>,
         topic: &Surveyed,
-    ) -> Result<Decision, Error> {
+    ) -> Result<(), Error> {
         let decision = self.plan_configs(target, topic).await?;
+        self.change_configs(target, topic, &decision).await
+    }
+
+    pub(crate) async fn change_configs(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+        decision: &Decision,
+    ) -> Result<(), Error> {
         if !decision.changes.is_empty() {
             target.alter_topic_configs(&topic.name, &decision.set, &decision.delete).await?;
             self.log(format_args!("configs of {}: {}", topic.name, decision.changes.join("; ")));
         }
-        Ok(decision)
+        Ok(())
     }
 
     /// A sentence for each config that the mirror would change in the target's topic, and for each that stays different.

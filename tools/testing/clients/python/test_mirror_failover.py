@@ -109,10 +109,12 @@ def test_an_original_keeps_its_configs_and_acls(sites: Sites, new_mirror: NewMir
     for principal in ("ANONYMOUS", "analyst"):
         b.cli(f"acls add --principal User:{principal} --operation All --topic {name}")
     b.write(name, "new")
+    assert "ALLOW User:* All" in mirror.fails("return --to a --all", 1)
     mirror.rows("return --to a --all --yes")
     catch_up(mirror)
     assert (a.acls(name), a.configs(name), a.read(name)) == ([], own, ["old" * 100, "new"])
-    mirror.rows("promote --to a --all")
+    assert "ALLOW User:* All" in mirror.fails("promote --to a --all", 1)
+    mirror.rows("promote --to a --all --yes")
     assert [row["state"] for row in mirror.rows("plan")] == ["can return", "promoted"]
     assert "no topic is the original" in mirror.fails("return --to a --all --yes", 2)
     assert "retention.bytes changes from 1000000" in mirror.fails("return --to b --all", 0)
@@ -520,6 +522,76 @@ def test_a_return_asks_before_its_configs_delete_records(sites: Sites, new_mirro
     (row,) = [line.split() for line in mirror.fails("return --to b --all", 1).splitlines() if " loses " in line]
     assert row[-2] == offsets
     mirror.rows("return --to b --all --yes")
+
+
+@pytest.mark.parametrize(("option", "retention"), [("--yes", "86400000"), ("--force", "-1")])
+def test_the_configs_of_a_promotion_delete_records_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str, option: str, retention: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name} -c retention.ms=-1")
+    a.write(name, "old", timestamp=TODAY - MONTH_MS)
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.cli(f"configs set --topic {name} retention.ms=86400000 segment.ms=7200000")
+    assert " loses " in mirror.fails("promote --to b --all", 1)
+    assert ("no record is deleted: retention.ms" in mirror.fails(f"promote --to b --all {option}", 0)) == (option == "--force")
+    assert b.configs(name) == {"retention.ms": retention, "segment.ms": "7200000"}
+
+
+def test_a_return_asks_about_a_revoked_reader_of_a_prefix(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}-x")
+    for principal, operation in (("ANONYMOUS", "All"), ("former", "Read")):
+        a.cli(f"acls add --principal User:{principal} --operation {operation} --topic {name}- --prefixed")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    b.cli(f"acls remove --principal User:former --operation Read --topic {name}-x --yes")
+    assert "ALLOW User:former Read" in mirror.fails("return --to a --all", 1)
+
+
+def test_a_site_without_the_original_gets_restricted_records_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY | {"sync.topic.acls.enabled": "false"}))
+    mirror.rows("promote --to b --all")
+    a.cli(f"topics delete {name}")
+    b.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
+    b.write(name, "secret")
+    assert "ALLOW User:* All" in mirror.fails("return --to a --all", 1)
+    mirror.start()
+    until(lambda: mirror.has_logged("may have readers whom b refuses"))
+    mirror.stop()
+    assert name not in a.cli.run("topics list").stdout.split()
+    mirror.rows("return --to a --all --yes")
+    catch_up(mirror)
+    assert a.read(name) == ["secret"]
+
+
+def test_a_return_gives_a_copy_its_denies_before_the_mirror_runs(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    for site in sites:
+        site.cli(f"acls add --principal User:* --operation All --topic {name}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    catch_up(mirror).rows("promote --to a --all")
+    a.cli(f"acls add --principal User:intern --operation Read --deny --topic {name}")
+    mirror.rows("return --to b --all")
+    assert ("User:intern", "deny") in b.acls(name)
+
+
+def test_the_copy_of_a_deleted_topic_loses_a_revoked_reader(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), reader = sites, f"--principal User:former --operation Read --topic {name}"
+    a.cli(f"topics create {name}")
+    for site in sites:
+        site.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
+    a.cli(f"acls add {reader}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    assert b.acls(name) == [("User:former", "allow")]
+    a.cli(f"topics delete {name}")
+    a.cli(f"acls remove {reader} --yes")
+    a.cli(f"acls add --principal User:new --operation Read --topic {name}")
+    mirror.start()
+    until(lambda: b.acls(name) == [])
 
 
 def test_a_return_with_a_fork_keeps_the_offsets_of_all_groups(sites: Sites, new_mirror: NewMirror, name: str) -> None:

@@ -28,7 +28,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 Stop the producers of the source first. The command waits until the source has no open transaction and the target has
 all records, compares the last batches, and makes a source in Flowstone read-only. It copies configs and group offsets once
 more. Without --force, the exit status is 1 if records are missing, also in a topic that a drill has promoted,
-and the command asks if the target has trimmed records, or readers whom the source refuses.
+and the command asks if the target has trimmed records, or readers whom the source refuses, or if the source's
+configs would delete records of the target. --force leaves out these configs.
 
 Examples:
   flowstone mirror promote -c mm2.properties plant.orders
@@ -89,6 +90,7 @@ impl Promote {
                 }
                 let mut promotion = Promotion::new(flow, names, &note);
                 promotion.are_originals = self.original;
+                promotion.is_forced = self.force;
                 if !self.force {
                     let planned = async {
                         promotion.catch_up(deadline).await?;
@@ -163,6 +165,7 @@ impl Promote {
         for (flow, mut names) in wanted {
             self.check_deleted(flow, &mut names).await;
             let mut promotion = Promotion::new(flow, names.clone(), &note);
+            promotion.is_forced = self.force;
             let others = match promotion.survey().await {
                 Err(error) if self.force => {
                     let why = format!("cannot be compared: {error}");
