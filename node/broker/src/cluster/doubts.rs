@@ -3,7 +3,7 @@
 //! Invariant: a doubt outlasts its cause until the broker has new metadata. Only that shows whether it was fenced meanwhile.
 
 use super::health;
-use super::membership_task::interval;
+use super::membership::interval;
 use super::stalls::cut_off;
 use crate::broker::Broker;
 use flowstone_quorum::MetadataQuorum;

@@ -5,9 +5,10 @@
 //! and a new leader does not wait for the logs of other partitions.
 
 use super::controller_link;
+use super::cordons;
 use super::stalls::silent_followers;
 use crate::broker::Broker;
-use crate::daemon::{log_dirs, log_filter};
+use crate::daemon::log_filter;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::settings;
 use flowstone_controller::told_directory;
@@ -395,7 +396,7 @@ fn reconfigure(broker: &Broker, image: &Image) {
         let cleaner = settings::cleaner(&broker.view.config().settings, &broker.node.memory);
         broker.node.status.cleaner.reconfigure(cleaner);
         log_filter::change(&broker.view.config().settings.log_filter);
-        log_dirs::cordon(&broker.node.dirs, &broker.view.config());
+        cordons::apply(&broker.node.dirs, &broker.view.config());
         broker.membership().changed.notify_all(); // The next heartbeat names the cordoned directories.
         for text in problems {
             warn!("a dynamic broker config is ignored: {text}");

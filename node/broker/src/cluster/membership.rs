@@ -1,9 +1,16 @@
 //! The state of this broker's membership in the cluster.
 
+use flowstone_base::node::Node;
 use flowstone_runtime::local::Notify;
 use flowstone_types::{Instant, NodeId, Uuid};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// `broker.heartbeat.interval.ms`.
+pub(super) fn interval(node: &Node) -> Duration {
+    Duration::from_millis(node.config.settings.broker_heartbeat_interval_ms.max(1) as u64)
+}
 
 /// What this broker wants from the controller, and what it was told.
 #[derive(Default)]

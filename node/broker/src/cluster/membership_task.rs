@@ -3,6 +3,7 @@
 //! A broker that is the only one, beside the only controller, needs no heartbeats: its own process decides.
 
 use super::controller_rpcs::ToController;
+use super::membership::interval;
 use super::stalls::slow_disks;
 use super::witness;
 use super::{controller_link, doubts, flushed_run, health, kept_logs, neighbours, quorum_task};
@@ -166,11 +167,6 @@ async fn watch_for_others(broker: Rc<Broker>, quorum: MetadataQuorum) {
         register_directories(&broker, &mut told).await;
     }
     start_beating(&broker);
-}
-
-/// `broker.heartbeat.interval.ms`.
-pub(super) fn interval(node: &Node) -> Duration {
-    Duration::from_millis(node.config.settings.broker_heartbeat_interval_ms.max(1) as u64)
 }
 
 /// Registers at the active controller, and waits until the own image shows it.

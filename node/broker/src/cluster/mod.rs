@@ -2,7 +2,7 @@
 //!
 //! | direction | files |
 //! |---|---|
-//! | metadata comes in | `quorum_task` receives each image, and `image_changes` applies the image to the replicas |
+//! | metadata comes in | `quorum_task` receives each image, and `image_changes` applies the image to the replicas, and with `cordons` to the log directories |
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
@@ -20,6 +20,7 @@ pub mod auto_create;
 pub mod controller_calls;
 pub mod controller_link;
 pub mod controller_rpcs;
+pub mod cordons;
 pub mod doubts;
 pub mod envelope;
 pub mod flushed_run;

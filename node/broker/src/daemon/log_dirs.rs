@@ -3,7 +3,7 @@
 //! `meta.properties` says whose a directory is (cluster id, node id, directory id). Any other directory is
 //! refused: an operator may have mounted the wrong disk, and writing to it would destroy data.
 
-use crate::cluster::flushed_run;
+use crate::cluster::{cordons, flushed_run};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use flowstone_base::memory_balance::MemoryBalance;
@@ -127,7 +127,7 @@ async fn open_each(
     // The metadata log is created in this directory and nowhere else, however full the others are.
     metadata_dir.adopt(CLUSTER_METADATA, 0);
     report_old_images(&dirs);
-    cordon(&dirs, config);
+    cordons::apply(&dirs, config);
     let online = dirs.iter().chain([&metadata_dir]).filter(|dir| dir.failure().is_none());
     let online: BTreeSet<&Path> = online.map(LogDir::path).collect();
     let direct_io = direct_io(config, &online).await?;
@@ -167,18 +167,6 @@ async fn check_metadata_dir(config: &Config) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Applies `cordoned.log.dirs`.
-pub fn cordon(dirs: &[LogDir], config: &Config) {
-    for dir in dirs {
-        let is_cordoned = config.is_cordoned(&dir.path().to_string_lossy());
-        if is_cordoned != dir.is_cordoned() {
-            let how = if is_cordoned { "is cordoned" } else { "is no longer cordoned" };
-            info!(dir = %dir.path().display(), "a log directory {how}");
-            dir.cordon(is_cordoned);
-        }
-    }
 }
 
 /// Reads whose a directory is. The inner error means that the system does not let us read it.
