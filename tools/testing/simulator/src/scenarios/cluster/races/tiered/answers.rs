@@ -17,7 +17,8 @@ use crate::workload::code;
 pub struct Expected {
     pub log: Vec<Rc<Batch>>,
     pub states: Vec<ReplicaState>,
-    /// The log start of the leader. A follower that truncates fully refuses earlier offsets before its state shows that.
+    /// The highest log start that a leader has had. A replica that truncates fully refuses earlier offsets before its state shows
+    /// that. After an unclean election, that is also the leader, which continues behind the store.
     pub leader_start: Offset,
     pub reads_committed: bool,
 }

@@ -320,12 +320,14 @@ impl Clients {
         // Otherwise, the answer may be of a new topic with this name.
         self.run.cluster.partition(topic).filter(|(current, _)| *current == id)?;
         let twin = &self.run.twins.borrow().of[&id];
+        let of_leaders = twin.states.values().flatten().filter(|it| it.leads_in.is_some());
+        let leader_start = of_leaders.fold(leader.start, |start, it| start.max(it.start));
         Some((
             response,
             Expected {
                 log: twin.logs[&epoch].clone(),
                 states: twin.states[&node][first..].to_vec(),
-                leader_start: leader.start,
+                leader_start,
                 reads_committed,
             },
         ))
