@@ -131,6 +131,8 @@ macro_rules! histories {
 histories! {
     a_restored_broker_keeps_its_new_records:
         "one-node short-timeouts tiered acks-all; +500 restore-disks leader tiered 6000",
+    a_restored_broker_may_refuse_early_clients:
+        "one-node short-timeouts early-clients tiered acks-0 acks-all; +500 restore-disks leader tiered 6000",
     the_tiered_records_outlive_all_disks:
         "one-node short-timeouts tiered acks-all; +2000 lose-all-disks leader tiered 1",
     local_retention_frees_the_full_disk_of_a_single_broker:
@@ -139,6 +141,8 @@ histories! {
         "one-node short-timeouts plain acks-all guests backup; +0 revoke leader plain 1; +0 restore-copy leader plain 1",
     a_return_with_a_fork_keeps_the_local_group:
         "one-node short-timeouts second-site plain acks-all groups; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1",
+    a_second_fork_is_saved_once_the_first_is_deleted:
+        "one-node short-timeouts second-site plain acks-all; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1; +0 fail-over leader plain 1; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1",
     a_return_asks_before_it_revives_a_permission:
         "one-node short-timeouts second-site plain acks-all guests; +0 lose-site leader plain 1; +0 revoke leader plain 1",
     a_rebuilt_site_with_early_clients_keeps_old_records:

@@ -3,7 +3,7 @@
 use flowstone_client::{Configs, Error, NewTopic, check};
 use flowstone_metadata::{Image, ResourceKind, raw};
 use flowstone_runtime::{now, random_u64, sleep};
-use flowstone_types::{Instant, NodeId};
+use flowstone_types::{Instant, NodeId, Uuid};
 use flowstone_wire::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
@@ -21,7 +21,7 @@ use super::copies;
 use super::history::Step;
 use super::ledger::Excuse;
 use super::report::{Irreversible, reached};
-use super::run::Run;
+use super::run::{Client, Run};
 use super::site::SECOND_DISK;
 use super::table::{Kind, Row};
 use crate::scenarios::cluster::races::alteration;
@@ -212,14 +212,8 @@ pub async fn create_again(run: &Run, step: Step) -> Option<()> {
     run.tell(format_args!("delete {topic}, and create it again"));
     let scope =
         Excuse { times: Instant(0)..now(), ..Excuse::of(topic, "the deletion of its topic") };
-    let topics = vec![DeleteTopicState::default().with_name(None).with_topic_id(id)];
-    let request = DeleteTopicsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS);
     run.clients.hold().await;
-    run.insist("DeleteTopics", async |client| {
-        let code = client.call_any(|_| request.clone()).await?.responses[0].error_code;
-        or_done(check(|| topic.to_owned(), code, None), ErrorCode::UnknownTopicId)
-    })
-    .await;
+    run.insist("DeleteTopics", async |client| delete_topic(client, topic, id).await).await;
     reached(Irreversible::TopicDeletion);
     create(run, topic).await;
     run.excuse(Excuse::of(topic, scope.name));
@@ -229,16 +223,29 @@ pub async fn create_again(run: &Run, step: Step) -> Option<()> {
     Some(())
 }
 
+/// One attempt to delete a topic. It may be gone already.
+pub async fn delete_topic(client: &mut Client, name: &str, id: Uuid) -> Result<(), Error> {
+    let topics = vec![DeleteTopicState::default().with_name(None).with_topic_id(id)];
+    let request = DeleteTopicsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS);
+    let code = client.call_any(|_| request.clone()).await?.responses[0].error_code;
+    or_done(check(|| name.to_owned(), code, None), ErrorCode::UnknownTopicId)
+}
+
 /// Turns tiering off, which gives up the records that the leader lacks, or on again.
 pub async fn switch_tiering(run: &Run, _: Step) -> Option<()> {
     let topic = "tiered";
     let is_on = run.site().is_tiered(topic);
     run.tell(format_args!("turn tiering {}", if is_on { "off" } else { "on" }));
+    run.untiered_leaders.borrow_mut().clear();
     configure(run, topic, &[("remote.storage.enable", if is_on { "false" } else { "true" })]).await;
     if is_on {
         run.until_calm().await;
         sleep(super::UNDISTURBED).await;
-        let offsets = 0..local_start(run, topic).await;
+        let present = local_start(run, topic).await;
+        // A former leader may have raised its log start while the present one did not hear it.
+        let leaders = run.untiered_leaders.take();
+        let replicas = leaders.iter().filter_map(|id| run.site().replica(topic, *id));
+        let offsets = 0..replicas.map(|it| it.local_start.0).fold(present, i64::max);
         run.excuse(Excuse { offsets, ..Excuse::of(topic, "the end of tiering") });
         reached(Irreversible::EndOfTiering);
     }

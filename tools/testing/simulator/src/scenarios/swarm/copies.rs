@@ -8,15 +8,16 @@ use flowstone_backup::{restore, run as backup};
 use flowstone_batch::Record;
 use flowstone_client::Error;
 use flowstone_mirror::verify::verify;
-use flowstone_mirror::{Flow, join_all};
+use flowstone_mirror::{Flow, fork_topic, join_all};
 use flowstone_plan::{Difference, Effect, Subject};
 use flowstone_protect::Comparison;
 use flowstone_runtime::sim::{MachineId, World};
 use flowstone_runtime::{deadline, now, random_u64, sleep};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Uuid};
 
 use super::audit::{audit, read_ids, records};
 use super::clients::metadata;
+use super::commands::delete_topic;
 use super::disasters::halt;
 use super::groups::{LOCAL_GROUP, TRAVELLING_GROUP};
 use super::guests;
@@ -24,6 +25,7 @@ use super::history::Step;
 use super::ledger::Excuse;
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run, TICK};
+use super::site::Site;
 use crate::network::Simulated;
 use crate::scenarios::transactions::backup::processes::{Bucket, Command, Process};
 use crate::scenarios::transactions::failover::{flows, give_back, promote};
@@ -208,10 +210,40 @@ async fn reunite(run: &Run) {
     }
     run.copies.start_mirror(run);
     let flow = &both_flows(run)[run.active.get()];
-    repeat(run, "a return", async || give_back(flow, &|plan| consent(run, plan)).await).await;
+    let earlier = forks(run, other);
+    repeat(run, "a return", async || return_once(run, flow, other, &earlier).await).await;
     reached(Irreversible::Return);
     run.copies.is_split.set(false);
     until_copied(run).await;
+}
+
+/// The name and the id of each fork topic of a site.
+fn forks(run: &Run, site: &Site) -> Vec<(String, Uuid)> {
+    let image = site.image();
+    let fork = |topic: &str| {
+        let name = fork_topic(topic);
+        let id = image.topics.named(&name)?.id;
+        Some((name, id))
+    };
+    run.topics.iter().copied().filter_map(fork).collect()
+}
+
+/// One attempt of a return. If it refuses because of one of the `earlier` fork topics, the operator deletes that topic.
+async fn return_once(
+    run: &Run,
+    flow: &Flow<Simulated>,
+    site: &Site,
+    earlier: &[(String, Uuid)],
+) -> Result<(), Error> {
+    let result = Box::pin(give_back(flow, &|plan| consent(run, plan))).await;
+    let Err(error) = result else { return Ok(()) };
+    for (name, id) in earlier {
+        if error.to_string().contains(&format!("{name} has the records of an earlier fork")) {
+            run.tell(format_args!("delete {name}"));
+            delete_topic(&mut mirrored::client(&site.addresses()), name, *id).await?;
+        }
+    }
+    Err(error)
 }
 
 /// Waits until the other site has what the active one has now.

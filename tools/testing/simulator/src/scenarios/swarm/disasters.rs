@@ -30,6 +30,9 @@ use crate::workload::pause;
 
 /// How long nodes get to elect a controller, and to notice that they cannot run.
 const START: Duration = Duration::from_secs(6);
+/// Here Flowstone is meant to serve less than Apache Kafka, which would use the store's offsets a second time. The manual
+/// asks for `flowstone tiered restore` before any client connects. A producer with `acks=0` does not repeat a refused record.
+const BEHIND_STORE: &str = "a restored leader refuses acks=0 until `tiered restore` has run";
 
 /// Kills the clients and all nodes of the active site, and ends its faults.
 pub async fn halt(run: &Run) {
@@ -165,8 +168,14 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
     site.forget_metadata();
     start_nodes(run).await;
     if run.has("early-clients") {
+        let (released_at, epoch) = (now(), site.partition("tiered").map(|it| it.leader_epoch.0));
         run.clients.release();
         sleep(UNDISTURBED).await;
+        // Only a leader whose epoch the store may have refuses records.
+        if epoch.is_some() && epoch <= last_epoch {
+            let (times, excuse) = (released_at..Instant::NEVER, Excuse::of("tiered", BEHIND_STORE));
+            run.excuse(Excuse { acks: Acks::Zero, times, ..excuse });
+        }
     }
     if let Some(last_epoch) = last_epoch {
         restore_tiered(run, last_epoch).await;

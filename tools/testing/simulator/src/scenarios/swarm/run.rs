@@ -1,6 +1,7 @@
 //! What all tasks of a run share.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -55,6 +56,8 @@ pub struct Run {
     pub disturbed_at: Cell<Instant>,
     /// Whether the operator has asked for other leaders since the cluster was calm.
     pub moves_leaders: Cell<bool>,
+    /// The brokers that have led the tiered topic since its tiering was turned off.
+    pub untiered_leaders: RefCell<BTreeSet<i32>>,
 }
 
 impl Run {
@@ -82,6 +85,7 @@ impl Run {
             calm_at: Cell::new(Instant(0)),
             disturbed_at: Cell::new(Instant(0)),
             moves_leaders: Cell::new(false),
+            untiered_leaders: RefCell::default(),
             history,
         })
     }

@@ -179,7 +179,7 @@ impl Site {
     }
 
     pub fn is_tiered(&self, topic: &str) -> bool {
-        self.image().config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true")
+        is_tiered_in(&self.image(), topic)
     }
 
     pub fn leader(&self, topic: &str) -> Option<i32> {
@@ -244,6 +244,10 @@ impl Site {
         }
         Ok(())
     }
+}
+
+pub fn is_tiered_in(image: &Image, topic: &str) -> bool {
+    image.config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true")
 }
 
 async fn format_second_disk(node: i32) -> std::io::Result<()> {

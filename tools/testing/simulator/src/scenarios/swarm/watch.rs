@@ -13,7 +13,7 @@ use super::kafka::Kafka;
 use super::ledger::{Acks, Excuse, Expected, Service};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
-use super::site::Change;
+use super::site::{Change, is_tiered_in};
 use super::table::Kind;
 
 /// A cluster is calm once it has been settled for this long.
@@ -77,6 +77,9 @@ fn follow(run: &Run, (before, after): &Change) {
         else {
             continue;
         };
+        if *topic == "tiered" && !is_tiered_in(after, topic) {
+            run.untiered_leaders.borrow_mut().insert(new.leader.0);
+        }
         if new.isr.len() < old.isr.len() {
             reached(Irreversible::IsrShrink);
         }
