@@ -137,6 +137,8 @@ histories! {
         "one-node short-timeouts tiered acks-all; +2000 lose-all-disks leader tiered 1",
     local_retention_frees_the_full_disk_of_a_single_broker:
         "one-node short-timeouts tiered acks-all; +500 fill-disk leader tiered 14000",
+    a_start_that_has_used_the_reserve_fills_it_at_once:
+        "one-node short-timeouts rare-checkpoints tiered plain acks-all; +5000 fill-disk leader tiered 1600; +300 cut-power leader tiered 1000; +1600 fill-disk leader tiered 14000",
     a_restored_copy_refuses_a_former_reader:
         "one-node short-timeouts plain acks-all guests backup; +0 revoke leader plain 1; +0 restore-copy leader plain 1",
     a_return_with_a_fork_keeps_the_local_group:
