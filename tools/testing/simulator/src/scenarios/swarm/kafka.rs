@@ -13,9 +13,12 @@ use flowstone_types::{Instant, NodeId};
 use super::faults::Harm;
 use super::ledger::Acks;
 use super::run::Run;
+use crate::scenarios::cluster::stalls::ROOMS;
 
 /// A replica catches up this soon after a brief fault.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(1_500);
+/// The voter that is in neither room.
+const WITNESS: i32 = 3;
 
 #[derive(Default)]
 pub struct Kafka {
@@ -24,6 +27,10 @@ pub struct Kafka {
     harmed_at: BTreeMap<i32, Instant>,
     /// The last time at which there was a fault other than a brief silence.
     troubled_at: Instant,
+    /// When the rooms were last connected, and the active controller at that time.
+    connected: (Instant, Option<i32>),
+    /// When the witness last had a fault, even a brief one.
+    witness_harmed_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -47,6 +54,12 @@ impl Kafka {
         }
         if faults.iter().any(|it| !it.is_brief || !it.harm.is_silence()) {
             self.troubled_at = now();
+        }
+        if faults.iter().all(|it| it.harm != Harm::RoomsCut) {
+            self.connected = (now(), site.controller());
+        }
+        if !run.faults.spare(WITNESS) {
+            self.witness_harmed_at = Some(now());
         }
         // The ISR may name a broker that has restarted, until the controller hears of that.
         let is_trusted = |node: &i32| {
@@ -99,7 +112,20 @@ impl Kafka {
         let spared = it.isr.union(&it.caught_up).filter(|id| run.faults.spare(**id)).count();
         let is_cut = faults.iter().any(|it| it.harm == Harm::RoomsCut);
         let needs_two = acks == Acks::All && run.site().members.len() > 1 && !run.has("min-isr-1");
-        Self::has_quorum(run) && spared > usize::from(needs_two) && !(is_cut && acks == Acks::All)
+        let is_stopped_by_cut = is_cut && (acks == Acks::All || self.is_out_of_reach(run, it));
+        Self::has_quorum(run) && spared > usize::from(needs_two) && !is_stopped_by_cut
+    }
+
+    /// Whether the active controller is in a room without a working in-sync replica, as Kafka's could be during a cut. That
+    /// does not count if a witness without a fault has let it happen.
+    fn is_out_of_reach(&self, run: &Run, partition: &Partition) -> bool {
+        let Some(controller) = run.site().controller() else { return false };
+        let Some(room) = ROOMS.iter().find(|it| it.contains(&controller)) else { return false };
+        let (connected_at, former) = self.connected;
+        let has_witness_failed =
+            self.witness_harmed_at.is_some_and(|at| at.after(run.history.session()) > connected_at);
+        (has_witness_failed || former.is_none_or(|id| id == controller))
+            && !partition.isr.iter().any(|id| room.contains(id) && run.faults.spare(*id))
     }
 
     /// The leader of a topic, if it has no fault, but hears neither the quorum nor an in-sync follower. With racks, only the
@@ -113,6 +139,16 @@ impl Kafka {
         };
         let is_alone = told.isr.len() > 1 && !told.isr.iter().any(is_heard);
         (is_alone && !has_majority(run)).then_some(leader)
+    }
+
+    /// The leader of a topic, if it does not hear its in-sync followers because of its own fault, while the quorum is lost anyway.
+    pub fn silent_leader(run: &Run, topic: &str) -> Option<i32> {
+        let (told, leader) = (run.site().partition(topic)?, run.site().leader(topic)?);
+        let is_silent =
+            run.faults.all().iter().any(|it| it.node == Some(leader) && it.harm.is_silence());
+        let working = run.site().voters().filter(|it| it.id == leader || run.faults.spare(it.id));
+        let is_quorum_lost = 2 * working.count() <= run.site().voters().count();
+        (is_silent && is_quorum_lost && told.isr.len() > 1).then_some(leader)
     }
 
     /// The replicas that it would have in the ISR, and that are not there. All faults since the cluster was calm have been brief.

@@ -51,7 +51,9 @@ pub async fn watch(run: Rc<Run>) {
         }
         run.kafka.borrow_mut().follow(&run);
         for topic in &run.topics {
-            if let broker @ Some(_) = Kafka::lone_leader(&run, topic) {
+            let broker =
+                Kafka::lone_leader(&run, topic).or_else(|| Kafka::silent_leader(&run, topic));
+            if broker.is_some() {
                 let times = now().before(2 * TICK)..Instant::NEVER;
                 let excuse = Excuse::of(topic, LONE_LEADER);
                 run.excuse(Excuse { broker, acks: Acks::Zero, times, ..excuse });
