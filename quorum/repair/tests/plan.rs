@@ -850,22 +850,31 @@ fn controllers_that_lack_each_others_files_get_no_quorums_of_their_own() {
     assert_eq!((of_majority.voters, of_majority.may_be_outdated), (ids(&[1, 2]), true));
 }
 
+/// Allows anna an operation.
+fn allow(
+    id: u128,
+    resource_type: i8,
+    name: &str,
+    pattern_type: i8,
+    operation: i8,
+) -> MetadataRecord {
+    AccessControlEntryRecord {
+        id: Uuid(id),
+        resource_type,
+        resource_name: name.into(),
+        pattern_type,
+        principal: "User:anna".into(),
+        host: "*".into(),
+        operation,
+        permission_type: 3,
+        ..Default::default()
+    }
+    .into()
+}
+
 #[test]
 fn a_restore_says_what_it_opens_to_everybody() {
-    let acl = |id, resource_type, name: &str, pattern_type| -> MetadataRecord {
-        AccessControlEntryRecord {
-            id: Uuid(id),
-            resource_type,
-            resource_name: name.into(),
-            pattern_type,
-            principal: "User:anna".into(),
-            host: "*".into(),
-            operation: 2,
-            permission_type: 3,
-            ..Default::default()
-        }
-        .into()
-    };
+    let acl = |id, resource_type, name: &str, pattern| allow(id, resource_type, name, pattern, 2);
     let (then, mut nodes) = (cluster(&[4], &[4], 0), nodes());
     let now = with(then.clone(), topic("tax", Uuid(501), &[5], &[5], 0));
     let now = with(now, [acl(11, 2, "t", 4), acl(12, 4, "kafka-cluster", 3)]);
@@ -883,18 +892,7 @@ fn a_restore_says_what_it_opens_to_everybody() {
 
 /// Allows anna to read.
 fn reader(id: u128, name: &str, pattern_type: i8) -> MetadataRecord {
-    AccessControlEntryRecord {
-        id: Uuid(id),
-        resource_type: 2,
-        resource_name: name.into(),
-        pattern_type,
-        principal: "User:anna".into(),
-        host: "*".into(),
-        operation: 3,
-        permission_type: 3,
-        ..Default::default()
-    }
-    .into()
+    allow(id, 2, name, pattern_type, 3)
 }
 
 #[test]
