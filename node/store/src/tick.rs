@@ -24,6 +24,8 @@ const TICK: Duration = Duration::from_secs(1);
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until what could not be removed is tried again.
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
+/// The removal of a file is late after `log.retention.check.interval.ms`, but not before this time.
+const REMOVE_LATE_MIN: Duration = Duration::from_secs(10);
 
 /// So many milliseconds; none for a negative number.
 pub(crate) fn millis(ms: i64) -> Duration {
@@ -93,7 +95,8 @@ impl Store {
         let store = self.clone();
         spawn(async move {
             let shard = store.shard();
-            if remove_retired(&shard.disks[at], &shard.config.dirs[at]).await {
+            let late_after = millis(shard.config.retention_check_ms).max(REMOVE_LATE_MIN);
+            if remove_retired(&shard.disks[at], &shard.config.dirs[at], late_after).await {
                 shard.committers[at].journal.segments_removed();
             }
             drop(removing);
@@ -137,16 +140,20 @@ impl Store {
 }
 
 /// Removes what was given up, once its time has come. Returns whether there was anything.
-async fn remove_retired(disk: &Disk, dir: &LogDir) -> bool {
+///
+/// On a saturated drive, each step waits behind the producers' writes, and the disk would fill up. So a late file goes at once.
+async fn remove_retired(disk: &Disk, dir: &LogDir, late_after: Duration) -> bool {
     let began = now();
     let due: Vec<_> = disk.retired.borrow_mut().extract_if(.., |(at, _)| *at <= began).collect();
     let is_any = !due.is_empty();
-    for (_, path) in due {
+    for (at, path) in due {
         let is_dir = path
             .extension()
             .is_none_or(|extension| extension.to_string_lossy().ends_with("-delete"));
         let removed = if is_dir {
             fs::remove_dir_in_steps(&path, dir.deletion_pause()).await
+        } else if now().since(at) > late_after {
+            fs::remove_file(&path).await
         } else {
             fs::remove_in_steps(&path, dir.deletion_pause()).await
         };

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -116,6 +117,8 @@ def test_overload_slows_producers_down_and_stops_nothing(run_folder, name, mib, 
     limit = (mib + 64) * MIB
     with ExitStack() as stack:
         cgroups = [stack.enter_context(closing(MemoryCgroup(str(number), limit))) for number in range(3)]
+        # The logs stay. The records of one run would leave no space for the next.
+        stack.callback(lambda: [shutil.rmtree(data) for data in (run_folder / name).glob("*/data")])
         cluster = stack.enter_context(closing(Cluster(run_folder / name, settings=retention | {"flowstone.memory.bytes": str(mib * MIB)})))
         for broker, cgroup in zip(cluster.brokers, cgroups, strict=True):
             broker.command = cgroup.inside(broker.command()).copy
@@ -128,10 +131,13 @@ def test_overload_slows_producers_down_and_stops_nothing(run_folder, name, mib, 
             stack.callback(process.kill)
         best = max(offer(cluster, cgroups, count, BEST_SECONDS).rate for count in BEST_OF)
         it = offer(cluster, cgroups, 64, SECONDS)
+        # Each replica has deleted about six segments.
+        unremoved = len(list((run_folder / name).glob("*/data/wide-*/*.log.deleted"))) / (3 * PARTITIONS)
         shrinks = [line for node in cluster.nodes.values() for line in node.log.read_text().splitlines() if "the ISR shrank" in line]
     print(f"\n{it.rate / MIB:.0f} of at best {best / MIB:.0f} MiB/s; gaps of {it.gap:.1f} s, and of {it.gap_of_other:.1f} s in another topic")
-    print(f"{it.peak // MIB} of {limit // MIB} MiB; sockets had up to {it.sockets // MIB} MiB")
+    print(f"{it.peak // MIB} of {limit // MIB} MiB; sockets had up to {it.sockets // MIB} MiB; {unremoved:.1f} deleted segments wait for each replica")
     assert not shrinks
+    assert unremoved < 2, "retention does not keep up"
     assert it.rate >= 0.8 * best
     assert max(it.gap, it.gap_of_other) <= GAP_MAX
     assert it.peak <= limit
