@@ -37,7 +37,7 @@ pub(crate) struct Inner {
     pub indexing: Semaphore,
     /// Lines about damage that readers found.
     pub damage: DamageLines,
-    /// As [`Log::stored_high_watermark`] tells it.
+    /// As [`super::Log::stored_high_watermark`] tells it.
     pub stored_high_watermark: Offset,
     /// Whether it is among the changed logs of its shard.
     pub is_changed: Cell<bool>,
