@@ -118,7 +118,7 @@ ifeq ($(FLOWSTONED)$(MEASURE_CLUSTER),)
 	@$(VERSIONED) python3 packaging/profile_guided.py
 endif
 
-bench: dist ## Flowstone beside Apache Kafka. ROWS=keyed finds the highest rate within a p99 bound on 1, 2, 4 and more cores; without ROWS=, all other rows follow (benches/README.md).
+bench: dist ## Flowstone beside Apache Kafka. ROWS= chooses the rows (benches/README.md).
 	@$(SETUP) base python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars rdkafka-perf charts) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
 	@$(COMPARE) $(BENCH)
 

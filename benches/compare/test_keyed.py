@@ -235,7 +235,8 @@ def chosen(monkeypatch):
 
 def test_the_options_choose_the_rows(chosen):
     rows, sides = chosen("")
-    assert rows[:4] == ["keyed-c1", "keyed-c2", "keyed-c4", "keyed-c6"]
+    assert not [row for row in rows if "keyed" in row]
+    assert chosen("--rows keyed")[0] == ["keyed-c1", "keyed-c2", "keyed-c4", "keyed-c6"]
     assert "produce-16k" in rows
     assert not {"baseline", "cluster"} & set(sides)
     assert chosen("--rows produce-16k --brokers kafka") == (["produce-16k"], ["kafka"])
