@@ -18,6 +18,8 @@ use std::rc::Rc;
 
 /// How long an operation takes on a hanging disk: a century, longer than any test.
 const HANGS_NANOS: u64 = 100 * 365 * 86_400 * 1_000_000_000;
+/// The longest time between the two steps of a write. A write that is stuck must not be stuck twice.
+const BETWEEN_STEPS_NANOS_MAX: u64 = 500_000_000;
 
 /// An open file.
 #[derive(Clone)]
@@ -252,7 +254,7 @@ impl Open {
         };
         if first < len {
             with(|state| self.apply(state, &parts, offset, (0, first)));
-            sleep_nanos(after).await;
+            sleep_nanos(after.min(BETWEEN_STEPS_NANOS_MAX)).await;
         }
         let operation = with(|state| {
             let operation = self.apply(state, &parts, offset, (first % len.max(1), len));
