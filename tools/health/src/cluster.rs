@@ -19,7 +19,7 @@ const GROUP_LAG_MAX: i64 = 10_000;
 const DISPLACED_PERCENT_MAX: usize = 10;
 
 /// What to do if the quorum has no leader.
-pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: more than half must run.";
+pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: more than half must run. If their disks are lost, see `flowstone metadata recover --help`.";
 
 /// The checks of `flowstone doctor` for a cluster, the most urgent first.
 pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {

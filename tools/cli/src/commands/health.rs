@@ -151,7 +151,7 @@ impl Wait {
             let is_last = self.wait.is_none_or(|wait| began.elapsed() >= wait);
             let waits_for = match facts.and_then(|facts| judge(&facts)) {
                 Err(failure) if is_last || !failure.may_pass() => return Err(failure.into()),
-                Err(failure) => failure.to_string().lines().take(1).collect(),
+                Err(failure) => awaited_after(&failure),
                 Ok(findings) => match findings.iter().find(|it| it.state != State::Good) {
                     None => return finding::print(&findings, common.json),
                     Some(_) if is_last => {
@@ -168,4 +168,9 @@ impl Wait {
             thread::sleep(CHECK_EVERY);
         }
     }
+}
+
+/// What a command waits for after an error that may pass.
+pub fn awaited_after(error: &impl ToString) -> String {
+    format!("the cluster: {}", error.to_string().lines().next().unwrap_or_default())
 }

@@ -20,6 +20,7 @@ use flowstone_wire::ErrorCode;
 use serde_json::json;
 
 use super::change::report;
+use super::health::awaited_after;
 use super::partitions::moves;
 use super::rebalance::{is_due, prefer};
 use crate::client::{Cluster, until};
@@ -336,7 +337,7 @@ impl Rolling<'_> {
                 Ok(Look::Done(result)) => return Ok(result),
                 Ok(Look::WaitsFor(why)) => why,
                 Err(error) if error.downcast_ref().is_some_and(Failure::may_pass) => {
-                    error.to_string().lines().take(1).collect()
+                    awaited_after(&error)
                 }
                 Err(error) => return Err(error),
             };
