@@ -23,7 +23,7 @@ const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// One reason to doubt the leaderships of this broker.
 struct Doubt {
     has_cause: fn(&Broker) -> bool,
-    /// How long a follower may take for its next fetch before its leader refuses `acks=0` and `acks=1`.
+    /// How long a follower may take for its next fetch before its leader refuses `acks=1`.
     fetch_timeout: Duration,
     /// For the log.
     why: &'static str,
@@ -89,9 +89,7 @@ pub async fn watch(broker: Rc<Broker>) {
         if unconfirmed != told {
             told = unconfirmed;
             if let Some(Doubt { why, .. }) = doubt {
-                warn!(
-                    "{why}: partitions whose followers have stopped fetching refuse acks=0 and acks=1"
-                );
+                warn!("{why}: partitions whose followers have stopped fetching refuse acks=1");
             }
             let tell = move |broker: Rc<Broker>| async move {
                 broker.replicas.work.unconfirmed.set(unconfirmed);

@@ -4,7 +4,7 @@ use super::Partition;
 use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
 use flowstone_log::{ProducerState, RemotePart};
-use flowstone_partition::Role;
+use flowstone_partition::{Acks, Role};
 use flowstone_remote::{Answers, Leadership, Peers, Question, RemoteLog, Tier};
 use flowstone_runtime::local::Receiver;
 use flowstone_runtime::{spawn, wall_clock};
@@ -121,7 +121,7 @@ impl Leadership for Partition {
     }
 
     fn forget_producers(&self) -> Result<(), Refusal> {
-        let epoch = self.shell.may_append(None)?;
+        let epoch = self.shell.may_append(Some(Acks::Leader))?;
         self.log.takes()?;
         self.log.append_promotion(epoch, wall_clock());
         let end = self.log.log_end();

@@ -305,9 +305,11 @@ impl<A, W> Replica<A, W> {
     }
 
     /// The same on a broker that has not heard the controller for a session. Either the quorum is lost, and the followers
-    /// go on fetching; or this broker is fenced, and they have another leader. Records that wait for no follower would be
+    /// go on fetching; or this broker is fenced, and they have another leader. Records with `acks=1` would be
     /// lost then, so they are refused if no in-sync follower has fetched within `patience`. If the ISR has other racks, only
     /// their followers count: a whole rack may be cut off. That needs `flowstone.silence.ms` or `flowstone.two.racks`.
+    ///
+    /// Records with `acks=0` are taken: this broker may still lead, and their producer would not send them again.
     pub fn may_append_unconfirmed(
         &self,
         acks: Option<Acks>,
@@ -321,7 +323,7 @@ impl<A, W> Replica<A, W> {
         } else {
             leader.in_sync().map(heard).max()
         };
-        if has_heard == Some(false) && acks != Some(Acks::All) {
+        if has_heard == Some(false) && acks == Some(Acks::Leader) {
             return Err(self.not_leader());
         }
         self.may_append(acks)

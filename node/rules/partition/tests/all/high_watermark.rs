@@ -169,7 +169,7 @@ fn without_controller_and_followers_acks_one_is_refused() {
     sut.now = sut.now.after(2 * patience);
     sut.fetch(3, 0);
     assert!(!takes(&sut, Some(Acks::Leader)), "a replica that is not in sync tells nothing");
-    assert!(!takes(&sut, None));
+    assert!(takes(&sut, None), "a refusal would lose the record for certain");
     assert!(takes(&sut, Some(Acks::All)), "it waits for the followers");
     sut.fetch(2, 10);
     assert!(takes(&sut, Some(Acks::Leader)));

@@ -149,16 +149,6 @@ impl Kafka {
         (is_alone && !has_majority(run)).then_some(leader)
     }
 
-    /// The leader of a topic, if it does not hear its in-sync followers because of its own fault, while the quorum is lost anyway.
-    pub fn silent_leader(run: &Run, topic: &str) -> Option<i32> {
-        let (told, leader) = (run.site().partition(topic)?, run.site().leader(topic)?);
-        let is_silent =
-            run.faults.all().iter().any(|it| it.node == Some(leader) && it.harm.is_silence());
-        let working = run.site().voters().filter(|it| it.id == leader || run.faults.spare(it.id));
-        let is_quorum_lost = 2 * working.count() <= run.site().voters().count();
-        (is_silent && is_quorum_lost && told.isr.len() > 1).then_some(leader)
-    }
-
     /// The replicas that it would have in the ISR, and that are not there. All faults since the cluster was calm have been brief.
     pub fn missed_in_isr(&self, run: &Run, topic: &str) -> Vec<i32> {
         let is_certain = self.troubled_at < run.calm_at.get()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flowstone_runtime::{now, sleep};
 use flowstone_segments::{Part, names};
-use flowstone_types::{Instant, NodeId};
+use flowstone_types::NodeId;
 
 use super::faults::{Fault, Harm};
 use super::kafka::Kafka;
@@ -22,7 +22,7 @@ const CALM_AFTER: Duration = Duration::from_secs(1);
 const FAILOVER: Duration = Duration::from_secs(8);
 /// Here Flowstone is meant to serve less than Apache Kafka. Such a leader cannot know whether it is the one that is
 /// cut off, and whether others lead by now. Kafka takes the records, and loses them in that case. Flowstone refuses them in both.
-const LONE_LEADER: &str = "a leader that hears no other node refuses acks=0 and acks=1";
+const LONE_LEADER: &str = "a leader that hears no other node refuses acks=1";
 
 pub async fn watch(run: Rc<Run>) {
     loop {
@@ -50,15 +50,6 @@ pub async fn watch(run: Rc<Run>) {
             note_deletions(&run);
         }
         run.kafka.borrow_mut().follow(&run);
-        for topic in &run.topics {
-            let broker =
-                Kafka::lone_leader(&run, topic).or_else(|| Kafka::silent_leader(&run, topic));
-            if broker.is_some() {
-                let times = now().before(2 * TICK)..Instant::NEVER;
-                let excuse = Excuse::of(topic, LONE_LEADER);
-                run.excuse(Excuse { broker, acks: Acks::Zero, times, ..excuse });
-            }
-        }
         let expected = expected(&run);
         run.judge(|ledger| ledger.expect(&expected, now(), run.history.session() + FAILOVER));
     }
