@@ -94,9 +94,10 @@ impl Reconciliation {
     }
 
     /// Whether the log has taken its records `from` this offset on in the place of the store's. Older losses do not count.
+    /// Nor does a store whose records were all deleted: the operator would have nothing to choose.
     pub fn is_replaced_from(&self, from: Offset, log: History<'_>) -> bool {
         from < log.end
-            && self.rival.is_some_and(|it| it.end > from)
+            && self.rival.is_some_and(|it| it.segment.is_some() && it.end > from)
             && self.store_epoch >= log.epoch_before(from)
     }
 
@@ -327,6 +328,15 @@ mod tests {
         assert_eq!(run([0, 0, 25], &own, &[FIRST, LATER, own_upload], &[]).rival, None);
         assert_eq!(run([0, 0, 25], &own, &[], &[(18, 1)]).rival, None, "a former leader's trim");
         assert!(run([0, 0, 25], &own, &[], &[(40, 1)]).rival.is_some());
+    }
+
+    #[test]
+    fn a_log_that_began_anew_replaces_nothing_in_an_emptied_store() {
+        let own = [(2, 0)];
+        let found = run([0, 0, 25], &own, &[], &[(40, 1)]);
+        let log = History { epochs: &epochs(&own), end: Offset(25) };
+        assert!(found.is_agreed() && !found.is_replaced_from(Offset::ZERO, log));
+        assert_eq!(found.start, Offset::ZERO);
     }
 
     #[test]

@@ -169,10 +169,12 @@ histories! {
         "one-controller short-timeouts plain acks-all monitoring; +0 kill controller plain 600; +100 hang-metadata-log follower plain 16000",
     a_restart_ends_a_hanging_metadata_log:
         "one-node short-timeouts plain acks-1 monitoring; +0 hang-metadata-log leader plain 16000; +500 kill leader plain 500",
-    a_leader_that_hears_no_other_node_may_refuse_records:
+    a_leader_that_hears_no_other_node_keeps_records_with_acks_0:
         "three-nodes short-timeouts plain acks-0 acks-1; +0 pause follower plain 15000; +100 pause last-follower plain 15000",
     a_failing_store_and_a_hanging_second_disk_are_reported:
         "one-node short-timeouts two-disks tiered acks-all monitoring; +0 fail-store leader tiered 14000; +15000 hang-disk leader tiered 14000",
     groups_and_records_outlive_a_damaged_object_and_a_missing_disk:
         "one-node short-timeouts two-disks tiered acks-all members share-group; +0 damage-object leader tiered 1; +0 unmount-disk leader tiered 1000; +2000 change-disk leader tiered 1",
+    tiering_begins_again_after_the_loss_of_all_disks:
+        "one-node short-timeouts tiered acks-all; +3000 switch-tiering leader tiered 1; +2000 lose-all-disks leader tiered 1; +2000 switch-tiering leader tiered 1; +6000 lose-all-disks leader tiered 1",
 }
