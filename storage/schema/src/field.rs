@@ -292,6 +292,9 @@ macro_rules! text {
                 reader: &mut Reader<'_>,
             ) -> Result<Option<Self>, DecodeError> {
                 let Some(len) = OldLength::I16.read(encoding, reader)? else { return Ok(None) };
+                if len == 0 {
+                    return Ok(Some(Self::default()));
+                }
                 reader.name_bytes = reader.name_bytes.max(len as usize);
                 let text = $convert(reader.$take(len as usize)?);
                 Ok(Some(text.map_err(|_| Problem::NotUtf8)?))
@@ -395,6 +398,9 @@ impl<T: Field> Nullable for Vec<T> {
         reader: &mut Reader<'_>,
     ) -> Result<Option<Self>, DecodeError> {
         let Some(count) = OldLength::I32.read(encoding, reader)? else { return Ok(None) };
+        if count == 0 {
+            return Ok(Some(Self::new()));
+        }
         reader.count(count, T::len_min(encoding))?;
         let name_bytes = reader.name_bytes;
         let mut elements =

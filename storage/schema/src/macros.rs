@@ -150,7 +150,7 @@ macro_rules! schema {
                         }), )*
                         unknown_tags: ::core::default::Default::default(),
                     };
-                    if encoding.flexible {
+                    if encoding.flexible && !reader.take_no_tags() {
                         message.unknown_tags = $crate::read_tags(reader, &mut |tag, value| {
                             $( $crate::schema!(@if [$($($spec)+)?] {
                                 if Specs::$field.tag_number() == Some(tag) {

@@ -111,9 +111,24 @@ impl<'a> Reader<'a> {
     /// An unsigned variable-length integer.
     #[inline]
     pub fn varint(&mut self) -> Result<u32, DecodeError> {
+        let [byte @ ..0x80, rest @ ..] = self.rest else { return self.long_varint() };
+        self.rest = rest;
+        Ok((*byte).into())
+    }
+
+    #[inline(never)]
+    fn long_varint(&mut self) -> Result<u32, DecodeError> {
         let (value, len) = varint::read(self.rest).ok_or(Problem::BadVarint)?;
         self.rest = &self.rest[len..];
         Ok(value)
+    }
+
+    /// Takes the count of tagged fields if it is 0, as it is in most structs. Returns whether it was.
+    #[inline]
+    pub const fn take_no_tags(&mut self) -> bool {
+        let [0, rest @ ..] = self.rest else { return false };
+        self.rest = rest;
+        true
     }
 
     /// Checks that nothing is left.

@@ -199,14 +199,19 @@ pub fn write_tags(mut known: Vec<(u32, Vec<u8>)>, unknown: &UnknownTags, out: &m
 type KnownTags<'a> = dyn FnMut(u32, &mut Reader<'_>) -> Result<bool, DecodeError> + 'a;
 
 /// Reads the tagged fields, and returns those that `known` does not take.
+#[inline]
 pub fn read_tags(
     reader: &mut Reader<'_>,
     known: &mut KnownTags<'_>,
 ) -> Result<UnknownTags, DecodeError> {
+    if reader.take_no_tags() { Ok(UnknownTags::default()) } else { read_each_tag(reader, known) }
+}
+
+fn read_each_tag(
+    reader: &mut Reader<'_>,
+    known: &mut KnownTags<'_>,
+) -> Result<UnknownTags, DecodeError> {
     let (count, mut unknown) = (reader.varint()?, Vec::new());
-    if count == 0 {
-        return Ok(UnknownTags(unknown));
-    }
     reader.read_part(reader.rest(), |fields| fields.count(count, 1))?;
     for _ in 0..count {
         let (tag, len) = (reader.varint()?, reader.varint()?);
