@@ -25,6 +25,7 @@ impl Writer {
 
     /// Writes these slices in place of the next byte fields, one list for each field.
     pub fn replace_byte_fields(&mut self, slices: Vec<Vec<Bytes>>) {
+        self.shared.reserve(slices.len());
         self.replacements = slices.into_iter();
     }
 
@@ -47,7 +48,13 @@ impl Writer {
         self.bytes.len() + self.shared.iter().map(|(_, slice)| slice.len()).sum::<usize>()
     }
 
+    /// The most parts that [`Writer::into_parts`] appends.
+    pub const fn parts_max(&self) -> usize {
+        2 * self.shared.len() + 1
+    }
+
     /// Overwrites the first bytes, which were a placeholder.
+    #[inline]
     pub fn set_prefix(&mut self, prefix: &[u8]) {
         self.bytes[..prefix.len()].copy_from_slice(prefix);
     }

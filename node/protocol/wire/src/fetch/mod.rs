@@ -29,6 +29,7 @@ fn put_compact_length(length: usize, out: &mut Writer) {
 }
 
 /// Appends a tagged field.
+#[inline]
 fn put_tag(tag: u32, value: &[u8], out: &mut Writer) {
     put_varint(tag as usize, out);
     put_varint(value.len(), out);

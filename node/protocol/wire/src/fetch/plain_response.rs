@@ -69,7 +69,7 @@ impl PlainResponse<'_> {
         put_no_tags(encoding, &mut out);
         self.write(encoding, copied_bytes.is_some(), &mut out).map_err(failed)?;
         frame::finish(&mut out).map_err(failed)?;
-        let mut parts = Vec::new();
+        let mut parts = Vec::with_capacity(out.parts_max());
         out.into_parts(&mut parts);
         Ok(parts)
     }
