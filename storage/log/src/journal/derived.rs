@@ -19,6 +19,8 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
 /// The factors for the four bytes of a length: `FACTORS[place][digit]` is the one for `digit << (8 * place)` bytes.
 static FACTORS: [[u32; 256]; 4] = factors();
+/// Each polynomial of x^24 to x^31, times x^8.
+static OVERFLOWS: [u32; 256] = overflows();
 
 /// The [`checksum`] of whole batches, whose own CRCs were checked. Of long batches, it reads only the first bytes.
 pub fn checksum_of_batches(batches: &[u8]) -> u32 {
@@ -59,14 +61,43 @@ fn shifted(mut crc: u32, len: usize) -> u32 {
 }
 
 /// The product of two polynomials, modulo [`POLYNOMIAL`].
-const fn product(mut a: u32, mut b: u32) -> u32 {
-    let mut sum = 0;
-    while a != 0 {
-        sum ^= b * (a >> 31);
-        a <<= 1;
-        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
+const fn product(a: u32, b: u32) -> u32 {
+    let whole = carryless_product(a, b) << 1;
+    let (below_x32, from_x32) = ((whole >> 32) as u32, whole as u32);
+    below_x32 ^ times_x8(times_x8(times_x8(times_x8(from_x32))))
+}
+
+/// Multiplies without carries. Each integer product takes every fourth bit of both factors, so its carries stay in the bits between.
+const fn carryless_product(a: u32, b: u32) -> u64 {
+    const fn every_fourth(bits: u64, from: u32) -> u64 {
+        bits & (0x1111_1111_1111_1111 << (from % 4))
+    }
+    let (mut sum, mut pair) = (0, 0);
+    while pair < 16 {
+        let (of_a, of_b) = (pair / 4, pair % 4);
+        let with_carries = every_fourth(a as u64, of_a) * every_fourth(b as u64, of_b);
+        sum ^= every_fourth(with_carries, of_a + of_b);
+        pair += 1;
     }
     sum
+}
+
+const fn times_x8(a: u32) -> u32 {
+    (a >> 8) ^ OVERFLOWS[a as usize & 0xff]
+}
+
+const fn overflows() -> [u32; 256] {
+    let (mut all, mut byte) = ([0; 256], 0);
+    while byte < 256 {
+        let (mut a, mut power) = (byte as u32, 0);
+        while power < 8 {
+            a = (a >> 1) ^ (POLYNOMIAL * (a & 1));
+            power += 1;
+        }
+        all[byte] = a;
+        byte += 1;
+    }
+    all
 }
 
 const fn factors() -> [[u32; 256]; 4] {
