@@ -50,8 +50,9 @@ impl Store {
     fn open_of(&self, set: &LogSet) -> Vec<Log> {
         let (logs, mut open) = (self.shard().logs.borrow(), Vec::new());
         set.0.borrow_mut().retain(|id| {
-            open.extend(logs.get(id).cloned());
-            logs.contains_key(id)
+            let log = logs.get(id);
+            open.extend(log.cloned());
+            log.is_some()
         });
         self.visit(open)
     }

@@ -52,10 +52,10 @@ impl OffsetTable {
 
     /// Sets the offset of a partition. Returns whether that is a change.
     pub fn set(&mut self, topic: &str, index: i32, offset: Offset) -> bool {
-        if self.get(topic, index) == Some(offset) {
-            return false;
-        }
-        let blocks = self.topics.entry(topic.to_owned()).or_insert_with(|| Vec::with_capacity(1));
+        let blocks = match self.topics.get_mut(topic) {
+            Some(blocks) => blocks,
+            None => self.topics.entry(topic.to_owned()).or_insert_with(|| Vec::with_capacity(1)),
+        };
         let at = Block::among(blocks, index).unwrap_or_else(|at| {
             let (number, offsets) = (index >> BLOCK_BITS, Vec::with_capacity(1));
             blocks.insert(at, Block { number, offsets, text: String::new() });
@@ -63,6 +63,7 @@ impl OffsetTable {
         });
         let block = &mut blocks[at];
         match block.find(index) {
+            Ok(place) if block.offsets[place].1 == offset => return false,
             Ok(place) => block.offsets[place].1 = offset,
             Err(place) => {
                 block.offsets.insert(place, (index, offset));
