@@ -21,7 +21,7 @@ pub(crate) mod pieces;
 mod settle;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -35,6 +35,7 @@ use flowstone_runtime::{
     Buffer, File, PAGE_BYTES, deadline, fs, now, random_u64, sleep, spawn, turn_began,
 };
 use flowstone_types::{Instant, Offset, PartitionId};
+use foldhash::fast::FixedState;
 
 use crate::dir::LogDir;
 use crate::error::{Action, StorageError, is_exhausted, out_of_space};
@@ -122,7 +123,7 @@ struct JournalFile {
     /// The logs with batches in this file, and up to which offset.
     logs: BTreeMap<u64, (Rc<Inner>, Offset)>,
     /// The oldest segment of each log that a frame of this use may name, also one whose write failed.
-    oldest_segments: BTreeMap<u64, Offset>,
+    oldest_segments: HashMap<u64, Offset, FixedState>,
     emptying: bool,
     /// A task waits until it is empty.
     is_awaited: bool,

@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use flowstone_log::Activity;
 use flowstone_types::{Instant, Offset};
+use foldhash::fast::FixedState;
 
 use crate::log::Log;
 use crate::store::Shard;
@@ -26,7 +27,7 @@ enum Class {
 #[derive(Default)]
 pub(crate) struct Tails {
     /// For each log: its class and when its oldest run was built, and the memory of all its runs.
-    logs: HashMap<u64, ((Class, Instant), usize)>,
+    logs: HashMap<u64, ((Class, Instant), usize), FixedState>,
     by_age: [BTreeSet<(Instant, u64)>; 3],
     memory: [usize; 3],
 }

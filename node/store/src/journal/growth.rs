@@ -3,7 +3,7 @@
 //! Invariant: a file has its whole size before its first frame. Extending it would lock the file against commits, and make each
 //! of them flush the file system's own log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
@@ -115,7 +115,7 @@ impl Journal {
             used: PAGE_BYTES as u64,
             is_to_erase: false,
             logs: BTreeMap::new(),
-            oldest_segments: BTreeMap::new(),
+            oldest_segments: HashMap::default(),
             emptying: false,
             is_awaited: false,
         }))
