@@ -99,7 +99,8 @@ impl Log {
             let sealing = log.state.borrow().sealing.get(&segment.base).cloned();
             let is_complete = match sealing {
                 Some(sealed) => sealed.aborted.collect(range, &mut found),
-                None => self.collect_stored(segment, range, &mut found).await?,
+                // Boxed, or the future of every fetch would have room for it.
+                None => Box::pin(self.collect_stored(segment, range, &mut found)).await?,
             };
             if is_complete {
                 return Ok(found);

@@ -151,6 +151,7 @@ fn follower(broker: &Rc<Broker>) -> Follower {
     Box::new(move |published| Box::pin(follow(Rc::clone(&broker), published)))
 }
 
+/// The futures of rare changes are boxed. Otherwise each image would allocate and copy their memory.
 async fn follow(broker: Rc<Broker>, published: Published) {
     #[cfg(feature = "sim")]
     if let Some(watcher) = broker.quorum().image_watcher.get() {
@@ -158,7 +159,7 @@ async fn follow(broker: Rc<Broker>, published: Published) {
     }
     let _paused = broker.quorum().pause_images().await;
     if published.delta.acls && broker.quorum().knows_acls.get() {
-        enforce_acls(&broker, &published.image).await;
+        Box::pin(enforce_acls(&broker, &published.image)).await;
     }
     read_references(&broker.node, &published).await;
     let changes_brokers = !published.delta.brokers.is_empty();
@@ -188,7 +189,7 @@ async fn read_references(node: &Node, Published { image, delta, .. }: &Published
     let own = [ConfigResource::all_brokers(), ConfigResource::broker(node.id)];
     if own.iter().any(|resource| delta.configs.contains(resource)) {
         let values = own.iter().filter_map(|it| image.configs.get(it)).flat_map(|it| it.values());
-        let read = references::read(&node.config, values).await;
+        let read = Box::pin(references::read(&node.config, values)).await;
         *node.status.references.lock().expect("no shard panics and lives") = read;
     }
 }

@@ -169,7 +169,7 @@ impl<'a> Requests<'a> {
         let is_pipelined =
             matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
         handle.awaits_others.set(row.wait != Wait::Short);
-        let answer = dispatch::answer(shard, self.state, &handle.waiting, *request);
+        let answer = dispatch::answer(shard, self.state, &handle.waiting, request);
         let answer = enforce::measured(shard, has_quota, answer);
         let queued = match row.wait {
             _ if is_pipelined => Box::pin(pipelined_fetch(handle, self.frames, answer)).await,

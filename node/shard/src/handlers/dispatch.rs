@@ -14,15 +14,16 @@ use std::rc::Rc;
 ///
 /// It is boxed, so that an idle connection does not hold its memory, and so that each API's future has only its own size.
 #[allow(clippy::async_yields_async, reason = "the queue of replies awaits the second future")]
+#[allow(clippy::boxed_local, reason = "a Produce or a Fetch is a small part of the box")]
 pub fn answer<'a>(
     shard: &'a Rc<Shard>,
     state: &'a mut ConnectionState,
     waiting: &'a Rc<FetchWait>,
-    Request { header, body }: Request,
+    request: Box<Request>,
 ) -> Answering<'a> {
     // The header is dropped here. It holds the frame, and a request may wait long.
-    let reply_to = header.reply_to();
-    match body {
+    let reply_to = request.header.reply_to();
+    match request.body {
         // node/broker knows what a policy must be asked first.
         RequestBody::Produce(request) if shard.security.policy.get().is_none() => {
             let client = &state.client;
@@ -40,7 +41,7 @@ pub fn answer<'a>(
                 fetch::answer(request, call, Fetching { sessions, share_sessions, waiting }).await
             })
         }
-        body => shard.services().answer(state, waiting, Request { header, body }),
+        _ => shard.services().answer(state, waiting, *request),
     }
 }
 
