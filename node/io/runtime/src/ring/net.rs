@@ -228,27 +228,27 @@ impl Connection {
         Ok(Detached { fd, peer, local, sent: 0 }.attach())
     }
 
-    pub(crate) async fn recv_upto(
+    pub(crate) fn recv_upto(
         &self,
         buffer: Buffer,
         upto: usize,
-    ) -> (io::Result<usize>, Buffer) {
-        let before = buffer.len();
-        let (result, buffer) = self.receive(buffer, Want::Some { upto }).await;
-        (result.map(|()| buffer.len() - before), buffer)
+    ) -> impl Future<Output = (io::Result<usize>, Buffer)> {
+        self.receive(buffer, Want::Some { upto })
     }
 
     pub(crate) async fn recv_exact(&self, buffer: Buffer, want: usize) -> (io::Result<()>, Buffer) {
-        self.receive(buffer, Want::All { upto: want }).await
+        let (received, buffer) = self.receive(buffer, Want::All { upto: want }).await;
+        (received.map(drop), buffer)
     }
 
-    async fn receive(&self, buffer: Buffer, want: Want) -> (io::Result<()>, Buffer) {
+    async fn receive(&self, buffer: Buffer, want: Want) -> (io::Result<usize>, Buffer) {
         if self.0.is_shut.get() {
             return (Err(shut_down()), buffer);
         }
+        let before = buffer.len();
         let operation = Receive { socket: Rc::clone(&self.0), buffer, want, result: Ok(()) };
-        let Receive { buffer, result, .. } = submit(operation).await;
-        (result, buffer)
+        let Receive { buffer, result, .. } = *submit(operation).await;
+        (result.map(|()| buffer.len() - before), buffer)
     }
 
     pub(crate) async fn send(&self, parts: Vec<Bytes>) -> io::Result<()> {

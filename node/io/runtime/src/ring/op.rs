@@ -115,15 +115,15 @@ pub(super) struct InFlight<T> {
 impl<T> Unpin for InFlight<T> {}
 
 impl<T: Operation> Future for InFlight<T> {
-    type Output = T;
+    type Output = Box<T>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Box<T>> {
         let mut ops = self.shard.ops.borrow_mut();
         let Some(operation) = ops.take_done(self.key, context.waker()) else {
             return Poll::Pending;
         };
         let operation: Box<dyn Any> = operation;
-        Poll::Ready(*operation.downcast().expect("a key has one operation, and it has one type"))
+        Poll::Ready(operation.downcast().expect("a key has one operation, and it has one type"))
     }
 }
 
