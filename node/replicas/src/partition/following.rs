@@ -30,7 +30,7 @@ impl Partition {
         if self.shell.holds_inputs() {
             return; // The answer is outdated.
         }
-        let is_refused = self.shell.run_with(records, |replica, effects| {
+        let is_refused = self.shell.run_with(Some(records), |replica, effects| {
             let was_ready = fetching(replica) == Some(Fetching::Ready);
             replica.log_compacted(compacted(&self.log));
             replica.fetched(asked, answer, &EpochsOf(&self.log), now(), effects);

@@ -183,20 +183,28 @@ impl Shell {
     /// Gives the replica an input whose answer is needed at once, and performs its effects. Whoever is notified may call
     /// this again. During disk work, only questions may come this way.
     pub fn run<T>(&self, input: impl FnOnce(&mut Core, &mut Effects) -> T) -> T {
-        self.run_with(Bytes::new(), input)
+        self.run_with(None, input)
     }
 
     /// The same, for the response to a fetch. `records` has its batches.
     pub fn run_with<T>(
         &self,
-        records: Bytes,
+        records: Option<Bytes>,
         input: impl FnOnce(&mut Core, &mut Effects) -> T,
     ) -> T {
+        let (mut replica, mut effects) = (self.replica.borrow_mut(), self.effects.borrow_mut());
+        let answer = input(&mut replica, &mut effects);
+        let changes = replica.take_changes();
+        if !effects.is_empty() || !changes.is_empty() {
+            drop((replica, effects));
+            self.perform(changes, records);
+        }
+        answer
+    }
+
+    /// Performs the effects of an input, and tells the fetches of its changes.
+    fn perform(&self, changes: Changes, records: Option<Bytes>) {
         let mut effects = self.effects.take();
-        let (answer, changes) = {
-            let mut replica = self.replica.borrow_mut();
-            (input(&mut replica, &mut effects), replica.take_changes())
-        };
         let (mut disk_work, mut copying) = (None, None);
         for effect in effects.drain(..) {
             match effect {
@@ -233,13 +241,12 @@ impl Shell {
         }
         self.effects.replace(effects);
         self.changed(changes);
-        let copying = copying.map(|epoch| (epoch, records));
+        let copying = copying.map(|epoch| (epoch, records.unwrap_or_default()));
         match (disk_work, copying) {
             (None, None) => {}
             (None, Some((epoch, records))) => self.copy(epoch, records),
             (Some(disk_work), copying) => self.hold_inputs(disk_work, copying),
         }
-        answer
     }
 
     /// The throttles of this broker.

@@ -19,6 +19,11 @@ pub struct Changes(u8);
 impl Changes {
     pub(crate) const NONE: Self = Self(0);
 
+    /// Whether nothing has changed.
+    pub const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
     /// Whether there was a change of this kind.
     pub const fn has(self, on: On) -> bool {
         self.0 & (1 << on as u8) != 0
