@@ -98,8 +98,10 @@ impl Allowance {
     /// Counts records, which are no larger than what is left.
     pub(super) fn spend(&mut self, records: &mut ReadOut) {
         if records.held_bytes > self.0.min(records.bytes * HELD_TIMES_MAX) {
-            (records.parts, records.held_bytes) =
-                (vec![records.parts.concat().into()], records.bytes);
+            let copy = records.parts.concat();
+            records.parts.clear();
+            records.parts.push(copy.into());
+            records.held_bytes = records.bytes;
         }
         self.0 = self.0.checked_sub(records.held_bytes).expect("a read keeps to its limit");
     }

@@ -47,6 +47,27 @@ pub struct PartitionRead {
 }
 
 impl PartitionRead {
+    /// The offsets of a partition, and no records.
+    #[inline]
+    fn offsets_of(partition: &Partition) -> Self {
+        Self {
+            parts: Vec::new(),
+            bytes: 0,
+            has_more: false,
+            awaits_store: false,
+            high_watermark: partition.high_watermark(),
+            last_stable_offset: partition.readable_end(Isolation::ReadCommitted),
+            aborted: Vec::new(),
+            log_start: partition.log.log_start(),
+            diverging: None,
+            elsewhere: None,
+            is_moved: false,
+            expired: None,
+            has_news: false,
+            is_at_rest: false,
+        }
+    }
+
     /// Whether the partition has records, but the response has room for none of them.
     pub fn is_left_out(&self) -> bool {
         self.has_more && self.bytes == 0
@@ -115,15 +136,6 @@ impl Attempt {
     pub fn awaits_store(&self) -> bool {
         self.result.as_ref().is_ok_and(|read| read.awaits_store)
     }
-
-    #[cold]
-    fn without_records(read: PartitionRead, why: NotRead) -> Self {
-        Self::last(match why {
-            NotRead::Coming => Ok(PartitionRead { awaits_store: true, ..read }),
-            NotRead::Moved => Ok(read),
-            NotRead::Refused(refusal) => Err(refusal),
-        })
-    }
 }
 
 /// Reads one partition.
@@ -134,71 +146,11 @@ pub async fn read_partition<K>(
     room: Room,
     memory: &mut Allowance,
 ) -> Attempt {
-    let traffic = &partition.traffic;
-    // Most partitions of a consumer at the tail have no new records. They return without a future of their own.
-    let mut attempt = match check(partition, wanted, reader) {
-        Ok((read, None)) => Attempt::last(Ok(read)),
-        Ok((read, Some(end))) => {
-            read_records(partition, wanted, (reader, end), room, read, memory).await
-        }
-        Err(refusal) => Attempt::last(Err(refusal)),
+    let may_read = match reader.reads(partition, wanted) {
+        Ok(may_read) => may_read,
+        Err(refusal) => return refused(partition, refusal),
     };
-    if let Ok(read) = &mut attempt.result
-        && reader.is_follower()
-        && wanted.offset < read.high_watermark.0
-    {
-        // After the read, because compaction may have removed a tombstone meanwhile. It may also have done so under an earlier policy.
-        let matters = |offset: &Offset| {
-            *offset > partition.log.log_start() || partition.replica().rules().is_compacted
-        };
-        let expired_below = partition.log.tombstone_state().expired_below;
-        read.expired = expired_below.filter(matters).map(ExpiredBelow);
-    }
-    if !matches!(attempt.again, Again::No) {
-        // Counted at the last attempt.
-        return attempt;
-    }
-    add(&traffic.fetch_requests, 1);
-    match &attempt.result {
-        Ok(read) => {
-            partition.log.count_read(read.bytes);
-            if reader.is_follower() {
-                add(&traffic.replicated_out, read.bytes as u64);
-                partition.has_sent(read.bytes);
-            } else {
-                traffic.count_out(read.bytes as u64);
-            }
-        }
-        Err(_) => add(&traffic.fetch_failed, 1),
-    }
-    attempt
-}
-
-/// Checks the request, and fills in everything but the records. The second value is the end of the records, if there
-/// are some.
-fn check<K>(
-    partition: &Partition,
-    wanted: &Wanted<K>,
-    reader: &Reader,
-) -> Result<(PartitionRead, Option<Offset>), Refusal> {
-    let may_read = reader.reads(partition, wanted)?;
-    let mut read = PartitionRead {
-        parts: Vec::new(),
-        bytes: 0,
-        has_more: false,
-        awaits_store: false,
-        high_watermark: partition.high_watermark(),
-        last_stable_offset: partition.readable_end(Isolation::ReadCommitted),
-        aborted: Vec::new(),
-        log_start: partition.log.log_start(),
-        diverging: None,
-        elsewhere: None,
-        is_moved: false,
-        expired: None,
-        has_news: false,
-        is_at_rest: false,
-    };
-    let mut end = None;
+    let (mut read, mut again) = (PartitionRead::offsets_of(partition), Again::No);
     match may_read {
         MayRead::Diverging(parted) => read.diverging = Some(parted),
         MayRead::Elsewhere(replica) => read.elsewhere = Some(replica),
@@ -207,47 +159,86 @@ fn check<K>(
             read.has_news = next.has_news;
             read.is_at_rest =
                 next.from >= next.below && !next.has_news && reader.may_rest(partition, wanted);
-            let may_read = next.from < next.below && !reader.is_held_back(partition);
-            end = may_read.then_some(next.below);
+            if next.from < next.below && !reader.is_held_back(partition) {
+                let end = next.below;
+                match read_records(partition, wanted, (reader, end), room, &mut read, memory).await
+                {
+                    Ok(when) => again = when,
+                    Err(NotRead::Coming) => read.awaits_store = true,
+                    Err(NotRead::Moved) => {}
+                    Err(NotRead::Refused(refusal)) => return refused(partition, refusal),
+                }
+            }
         }
     }
-    Ok((read, end))
+    if reader.is_follower() && wanted.offset < read.high_watermark.0 {
+        // After the read, because compaction may have removed a tombstone meanwhile. It may also have done so under an earlier policy.
+        let matters = |offset: &Offset| {
+            *offset > partition.log.log_start() || partition.replica().rules().is_compacted
+        };
+        let expired_below = partition.log.tombstone_state().expired_below;
+        read.expired = expired_below.filter(matters).map(ExpiredBelow);
+    }
+    if matches!(again, Again::No) {
+        count(partition, reader, read.bytes);
+    }
+    Attempt { result: Ok(read), again }
 }
 
-/// Reads the records that the room, the request and the memory allow, below the end for the reader.
+/// Counts a read at its last attempt.
+fn count(partition: &Partition, reader: &Reader, bytes: usize) {
+    let traffic = &partition.traffic;
+    add(&traffic.fetch_requests, 1);
+    partition.log.count_read(bytes);
+    if reader.is_follower() {
+        add(&traffic.replicated_out, bytes as u64);
+        partition.has_sent(bytes);
+    } else {
+        traffic.count_out(bytes as u64);
+    }
+}
+
+/// Counts a read that has failed.
+#[cold]
+fn refused(partition: &Partition, refusal: Refusal) -> Attempt {
+    add(&partition.traffic.fetch_requests, 1);
+    add(&partition.traffic.fetch_failed, 1);
+    Attempt::last(Err(refusal))
+}
+
+/// Adds the records to `read` that the room, the request and the memory allow, below the end for the reader.
 async fn read_records<K>(
     partition: &Partition,
     wanted: &Wanted<K>,
     (reader, end): (&Reader, Offset),
     room: Room,
-    mut read: PartitionRead,
+    read: &mut PartitionRead,
     memory: &mut Allowance,
-) -> Attempt {
+) -> Result<Again, NotRead> {
     let (log, from) = (&partition.log, Offset(wanted.offset));
     let mut most = usize::try_from(wanted.max_bytes).unwrap_or(0);
     read.has_more = true;
     let local_start = log.local_start();
     if from < local_start && tiered::is_coming(partition, reader, &(from..end)) {
-        return Attempt::without_records(read, NotRead::Coming);
+        return Err(NotRead::Coming);
     }
     if !room.is_its_turn {
         let has = log.bytes_between(from, end).min(most);
         // With a limit of 0, the partition may still give the response its first batch.
         if has == 0 || has > room.bytes.min(memory.record_bytes()) {
-            return Attempt { result: Ok(read), again: Again::InTurn(has) };
+            return Ok(Again::InTurn(has));
         }
     }
     most = most.min(room.bytes);
     if most == 0 && !room.is_empty {
-        return Attempt::last(Ok(read));
+        return Ok(Again::No);
     }
     if memory.bytes() < DISK_READ_BYTES_MIN && !log.is_at_hand(from) {
-        let again = match room {
+        return Ok(match room {
             Room { is_empty: true, .. } => Again::WithMemory(DISK_READ_BYTES_MIN),
             Room { is_its_turn: true, .. } => Again::No,
             Room { .. } => Again::InTurn(most),
-        };
-        return Attempt { result: Ok(read), again };
+        });
     }
     let (mut next, mut bytes_max) = (from, most.min(memory.record_bytes()));
     let mut records = loop {
@@ -279,25 +270,21 @@ async fn read_records<K>(
                 next = gap.next;
             }
             Ok(records) => break records,
-            Err(why) => return Attempt::without_records(read, why),
+            Err(why) => return Err(why),
         }
         // A first batch beyond the limits gets its memory before it is read. Many consumers may ask for one at once.
         if memory.bytes() < bytes_max {
-            return Attempt { result: Ok(read), again: Again::WithMemory(bytes_max) };
+            return Ok(Again::WithMemory(bytes_max));
         }
     };
     memory.spend(&mut records);
     if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 && next >= local_start {
-        match log.aborted(from.max(local_start)..records.next).await {
-            Ok(aborted) => read.aborted = aborted,
-            Err(error) => return Attempt::without_records(read, error.into()),
-        }
+        read.aborted = log.aborted(from.max(local_start)..records.next).await?;
     }
     read.has_more = records.next < end;
     (read.parts, read.bytes) = (records.parts, records.bytes);
     // This may still become the response's first partition with records. Its first batch is then sent whatever
     // its size.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;
-    let again = if is_passed_over { Again::InTurn(most) } else { Again::No };
-    Attempt { result: Ok(read), again }
+    Ok(if is_passed_over { Again::InTurn(most) } else { Again::No })
 }

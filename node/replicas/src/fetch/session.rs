@@ -15,7 +15,7 @@ use flowstone_base::session_room::{SessionRoom, Taken};
 use flowstone_types::Uuid;
 use flowstone_wire::messages::TopicName;
 use std::cell::Cell;
-use std::collections::hash_map::{Entry, HashMap};
+use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 
 /// How a consumer names a partition: by topic id since version 13, by name before. A partition that does not
@@ -190,9 +190,10 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
 impl<K: Clone + Eq + Hash> Session<K> {
     fn update(&mut self, wanted: Vec<Wanted<K>>, forgotten: &[K]) {
         for one in wanted {
-            match self.slots.entry(one.key.clone()) {
-                Entry::Occupied(slot) => self.places.update(*slot.get(), one),
-                Entry::Vacant(slot) => drop(slot.insert(self.places.add(one))),
+            if let Some(slot) = self.slots.get(&one.key) {
+                self.places.update(*slot, one);
+            } else {
+                self.slots.insert(one.key.clone(), self.places.add(one));
             }
         }
         if !forgotten.is_empty() {

@@ -9,7 +9,6 @@ use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::fetch::tiered::wake_later;
 use flowstone_replicas::fetch::watch::WatchRef;
 use flowstone_types::PartitionId;
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -35,7 +34,7 @@ pub struct RemoteReads {
     /// In the order of each shard's first partition.
     by_owner: Vec<(usize, Vec<RemoteRead>)>,
     /// Where each shard is in `by_owner`.
-    positions: BTreeMap<usize, usize>,
+    positions: Vec<Option<usize>>,
 }
 
 /// Each attempt of a shard with the index of its partition, and the memory that the reads have left.
@@ -51,7 +50,8 @@ impl RemoteRead {
 impl RemoteReads {
     /// Adds a partition of shard `owner`.
     pub fn add(&mut self, owner: usize, read: RemoteRead) {
-        let at = *self.positions.entry(owner).or_insert_with(|| {
+        self.positions.resize(self.positions.len().max(owner + 1), None);
+        let at = *self.positions[owner].get_or_insert_with(|| {
             self.by_owner.push((owner, Vec::new()));
             self.by_owner.len() - 1
         });

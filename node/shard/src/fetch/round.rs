@@ -145,11 +145,10 @@ impl<'a> Round<'a> {
                     continue;
                 }
             };
-            let attempt = match partition {
+            match partition {
                 Ok(partition) => self.read_here(index, &partition, reader, only_counts).await,
-                Err(refusal) => Attempt::last(Err(refusal)),
-            };
-            self.take(index, attempt);
+                Err(refusal) => self.take(index, Attempt::last(Err(refusal))),
+            }
         }
         if !elsewhere.is_empty() {
             let reads = Box::pin(elsewhere.read(shard, reader, only_counts, &mut self.memory));
@@ -166,7 +165,7 @@ impl<'a> Round<'a> {
         partition: &Rc<Partition>,
         reader: &Reader,
         only_counts: bool,
-    ) -> Attempt {
+    ) {
         let place = self.places.at(index);
         let needs_watch = self.needs_watch();
         let has_more = reader.has_more(partition, &place.wanted);
@@ -184,7 +183,7 @@ impl<'a> Round<'a> {
         if needs_watch && attempt.awaits_store() {
             wake_later(partition, reader, partition.waker_of(place.watch()));
         }
-        attempt
+        self.take(index, attempt);
     }
 
     /// Prepares the read of a partition of another shard, and keeps its bytes from later partitions.
