@@ -17,7 +17,7 @@ use crate::partition::Partition;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
 use flowstone_config::Settings;
-use flowstone_links::{Link, Links};
+use flowstone_links::{Address, Link, Links};
 use flowstone_partition::{FetchError, FetchPosition};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, spawn, turn_began, yield_now};
@@ -66,6 +66,8 @@ struct Fetcher {
     size: RefCell<ResponseSize>,
     /// A replica has changed, or a request has ended.
     changed: Rc<Notify>,
+    /// The last list of changed replicas. It is kept to reuse its memory.
+    spare_ids: Cell<Vec<PartitionId>>,
     /// The replicas whose throttle must be asked again after the next response.
     throttled: RefCell<Vec<PartitionId>>,
     /// Whether the last request failed.
@@ -82,6 +84,7 @@ impl Fetcher {
             session: RefCell::default(),
             size: RefCell::new(ResponseSize::new(&context.responses)),
             changed,
+            spare_ids: Cell::default(),
             throttled: RefCell::default(),
             is_failing: Cell::new(false),
         };
@@ -131,21 +134,23 @@ impl Fetcher {
     /// Looks at the replicas that have changed.
     fn update_session(&self) {
         let Context { base, replicas, .. } = &*self.context;
-        let mut ids = replicas.work.take_fetches(self.source);
+        let mut ids = replicas.work.take_fetches(self.source, self.spare_ids.take());
         if ids.is_empty() {
+            self.spare_ids.set(ids);
             return;
         }
         ids.sort_unstable();
         ids.dedup();
         // If consumers read here, the leader tells a new high watermark at once.
         let tells_high_watermark = base.view.config().settings.reads_from_near_replicas();
-        for id in ids {
+        for &id in &ids {
             let mut position = replicas.find(id).and_then(|it| self.position(&it));
             if !tells_high_watermark && let Some(position) = &mut position {
                 position.high_watermark = UNTOLD;
             }
             self.session.borrow_mut().set(id, position);
         }
+        self.spare_ids.set(ids);
         // A replica that returns to this broker must not wait for a request from before the broker's failure.
         if self.session.borrow().counts().replicas == 0
             && !base.view.image().is_active(self.source.leader)
@@ -215,12 +220,14 @@ impl Fetcher {
     fn link(&self) -> Result<Link, String> {
         let Context { base, to_brokers, .. } = &*self.context;
         let listener = &base.view.config().inter_broker_listener;
-        let address = broker_address::address(&base.view.image(), self.source.leader, listener);
-        let address = address.ok_or_else(|| format!("it has no listener {listener}"))?;
+        let image = base.view.image();
+        let address = broker_address::host_and_port(&image, self.source.leader, listener);
+        let (host, port) = address.ok_or_else(|| format!("it has no listener {listener}"))?;
         let mut link = self.link.borrow_mut();
-        link.take_if(|link| *link.address() != address);
+        link.take_if(|link| link.address().host != host || link.address().port != port);
+        let address = || Address { host: host.to_owned(), port };
         let client_id = || format!("broker-{}-fetcher-{}", base.node.id, self.source.class as u8);
-        Ok(link.get_or_insert_with(|| Link::new(address, client_id(), to_brokers)).clone())
+        Ok(link.get_or_insert_with(|| Link::new(address(), client_id(), to_brokers)).clone())
     }
 
     fn responses_before(&self, asking: &Asking) -> Option<u64> {

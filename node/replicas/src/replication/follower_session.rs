@@ -159,6 +159,7 @@ impl Session {
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
         let pipelines = self.pacing.pipelines();
         let may_name = |position: &FetchPosition| pipelines || !position.is_flushing();
+        asking.named = Vec::with_capacity(self.changed.len());
         for id in self.changed.drain(..) {
             let member = self.replicas.get_mut(&id).expect("it stays until it is forgotten here");
             member.is_changed = false;
@@ -198,15 +199,15 @@ impl Session {
         if session_id == NO_SESSION {
             self.epoch = OPENS;
         }
-        let mut all = Vec::with_capacity(answers.len().max(asking.named.len()));
-        for (id, answer) in answers {
-            let Some(member) = self.replicas.get_mut(&id) else { continue };
+        let note = |(id, answer): (PartitionId, LeaderAnswer)| {
+            let member = self.replicas.get_mut(&id)?;
             member.told =
                 (answer.error_code == 0).then_some((answer.high_watermark, answer.log_start));
             member.expired = answer.expired;
             member.is_awaited &= member.since > asking.number;
-            all.push((id, Some(answer)));
-        }
+            Some((id, Some(answer)))
+        };
+        let mut all: Vec<Answer> = answers.into_iter().filter_map(note).collect();
         for (id, _) in &asking.named {
             if let Some(member) = self.replicas.get_mut(id)
                 && member.since <= asking.number

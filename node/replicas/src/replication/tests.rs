@@ -302,10 +302,10 @@ fn timing_a_leader_that_learns_of_it_later_is_asked_again_soon() {
         let again = Arc::new(led_by(&first, 1));
         two.apply(&again);
         let source = two.partition.source().unwrap();
-        two.work.take_fetches(source);
+        two.work.take_fetches(source, Vec::new());
         let asked = now();
         two.fetch(&one).await;
-        while two.work.take_fetches(source).is_empty() {
+        while two.work.take_fetches(source, Vec::new()).is_empty() {
             sleep(Duration::from_millis(1)).await;
         }
         assert!(now().since(asked) < Rules::default().fetch_backoff);

@@ -137,10 +137,13 @@ impl Work {
         self.fetches.borrow().iter().map(|(source, it)| (*source, Rc::clone(&it.changed))).collect()
     }
 
-    /// Takes all replicas that can fetch from `source`.
-    pub fn take_fetches(&self, source: Source) -> Vec<PartitionId> {
-        let mut all = self.fetches.borrow_mut();
-        all.get_mut(&source).map(|it| std::mem::take(&mut it.ids)).unwrap_or_default()
+    /// Takes all replicas that can fetch from `source`. The next ones are noted in the memory of `spare`.
+    pub fn take_fetches(&self, source: Source, mut spare: Vec<PartitionId>) -> Vec<PartitionId> {
+        spare.clear();
+        match self.fetches.borrow_mut().get_mut(&source) {
+            Some(fetches) => std::mem::replace(&mut fetches.ids, spare),
+            None => spare,
+        }
     }
 
     /// This replica must know where the leader's log starts and ends.
