@@ -122,7 +122,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
     pub fn plan(
         &mut self,
         asked: Asked,
-        wanted: Vec<Wanted<K>>,
+        wanted: impl IntoIterator<Item = Wanted<K>>,
         forgotten: &[K],
         new_id: i32,
     ) -> Result<Plan<'_, K>, SessionError> {
@@ -133,10 +133,11 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
             // "A request with epoch -1 ends the session and is answered in full" (KIP-227).
             -1 => {
                 self.open.take_if(|session| session.id == asked.id);
-                return Ok(self.without_session(asked, wanted));
+                return Ok(self.without_session(asked, Vec::from_iter(wanted)));
             }
             0 => {
                 self.open = None; // Its room is free for the next.
+                let wanted = Vec::from_iter(wanted);
                 let (mut room, count) = (self.room.session(asked.is_follower), wanted.len());
                 if count == 0 || !fits(&mut room, count) {
                     // As Kafka does when its cache is full.
@@ -188,7 +189,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
 }
 
 impl<K: Clone + Eq + Hash> Session<K> {
-    fn update(&mut self, wanted: Vec<Wanted<K>>, forgotten: &[K]) {
+    fn update(&mut self, wanted: impl IntoIterator<Item = Wanted<K>>, forgotten: &[K]) {
         for one in wanted {
             if let Some(slot) = self.slots.get(&one.key) {
                 self.places.update(*slot, one);
@@ -251,7 +252,7 @@ mod tests {
         named: &str,
         forgotten: &[char],
     ) -> Result<(i32, String), SessionError> {
-        let wanted = named.chars().map(|key| want(key, 0)).collect();
+        let wanted = named.chars().map(|key| want(key, 0));
         let plan = sessions.plan(of_consumer(id, epoch), wanted, forgotten, 7)?;
         assert_eq!(plan.incremental, epoch > 0);
         Ok((plan.session_id, due(plan.places)))

@@ -21,6 +21,7 @@ use flowstone_replicas::fetch::session::{
 use flowstone_replicas::fetch::tiered::ConsumerId;
 use flowstone_runtime::now;
 use flowstone_types::{NodeId, Offset, TOPIC_NAME_BYTES_MAX, Uuid};
+use flowstone_wire::fetch::Few;
 use flowstone_wire::messages::{FetchRequest, FetchResponse, TopicName};
 use flowstone_wire::pipelining::{LogEnd, Pipelining, Unanswered};
 use flowstone_wire::{ErrorCode, string};
@@ -198,26 +199,22 @@ fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
     }
 }
 
-fn wanted(request: &FetchRequest) -> Vec<Wanted<PartitionKey>> {
-    let mut all = Vec::with_capacity(request.topics.iter().map(|it| it.partitions.len()).sum());
-    for topic in &request.topics {
+fn wanted(request: &FetchRequest) -> impl Iterator<Item = Wanted<PartitionKey>> {
+    request.topics.iter().flat_map(|topic| {
         let (name, id) = (own(&topic.topic), topic.topic_id);
-        all.extend(topic.partitions.iter().map(|partition| {
-            Wanted {
-                key: key(&name, id, partition.partition),
-                offset: LogEnd::of(&partition.unknown_tags)
-                    .map_or(i64::MIN, |it| it.0)
-                    .max(partition.fetch_offset),
-                durable: partition.fetch_offset,
-                max_bytes: partition.partition_max_bytes,
-                current_leader_epoch: partition.current_leader_epoch,
-                last_fetched_epoch: partition.last_fetched_epoch,
-                log_start: partition.log_start_offset,
-                high_watermark: partition.high_watermark,
-            }
-        }));
-    }
-    all
+        topic.partitions.iter().map(move |partition| Wanted {
+            key: key(&name, id, partition.partition),
+            offset: LogEnd::of(&partition.unknown_tags)
+                .map_or(i64::MIN, |it| it.0)
+                .max(partition.fetch_offset),
+            durable: partition.fetch_offset,
+            max_bytes: partition.partition_max_bytes,
+            current_leader_epoch: partition.current_leader_epoch,
+            last_fetched_epoch: partition.last_fetched_epoch,
+            log_start: partition.log_start_offset,
+            high_watermark: partition.high_watermark,
+        })
+    })
 }
 
 /// Copies a topic name. A slice would keep the request's frame in memory as long as the session lives.
@@ -250,8 +247,8 @@ fn outcome(read: &ReadResult) -> Outcome {
 }
 
 /// The partitions that the response has: all of a full one, and those with news of an incremental one.
-fn with_news(plan: &mut Plan<'_, PartitionKey>, reads: &[ReadResult]) -> Vec<usize> {
-    let mut told = Vec::with_capacity(reads.len());
+fn with_news(plan: &mut Plan<'_, PartitionKey>, reads: &[ReadResult]) -> Few<usize> {
+    let mut told = Few::with_capacity(reads.len());
     for (at, read) in reads.iter().enumerate() {
         let (said, is_always_told) = match read {
             Ok(read) => (

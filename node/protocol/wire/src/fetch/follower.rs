@@ -7,7 +7,7 @@ use flowstone_schema::extensions::{FETCH_LOG_END, FETCH_PIPELINING, FETCH_UNANSW
 use flowstone_schema::{DecodeError, Encoding, Field, Problem, Reader, Writer, read_tags};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 
-use super::{NO_TAGS, put_compact_length, put_tag};
+use super::{Few, NO_TAGS, put_compact_length, put_tag};
 use crate::EncodeError;
 use crate::client::{self, ResponseError};
 use crate::messages::FetchRequest;
@@ -47,7 +47,7 @@ pub struct FollowerRequest<'a> {
     /// How many earlier requests have no response yet.
     pub unanswered: Unanswered,
     /// Neighbours of the same topic share its entry.
-    pub partitions: Vec<FollowerPartition>,
+    pub partitions: Few<FollowerPartition>,
     /// The partitions that leave the session.
     pub forgotten: &'a [PartitionId],
 }

@@ -5,7 +5,7 @@ use flowstone_schema::extensions::FETCH_PIPELINING;
 use flowstone_schema::{self as schema, Encoding, Field, Writer};
 use flowstone_types::Uuid;
 
-use super::{NO_TAGS, put_compact_length, put_tag};
+use super::{Few, NO_TAGS, put_compact_length, put_tag};
 use crate::messages::{FetchResponse, TopicName};
 use crate::pipelining::Pipelining;
 use crate::{Api, EncodeError, ReplyTo, frame};
@@ -28,7 +28,7 @@ pub struct PlainResponse<'a> {
     /// For a follower that pipelines its requests.
     pub pipelining: Option<Pipelining>,
     /// Neighbours of the same topic share its entry.
-    pub partitions: Vec<PlainPartition<'a>>,
+    pub partitions: Few<PlainPartition<'a>>,
 }
 
 /// A partition of a response that has only records and offsets.
@@ -260,7 +260,7 @@ mod tests {
                 session_id: 0,
                 is_read_committed: false,
                 pipelining: None,
-                partitions: vec![partition],
+                partitions: vec![partition].into(),
             };
             let parts = response.encode(reply_to).unwrap();
             assert_eq!(parts.iter().any(|part| part.as_ptr() == records.as_ptr()), is_shared);
