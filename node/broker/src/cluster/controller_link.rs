@@ -1,6 +1,7 @@
 //! Requests of this broker to the active controller, wherever that is.
 
 use super::controller_rpcs::ToController;
+use super::membership::session;
 use crate::broker::Broker;
 use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_controller::messages::{
@@ -79,9 +80,11 @@ async fn ask_here<R: ToController>(
                 EnvelopeRequest::KEY | CreateTopicsRequest::KEY => {
                     (&broker.quorum().forwards, FORWARD_TIMEOUT)
                 }
-                BrokerHeartbeatRequest::KEY | BrokerRegistrationRequest::KEY => {
-                    (&broker.quorum().heartbeats, TIMEOUT)
+                // One heartbeat without an answer must leave time for another within the session.
+                BrokerHeartbeatRequest::KEY => {
+                    (&broker.quorum().heartbeats, TIMEOUT.min(session(&broker.node) / 2))
                 }
+                BrokerRegistrationRequest::KEY => (&broker.quorum().heartbeats, TIMEOUT),
                 _ => (&broker.quorum().links, TIMEOUT),
             };
             let link = links.to(&address);

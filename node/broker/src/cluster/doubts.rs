@@ -3,7 +3,7 @@
 //! Invariant: a doubt outlasts its cause until the broker has new metadata. Only that shows whether it was fenced meanwhile.
 
 use super::health;
-use super::membership::interval;
+use super::membership::session;
 use super::stalls::cut_off;
 use crate::broker::Broker;
 use flowstone_quorum::MetadataQuorum;
@@ -105,10 +105,7 @@ pub async fn watch(broker: Rc<Broker>) {
 
 /// The time until the controller has answered no heartbeat for a session.
 fn session_left(broker: &Broker) -> Duration {
-    let configured = millis(broker.node.config.settings.broker_session_timeout_ms);
-    // A broker's file may have a long interval, and lack the controller's long session.
-    let session = configured.max(2 * interval(&broker.node));
-    session.saturating_sub(now().since(broker.membership().answered.get()))
+    session(&broker.node).saturating_sub(now().since(broker.membership().answered.get()))
 }
 
 /// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.

@@ -12,6 +12,12 @@ pub(super) fn interval(node: &Node) -> Duration {
     Duration::from_millis(node.config.settings.broker_heartbeat_interval_ms.max(1) as u64)
 }
 
+/// `broker.session.timeout.ms`. A broker's file may have a long interval, and lack the controller's long session.
+pub(super) fn session(node: &Node) -> Duration {
+    let configured = node.config.settings.broker_session_timeout_ms.max(0) as u64;
+    Duration::from_millis(configured).max(2 * interval(node))
+}
+
 /// What this broker wants from the controller, and what it was told.
 #[derive(Default)]
 pub struct Membership {

@@ -177,4 +177,6 @@ histories! {
         "one-node short-timeouts two-disks tiered acks-all members share-group; +0 damage-object leader tiered 1; +0 unmount-disk leader tiered 1000; +2000 change-disk leader tiered 1",
     tiering_begins_again_after_the_loss_of_all_disks:
         "one-node short-timeouts tiered acks-all; +3000 switch-tiering leader tiered 1; +2000 lose-all-disks leader tiered 1; +2000 switch-tiering leader tiered 1; +6000 lose-all-disks leader tiered 1",
+    a_lost_heartbeat_does_not_cost_the_session:
+        "one-controller short-timeouts min-isr-1 plain acks-1; +0 cut-power leader plain 1940; +300 cut-power controller plain 881; +1457 cut-power controller plain 881; +3340 cut-power leader plain 14778",
 }
