@@ -18,8 +18,6 @@ use std::rc::Rc;
 
 /// How long an operation takes on a hanging disk: a century, longer than any test.
 const HANGS_NANOS: u64 = 100 * 365 * 86_400 * 1_000_000_000;
-/// The longest time between the two steps of a write. A write that is stuck must not be stuck twice.
-const BETWEEN_STEPS_NANOS_MAX: u64 = 500_000_000;
 
 /// An open file.
 #[derive(Clone)]
@@ -254,7 +252,7 @@ impl Open {
         };
         if first < len {
             with(|state| self.apply(state, &parts, offset, (0, first)));
-            sleep_nanos(after.min(BETWEEN_STEPS_NANOS_MAX)).await;
+            sleep_nanos(after).await;
         }
         let operation = with(|state| {
             let operation = self.apply(state, &parts, offset, (first % len.max(1), len));
@@ -407,7 +405,8 @@ fn delays(state: &mut State, machine: usize, flush: bool) -> (u64, u64) {
     let healthy = if flush { faults.sync_latency } else { faults.latency };
     let (slow, slow_max, stuck) = (faults.slow, faults.slow_max, faults.stuck);
     let stuck_for = faults.stuck_for.as_nanos() as u64;
-    let nanos = if state.rng.chance(stuck) {
+    let is_stuck = state.rng.chance(stuck);
+    let nanos = if is_stuck {
         stuck_for
     } else if state.rng.chance(slow) {
         state.rng.between(0, slow_max.as_nanos() as u64)
@@ -415,7 +414,8 @@ fn delays(state: &mut State, machine: usize, flush: bool) -> (u64, u64) {
         state.duration(healthy)
     };
     let before = state.rng.between(0, nanos);
-    (before, nanos - before)
+    // A second wait would outlast the stall, if the process is paused or the write has two steps.
+    if is_stuck { (nanos, 0) } else { (before, nanos - before) }
 }
 
 /// Runs an operation that happens in one step, some time from now, and returns some time later.
