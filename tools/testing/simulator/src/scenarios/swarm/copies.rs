@@ -104,6 +104,9 @@ pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
     run.copies.stop_mirror(run);
     sleep(Duration::from_millis(random_u64() % 2 * 500)).await;
     halt(run).await;
+    if run.has("transactions") {
+        excuse_open_transactions(run).await;
+    }
     run.copies.start_mirror(run);
     let flow = &both_flows(run)[run.active.get()];
     repeat(run, "a forced promotion", async || promote(&run.control, flow, None, &|_| {}).await)
@@ -136,6 +139,23 @@ pub async fn rebuild_site(run: &Run, step: Step) -> Option<()> {
         run.excuse(Excuse { group: Some(LOCAL_GROUP), ..Excuse::all("the loss of all disks") });
     }
     Some(())
+}
+
+/// A forced promotion announces that it aborts the transactions whose markers were not mirrored.
+async fn excuse_open_transactions(run: &Run) {
+    let addresses = run.sites[1 - run.active.get()].addresses();
+    for &topic in &run.topics {
+        let open = run.insist("ListOffsets of a copy", async |_| {
+            let mut client = mirrored::client(&addresses);
+            let layout = client.topic(topic).await?;
+            client.open_transactions(&layout).await
+        });
+        // Each transaction has one record.
+        for first in open.await.into_values() {
+            let excuse = Excuse::of(topic, "a forced promotion has aborted its transaction");
+            run.excuse(Excuse { offsets: first..first + 1, ..excuse });
+        }
+    }
 }
 
 /// At the end, the clients use the first site.

@@ -200,6 +200,8 @@ async fn restore_tiered(run: &Run, last_epoch: i32) {
     .await;
     sleep(START).await;
     run.bucket.objects.borrow_mut().retain(|key, _| !key.starts_with(names::BROKERS));
+    // The command returns only once the brokers hold the store.
+    sleep(UNDISTURBED).await;
     run.until_calm().await;
 }
 

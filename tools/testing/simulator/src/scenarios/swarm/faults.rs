@@ -203,12 +203,13 @@ impl Faults {
         let whom = node.map(|id| format!(" node {id}")).unwrap_or_default();
         run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
         self.all.borrow_mut().push(Fault { harm, node, is_brief, until: now().after(step.length) });
+        let starts_election = harm.is_silence() && step.length > run.history.quorum_fetch_timeout();
+        if node.is_some() && node == run.site().controller() && (!is_brief || starts_election) {
+            run.kafka.borrow_mut().lose_controller();
+        }
         if node.is_some() && !is_brief {
             let excuse = Excuse::all("acks=1 to a broker that fails");
             run.excuse_recent(Excuse { broker: node, acks: Acks::One, ..excuse });
-            if node == run.site().controller() {
-                run.kafka.borrow_mut().lose_controller();
-            }
             for topic in run.topics.iter().filter(|it| run.site().leader(it) == node) {
                 run.kafka.borrow_mut().lose_leader(topic);
             }
@@ -240,8 +241,9 @@ pub fn pause(run: &Run, step: Step) -> Option<()> {
     strike(run, step, Harm::Paused).map(|machine| run.control.pause(machine, step.length))
 }
 
-/// Clients still reach the node.
+/// Clients still reach the node, so that is no fault in a site of one node.
 pub fn isolate(run: &Run, step: Step) -> Option<()> {
+    run.site().members.get(1)?;
     strike(run, step, Harm::Isolated).map(drop)
 }
 

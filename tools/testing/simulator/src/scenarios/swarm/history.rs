@@ -79,6 +79,11 @@ impl History {
         Duration::from_secs(if self.has("short-timeouts") { 3 } else { 9 })
     }
 
+    /// `controller.quorum.fetch.timeout.ms`.
+    pub(super) fn quorum_fetch_timeout(&self) -> Duration {
+        Duration::from_secs(if self.has("short-timeouts") { 1 } else { 2 })
+    }
+
     pub(super) fn has_producer(&self) -> bool {
         self.rows.iter().any(|row| matches!(row.kind, Kind::Producer(_)))
     }

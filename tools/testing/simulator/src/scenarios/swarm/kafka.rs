@@ -143,7 +143,9 @@ impl Kafka {
         let leader = run.site().leader(topic).filter(|id| run.faults.spare(*id))?;
         let is_heard = |id: &NodeId| {
             let is_beside = image.rack(*id).is_some() && image.rack(*id) == image.rack(told.leader);
-            *id != told.leader && run.faults.spare(id.0) && !is_beside
+            // A broker that has started without the quorum has no replicas yet.
+            let fetches = run.faults.spare(id.0) && run.site().replica(topic, id.0).is_some();
+            *id != told.leader && fetches && !is_beside
         };
         let is_alone = told.isr.len() > 1 && !told.isr.iter().any(is_heard);
         (is_alone && !has_majority(run)).then_some(leader)
