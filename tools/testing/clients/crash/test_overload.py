@@ -51,8 +51,10 @@ class Acks:
             self.times.append(time.monotonic())
 
     def gap(self):
-        """The longest time without an acknowledgement, up to now."""
-        return max(later - earlier for earlier, later in itertools.pairwise([*self.times, time.monotonic()]))
+        """The longest time without an acknowledgement, up to now. Prints when it began."""
+        gap, began = max((later - earlier, earlier) for earlier, later in itertools.pairwise([*self.times, time.monotonic()]))
+        print(f"a gap of {gap:.1f} s began after {began - self.times[0]:.1f} s")
+        return gap
 
 
 def finish(producers, acks):
