@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use flowstone_log::{Activity, Sealed};
 use flowstone_runtime::{fs, now, wall_clock};
+use flowstone_types::millis;
 
 use crate::disk::AT_ONCE;
 use crate::error::{Action, StorageError};
@@ -11,7 +12,6 @@ use crate::gather::gather_bounded;
 use crate::log::{Health, Inner, Log, State};
 use crate::store::Store;
 use crate::tail::Tail;
-use crate::tick::millis;
 use crate::undelete;
 
 impl Store {

@@ -6,14 +6,13 @@ use std::rc::Rc;
 use flowstone_batch::BatchHeader;
 use flowstone_log::{Activity, Expired, FileKind, names};
 use flowstone_runtime::{fs, now, yield_now};
-use flowstone_types::{Instant, Offset, Timestamp};
+use flowstone_types::{Instant, Offset, Timestamp, millis};
 use tracing::{info, warn};
 
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::{flush_names, write_file};
 use crate::log::{Health, Inner, Log, Pending};
 use crate::store::Store;
-use crate::tick::millis;
 
 /// Retention looks at this many logs before other tasks have a turn.
 const LOGS_IN_A_ROW: usize = 1000;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use flowstone_log::Durability;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::{deadline, fs, now, spawn};
-use flowstone_types::{Instant, Timestamp};
+use flowstone_types::{Instant, Timestamp, millis};
 use tracing::warn;
 
 use crate::dir::LogDir;
@@ -26,11 +26,6 @@ const DISK_PATIENCE: Duration = Duration::from_secs(10);
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
 /// The removal of a file is late after `log.retention.check.interval.ms`, but not before this time.
 const REMOVE_LATE_MIN: Duration = Duration::from_secs(10);
-
-/// So many milliseconds; none for a negative number.
-pub(crate) fn millis(ms: i64) -> Duration {
-    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
-}
 
 impl Store {
     /// Does what is due; the shard calls it about once a second. `time` is [`flowstone_runtime::guarded_clock`]. Returns when it is

@@ -3,6 +3,11 @@
 use core::fmt;
 use core::time::Duration;
 
+/// The milliseconds of a config key or of a request. A negative number counts as zero.
+pub fn millis(ms: impl Into<i64>) -> Duration {
+    Duration::from_millis(u64::try_from(ms.into()).unwrap_or(0))
+}
+
 /// A point of the monotonic clock, in nanoseconds since an unspecified start. For time-outs and
 /// deadlines; never written to disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

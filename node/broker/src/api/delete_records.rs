@@ -6,7 +6,9 @@ use flowstone_base::refusal::Refusal;
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::now;
 use flowstone_security::audit::changes::change;
-use flowstone_types::{AclOperation, AclResource, Instant, Offset, Uuid, is_internal_topic};
+use flowstone_types::{
+    AclOperation, AclResource, Instant, Offset, Uuid, is_internal_topic, millis,
+};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -14,7 +16,6 @@ use flowstone_wire::messages::delete_records_response::{
 use flowstone_wire::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// This offset means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
@@ -25,7 +26,7 @@ impl Respond for DeleteRecordsRequest {
         request: Self,
         Call { shard, permissions, .. }: Call<'_>,
     ) -> DeleteRecordsResponse {
-        let patience = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
+        let patience = millis(request.timeout_ms);
         let until = now().after(patience);
         let topics = request.topics.into_iter().map(|topic| {
             let allowed = permissions.check(AclOperation::Delete, AclResource::Topic, &topic.name);

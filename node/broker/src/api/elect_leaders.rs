@@ -7,6 +7,7 @@ use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::{Active, ApiError, Decision, Elected, ElectionType};
 use flowstone_security::audit::changes::change;
+use flowstone_types::millis;
 use flowstone_wire::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use flowstone_wire::messages::{ElectLeadersRequest, ElectLeadersResponse};
 use flowstone_wire::{ErrorCode, string, topic_name};
@@ -66,7 +67,7 @@ impl Handler for ElectLeadersRequest {
 
 /// How long the leaders have to hand over. Clients close the connection after the timeout, so the response must come before.
 fn time_for(timeout_ms: i32) -> Duration {
-    let timeout = Duration::from_millis(timeout_ms.max(0).unsigned_abs().into());
+    let timeout = millis(timeout_ms);
     (timeout / 10 * 9).clamp(MOVES_MIN, MOVES_MAX)
 }
 

@@ -15,7 +15,7 @@ use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_shard::connections::replies::{Pending, Reply};
 use flowstone_shard::quotas::enforce;
 use flowstone_share::{Acquired, Ask, CLOSE_EPOCH, OPEN_EPOCH, Sessions};
-use flowstone_types::PartitionId;
+use flowstone_types::{PartitionId, millis};
 use flowstone_wire::messages::share::{
     AcquiredRecords, FetchedPartition, FetchedTopic, ShareFetchRequest, ShareFetchResponse,
 };
@@ -24,7 +24,6 @@ use futures_lite::future::zip;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::iter::once;
-use std::time::Duration;
 
 /// `share.acquire.mode=record_limit` (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
@@ -84,7 +83,7 @@ async fn handle(
         Consumer::identify(call, request.group_id.as_deref(), request.member_id.as_deref())?;
     let (group, epoch) = (&consumer.key.group, request.session_epoch);
     check(&request)?;
-    let until = now().after(Duration::from_millis(request.max_wait_ms.max(0) as u64));
+    let until = now().after(millis(request.max_wait_ms));
     if epoch == OPEN_EPOCH
         && let Err(why) = sessions::open(broker, all_sessions, &consumer.key).await
     {

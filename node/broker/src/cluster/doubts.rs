@@ -8,7 +8,7 @@ use super::stalls::cut_off;
 use crate::broker::Broker;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{deadline, now};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, millis};
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::warn;
@@ -116,8 +116,4 @@ fn is_cut_off(broker: &Broker) -> bool {
     membership.has_lost_all_neighbours()
         && (membership.lost_controller.get()
             || broker.quorum().replica().is_some_and(may_be_replaced))
-}
-
-fn millis(setting: i32) -> Duration {
-    Duration::from_millis(setting.max(0) as u64)
 }

@@ -2,20 +2,19 @@
 
 use flowstone_base::node::Node;
 use flowstone_runtime::local::Notify;
-use flowstone_types::{Instant, NodeId, Uuid};
+use flowstone_types::{Instant, NodeId, Uuid, millis};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// `broker.heartbeat.interval.ms`.
 pub(super) fn interval(node: &Node) -> Duration {
-    Duration::from_millis(node.config.settings.broker_heartbeat_interval_ms.max(1) as u64)
+    millis(node.config.settings.broker_heartbeat_interval_ms.max(1))
 }
 
 /// `broker.session.timeout.ms`. A broker's file may have a long interval, and lack the controller's long session.
 pub(super) fn session(node: &Node) -> Duration {
-    let configured = node.config.settings.broker_session_timeout_ms.max(0) as u64;
-    Duration::from_millis(configured).max(2 * interval(node))
+    millis(node.config.settings.broker_session_timeout_ms).max(2 * interval(node))
 }
 
 /// What this broker wants from the controller, and what it was told.

@@ -7,7 +7,7 @@ use flowstone_metadata::MetadataRecord;
 use flowstone_quorum::{MetadataQuorum, Settings};
 use flowstone_raft::{ReplicaKey, Role, Timers};
 use flowstone_runtime::local::{Notify, Permit, Semaphore};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, millis};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -88,7 +88,6 @@ impl Quorum {
 /// The settings of this node's replica of the metadata log.
 pub fn settings(node: &Node, security: Security, bootstrap: Vec<MetadataRecord>) -> Settings {
     let (config, keys) = (&node.config, &node.config.settings);
-    let millis = |millis: i32| Duration::from_millis(millis.max(0) as u64);
     let optional = |millis: i32| (millis > 0).then(|| Duration::from_millis(millis as u64));
     let topic = config.topic(None);
     let balance = keys.leader_imbalance_check_seconds.unsigned_abs();

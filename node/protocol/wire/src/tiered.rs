@@ -94,6 +94,11 @@ impl RestoreTopic {
 }
 
 impl TieredStatus {
+    /// Whether the broker may not change the store, although it should. Older releases do not tell.
+    pub const fn lacks_store(&self) -> bool {
+        self.can_restore && !self.holds_store && !self.is_read_only
+    }
+
     /// Adds the field to a request.
     pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
         request.with_tag(TIERED_STATUS, bytes::Bytes::new())

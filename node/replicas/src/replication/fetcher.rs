@@ -22,7 +22,7 @@ use flowstone_partition::{FetchError, FetchPosition};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, spawn, turn_began, yield_now};
 use flowstone_store::Log;
-use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
+use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, millis};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::fetch::{FollowerPartition, FollowerRequest, LeaderAnswer, LeaderResponse};
 use flowstone_wire::pipelining::{LogEnd, Unanswered};
@@ -326,11 +326,6 @@ impl Fetcher {
 
 fn has_records(answer: &LeaderAnswer) -> bool {
     !answer.records.is_empty()
-}
-
-/// A setting that is never negative in practice.
-fn millis(setting: i32) -> Duration {
-    Duration::from_millis(setting.max(0).unsigned_abs().into())
 }
 
 fn request<'a>(

@@ -11,7 +11,7 @@ use flowstone_partition::{LeaderRange, Role};
 use flowstone_remote::{Answers, Peers, Question};
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_store::LogState;
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, millis};
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -219,7 +219,7 @@ fn link_to(
         broker_address::address(&context.base.view.image(), leader, &config.inter_broker_listener);
     let link = links.to(&address.ok_or("the broker is not registered")?);
     let timeout = config.settings.replica_socket_timeout_ms;
-    let timeout = Duration::from_millis(timeout.max(0).unsigned_abs().into());
+    let timeout = millis(timeout);
     Ok((link, timeout))
 }
 

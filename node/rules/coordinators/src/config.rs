@@ -4,6 +4,7 @@ use crate::assignors::Assignor;
 use alloc::vec::Vec;
 use core::time::Duration;
 use flowstone_state_memory::StateMemory;
+use flowstone_types::millis;
 
 /// The configuration keys of the coordinator. The config table has already checked the values.
 #[derive(Clone, Debug)]
@@ -121,11 +122,6 @@ impl Config {
     pub(crate) fn initial_delay(&self) -> Duration {
         millis(self.initial_rebalance_delay_ms)
     }
-}
-
-/// Converts a timeout of a request. A negative one counts as zero.
-pub(crate) fn millis(ms: i32) -> Duration {
-    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
 }
 
 /// Longest group id. The key of a record stores it with a 16-bit length.

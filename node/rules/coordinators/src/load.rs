@@ -4,7 +4,7 @@
 //! `COORDINATOR_LOAD_IN_PROGRESS` ([`Request::refused`](crate::Request::refused)).
 
 use crate::classic::{ClassicGroup, Member, State, Waiting};
-use crate::config::{Config, millis};
+use crate::config::Config;
 use crate::consumer::Consumer;
 use crate::group::{Group, Kind};
 use crate::groups::{Effect, Groups};
@@ -23,7 +23,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use flowstone_schema::{DecodeError, Message};
-use flowstone_types::{Instant, Now, ProducerId, Timestamp};
+use flowstone_types::{Instant, Now, ProducerId, Timestamp, millis};
 
 /// The groups that have been read so far.
 #[derive(Default, Debug)]

@@ -3,7 +3,7 @@
 //! `M` is what a member has said about itself. `P` is what is assigned: a partition in a consumer group, and a task in a
 //! streams group. The comments here call both partitions.
 
-use crate::config::{REMOVAL_BYTES_MAX, millis};
+use crate::config::REMOVAL_BYTES_MAX;
 use crate::consumer::{JOIN_EPOCH, STATIC_LEAVE_EPOCH};
 use crate::error::{Error, Failure};
 use crate::request::{CommitTopic, OffsetCommit, OffsetFetch, Text};
@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{Instant, Now, Timestamp};
+use flowstone_types::{Instant, Now, Timestamp, millis};
 
 /// The size of a tombstone in a batch, without the ids in its key.
 const TOMBSTONE_BYTES: usize = 24;

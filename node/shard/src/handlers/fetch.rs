@@ -20,13 +20,12 @@ use flowstone_replicas::fetch::session::{
 };
 use flowstone_replicas::fetch::tiered::ConsumerId;
 use flowstone_runtime::now;
-use flowstone_types::{NodeId, Offset, TOPIC_NAME_BYTES_MAX, Uuid};
+use flowstone_types::{NodeId, Offset, TOPIC_NAME_BYTES_MAX, Uuid, millis};
 use flowstone_wire::fetch::Few;
 use flowstone_wire::messages::{FetchRequest, FetchResponse, TopicName};
 use flowstone_wire::pipelining::{LogEnd, Pipelining, Unanswered};
 use flowstone_wire::{ErrorCode, string};
 use std::future::ready;
-use std::time::Duration;
 
 pub use super::fetch_response::errors;
 
@@ -149,7 +148,7 @@ fn limits(
         None => consumer(shard, client, request),
     };
     let quota = if reader.is_follower() { usize::MAX } else { client.limits.fetch_bytes_max() };
-    let max_wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
+    let max_wait = millis(request.max_wait_ms);
     FetchLimits {
         min_bytes: if only_reports { 0 } else { request.min_bytes.max(0) as usize },
         until: now().after(max_wait),

@@ -26,7 +26,7 @@ use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
 use flowstone_transactions::{Producer, Version};
-use flowstone_types::{AclOperation, AclResource, Instant, PartitionId};
+use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, millis};
 use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::messages::produce_response::{
     BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
@@ -222,7 +222,7 @@ pub async fn append_own(
 
 impl Begun {
     fn new(client: &Client, request: &ProduceRequest, began: Instant) -> Self {
-        let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
+        let timeout = millis(request.timeout_ms);
         let acks = match request.acks {
             0 => None,
             1 => Some(Acks::Leader),

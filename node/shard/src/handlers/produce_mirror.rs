@@ -17,7 +17,7 @@ use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
 use flowstone_replicas::partition::Acknowledged;
 use flowstone_runtime::{deadline, wall_clock};
-use flowstone_types::{Instant, Offset, PartitionId};
+use flowstone_types::{Instant, Offset, PartitionId, millis};
 use flowstone_wire::messages::produce_request::PartitionProduceData;
 use flowstone_wire::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
@@ -25,7 +25,6 @@ use flowstone_wire::mirror::MirrorWrite;
 use flowstone_wire::{ErrorCode, string, topic_name};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// The index of a topic, and of a partition within it. Request and response have the same order.
 type Place = (usize, usize);
@@ -46,7 +45,7 @@ pub fn is_of_mirror(request: &ProduceRequest) -> bool {
 /// Appends the writes. The result waits for their commit.
 pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
     let Call { shard, client, permissions, reply_to, began } = call;
-    let until = began.after(Duration::from_millis(request.timeout_ms.max(0) as u64));
+    let until = began.after(millis(request.timeout_ms));
     let mut response = ProduceResponse::default();
     let mut checked = Vec::new();
     for (topic_at, topic) in request.topic_data.into_iter().enumerate() {

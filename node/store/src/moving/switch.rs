@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use flowstone_log::Activity;
 use flowstone_runtime::{deadline, fs, now};
+use flowstone_types::millis;
 use tracing::{info, warn};
 
 use super::mirror::{Mirror, Pace};
@@ -21,7 +22,6 @@ use super::{Round, in_dir, must_be_bound_for};
 use crate::dir::Claim;
 use crate::error::{Action, StorageError};
 use crate::log::{Health, Inner};
-use crate::tick::millis;
 
 /// How long the log waits for the copy to be ready. Then it goes on where it is, and the switch is tried later.
 const PAUSE_MAX: Duration = Duration::from_secs(2);

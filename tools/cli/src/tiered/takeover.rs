@@ -150,12 +150,11 @@ async fn foreign_claims(store: &Store, cluster: &mut Cluster) -> anyhow::Result<
     Ok(claims)
 }
 
-/// The brokers that may not change the store, although they should. Older releases do not tell.
 fn brokers_without_store(cluster: &mut Cluster) -> Result<BTreeMap<i32, TieredStatus>, Failure> {
     let mut all = BTreeMap::new();
     for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
         let status = survey::tiered(cluster, id)?;
-        let status = status.filter(|it| it.can_restore && !it.holds_store && !it.is_read_only);
+        let status = status.filter(TieredStatus::lacks_store);
         all.extend(status.map(|it| (id, it)));
     }
     Ok(all)

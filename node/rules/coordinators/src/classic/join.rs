@@ -5,7 +5,7 @@ use super::member::{MEMBER_BYTES, Member, Waiting, protocol_bytes};
 use super::subscription::{Subscription, read_assignment};
 use crate::config::{
     Config, GROUP_BYTES_MAX, JOIN_BYTES_MAX, MEMBER_TEXT_BYTES_MAX, NEW_MEMBER_JOIN_TIMEOUT_MS,
-    PROTOCOLS_MAX, millis,
+    PROTOCOLS_MAX,
 };
 use crate::error::Error;
 use crate::groups::{RequestId, Turn};
@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::iter::once;
 use core::time::Duration;
+use flowstone_types::millis;
 
 /// From this version on, a new member must join again with the id that it was given (KIP-394).
 pub(crate) const ID_REQUIRED_SINCE: i16 = 4;

@@ -8,7 +8,7 @@ use super::member::{Classic, Member, Metadata, by_topic, each_of};
 use super::request::TopicPartitions;
 use crate::classic::subscription::{self, Subscription};
 use crate::classic::{CONSUMER_PROTOCOL, ID_REQUIRED_SINCE, kept};
-use crate::config::{Migration, millis};
+use crate::config::Migration;
 use crate::error::Error;
 use crate::members::{Progress, Report};
 use crate::request::{
@@ -17,7 +17,7 @@ use crate::request::{
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use flowstone_types::{Instant, PartitionId, Uuid};
+use flowstone_types::{Instant, PartitionId, Uuid, millis};
 
 impl Draft<'_> {
     pub fn classic_join(&mut self, join: JoinGroup) -> Result<Joined, JoinRefused> {

@@ -4,13 +4,13 @@ use super::group::Draft;
 use super::member::{Classic, Current, Member, Metadata, Partitions};
 use crate::classic::subscription::{self, ByTopicName, Subscription};
 use crate::classic::{self, CONSUMER_PROTOCOL, ClassicGroup, State, Waiting};
-use crate::config::{Config, Migration, millis};
+use crate::config::{Config, Migration};
 use crate::error::{Error, Failure};
 use crate::request::Text;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use flowstone_types::{Instant, PartitionId};
+use flowstone_types::{Instant, PartitionId, millis};
 
 /// No client reads the user data in the assignments of this assignor. librdkafka copies each member's own user data there.
 const COOPERATIVE_STICKY: &str = "cooperative-sticky";

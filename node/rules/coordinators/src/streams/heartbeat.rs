@@ -5,7 +5,6 @@ use super::records::StreamsGroupMemberMetadataValue as Metadata;
 use super::request::{StreamsBeat, StreamsHeartbeat};
 use super::task::{Task, listed};
 use super::topology::{Configured, Stored};
-use crate::config::millis;
 use crate::consumer::{JOIN_EPOCH, metadata_hash};
 use crate::error::{Error, Failure};
 use crate::members::Report;
@@ -18,6 +17,7 @@ use alloc::vec::Vec;
 use flowstone_messages::streams::{
     Endpoint, KeyValue, Status, StatusCode, StreamsGroupHeartbeatResponse, Topology,
 };
+use flowstone_types::millis;
 
 /// How often members report their task offsets. This is Kafka's default.
 const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;

@@ -22,7 +22,7 @@ use super::ledger::{Acks, Excuse};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
-use super::{UNDISTURBED, groups};
+use super::{UNDISTURBED, groups, monitor};
 use crate::scenarios::cluster::races::alteration;
 use crate::scenarios::cluster::repair::{back_up, inspect, install, plan_with_answers};
 use crate::scenarios::cluster::{DATA, Member};
@@ -200,8 +200,10 @@ async fn restore_tiered(run: &Run, last_epoch: i32) {
     .await;
     sleep(START).await;
     run.bucket.objects.borrow_mut().retain(|key, _| !key.starts_with(names::BROKERS));
-    // The command returns only once the brokers hold the store.
-    sleep(UNDISTURBED).await;
+    let began = now();
+    while !monitor::brokers_hold_store(run).await {
+        run.wait_again(began, "a broker cannot take over the store".to_owned()).await;
+    }
     run.until_calm().await;
 }
 

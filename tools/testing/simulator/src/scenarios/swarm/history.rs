@@ -74,14 +74,21 @@ impl History {
         topics.map(|row| row.name).collect()
     }
 
-    /// `broker.session.timeout.ms`.
     pub(super) fn session(&self) -> Duration {
-        Duration::from_secs(if self.has("short-timeouts") { 3 } else { 9 })
+        self.timeout("broker.session.timeout.ms=").unwrap_or(Duration::from_secs(9))
     }
 
-    /// `controller.quorum.fetch.timeout.ms`.
     pub(super) fn quorum_fetch_timeout(&self) -> Duration {
-        Duration::from_secs(if self.has("short-timeouts") { 1 } else { 2 })
+        self.timeout("controller.quorum.fetch.timeout.ms=").unwrap_or(Duration::from_secs(2))
+    }
+
+    /// The time that a row sets in the line with this start.
+    fn timeout(&self, start: &str) -> Option<Duration> {
+        let value = self.rows.iter().find_map(|row| match row.kind {
+            Kind::Properties(text) => text.lines().find_map(|line| line.strip_prefix(start)),
+            _ => None,
+        });
+        value.map(|ms| Duration::from_millis(ms.parse().expect("milliseconds")))
     }
 
     pub(super) fn has_producer(&self) -> bool {

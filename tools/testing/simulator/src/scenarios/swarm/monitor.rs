@@ -92,6 +92,12 @@ async fn keep_changing(run: &Run) {
     }
 }
 
+/// What `flowstone tiered restore` waits for before it returns.
+pub async fn brokers_hold_store(run: &Run) -> bool {
+    let facts = run.insist("the status of the brokers", ask).await;
+    facts.unanswered.is_empty() && !facts.tiered.values().any(TieredStatus::lacks_store)
+}
+
 /// Fails if the brokers or the topics cannot be listed.
 async fn ask(client: &mut Client) -> Result<ClusterFacts, Error> {
     client.refresh(None).await?;
