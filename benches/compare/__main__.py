@@ -115,7 +115,7 @@ def options_of(arguments):
     check_keyed_options(parser, options)
     options.rounds = options.rounds or (1 if options.quick else 3)
     checkouts = {"omb": omb.CHECKOUT, "tiered": aiven.CHECKOUT}
-    possible = [name for name in names if "keyed" not in name and checkouts.get(name.split("-")[0], True)]
+    possible = [name for name in names if checkouts.get(name.split("-")[0], True)]
     usual = ["keyed-rf3"] if options.cluster else ["keyed"] if options.cores or options.drives else QUICK_ROWS if options.quick else possible
     options.rows = options.rows.split(",") if options.rows else usual
     sides = [name for name in SIDES if name != "cluster" and (name != "baseline" or options.baseline)]

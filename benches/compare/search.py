@@ -1,7 +1,7 @@
 """The search for the highest rate within a p99 bound. Pure: it gets the steps so far, and names the next rate.
 
-The rate doubles until the brokers fall behind, also past rates that miss the bound. So the chart shows the whole curve, and one pause does not
-end the search. Then the gap above the highest good rate is halved. The rate that bounds the result must have missed twice.
+The rate doubles until it has missed the bound twice. Then the gap above the highest good rate is halved. Then the rate doubles on until the brokers
+fall behind, so the chart shows the whole curve, and two pauses do not end the search. That comes last, because a drive stays slow after an overload.
 """
 
 import math
@@ -49,16 +49,22 @@ def next_rate(steps: Sequence[Step], first: int, bound_ms: float) -> int | None:
         return first
     rates = [step.rate for step in steps]
     top = max(rates)
-    if any(step.is_carried for step in steps if step.rate == top):
+    at_top = [step for step in steps if step.rate == top]
+    if any(step.meets(bound_ms) for step in at_top):
         return 2 * top
     good, missed = bracket(steps, bound_ms)
-    for rate in top, missed.rate:
-        if rates.count(rate) < MISSES:
-            return rate
     high = missed.rate
-    if good is None:
-        return high // 2 if high > max(1, first >> HALVINGS_MAX) else None
-    low = good.rate
+    if rates.count(high) < MISSES:
+        return high
+    if good and (middle := between(good.rate, high)):
+        return middle
+    if any(step.is_carried for step in at_top):
+        return 2 * top
+    return high // 2 if good is None and high > max(1, first >> HALVINGS_MAX) else None
+
+
+def between(low: int, high: int) -> int | None:
+    """A round rate in the middle. None if the two are close enough."""
     middle = int(float(f"{math.sqrt(low * high):.2g}"))
     return middle if 100 * high > (100 + RESOLUTION_PERCENT) * low and low < middle < high else None
 

@@ -116,6 +116,12 @@ def test_one_pause_does_not_change_the_result():
         assert good.rate == search.bracket(usual, BOUND_MS)[0].rate
 
 
+def test_the_overload_comes_after_the_result():
+    rates = [step.rate for step in searched(60_000, 300_000)]
+    assert rates[-3:] == [128_000, 256_000, 512_000]
+    assert max(rates[:-3]) == 64_000
+
+
 def test_a_broker_may_meet_the_bound_at_no_rate():
     good, missed = search.bracket(searched(1, 10_000), BOUND_MS)
     assert (good, missed.rate) == (None, 500)
@@ -235,7 +241,7 @@ def chosen(monkeypatch):
 
 def test_the_options_choose_the_rows(chosen):
     rows, sides = chosen("")
-    assert not [row for row in rows if "keyed" in row]
+    assert {"keyed-c1", "keyed-c6", "keyed-rf3-c6"} <= set(rows)
     assert chosen("--rows keyed")[0] == ["keyed-c1", "keyed-c2", "keyed-c4", "keyed-c6"]
     assert "produce-16k" in rows
     assert not {"baseline", "cluster"} & set(sides)
