@@ -201,7 +201,7 @@ async fn restore_tiered(run: &Run, last_epoch: i32) {
     sleep(START).await;
     run.bucket.objects.borrow_mut().retain(|key, _| !key.starts_with(names::BROKERS));
     let began = now();
-    while !monitor::brokers_hold_store(run).await {
+    while run.site().is_tiered("tiered") && !monitor::brokers_hold_store(run).await {
         run.wait_again(began, "a broker cannot take over the store".to_owned()).await;
     }
     run.until_calm().await;

@@ -221,6 +221,7 @@ impl Faults {
 
 /// Begins a fault of the step's node, if that runs. Returns its machine.
 fn strike(run: &Run, step: Step, harm: Harm) -> Option<MachineId> {
+    run.faults.advance(run); // A fault whose time is over may end the node's process.
     let member = run.site().find(step.target, step.topic).filter(|it| run.site().runs(it.id))?;
     run.faults.begin(run, step, harm, Some(member.id)).map(|()| member.machine)
 }

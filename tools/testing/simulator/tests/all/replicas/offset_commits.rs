@@ -95,12 +95,12 @@ fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
     });
 }
 
-/// The median time of 200 commits on a new connection. One is sent after each `pause`, or without one after each answer.
+/// The median time of 600 commits on a new connection. One is sent after each `pause`, or without one after each answer.
 async fn median_time(coordinator: SocketAddr, pause: Option<Duration>) -> Duration {
     let link = connect(coordinator).await;
     let mut outcomes = Vec::new();
     let mut unanswered = Vec::new();
-    for offset in 0..200 {
+    for offset in 0..600 {
         let commit = send(&link, 8, commit_request(offset)).await;
         if let Some(pause) = pause {
             unanswered.push(commit);
@@ -130,7 +130,7 @@ fn only_asynchronous_commits_wait_for_a_round_and_only_while_records_flow() {
 
         let producer = connect(cluster.broker(cluster.led().await.0).unwrap().1).await;
         spawn(async move {
-            for _ in 0..2_000 {
+            for _ in 0..8_000 {
                 send(&producer, 8, produce_request("t", 0, one_record(b"v"))).await.await;
             }
         });
@@ -138,6 +138,8 @@ fn only_asynchronous_commits_wait_for_a_round_and_only_while_records_flow() {
         assert!(took < QUICK, "the client waits for each answer: {took:?}");
         let took = median_time(address, PAUSE).await;
         assert!((QUICK..QUICK * 3).contains(&took), "they share their rounds: {took:?}");
-        assert_eq!(cluster.committed(address).await, Some(199));
+        let took = median_time(address, Some(Duration::from_millis(2))).await;
+        assert!(took >= QUICK, "also if each answer could come before the next commit: {took:?}");
+        assert_eq!(cluster.committed(address).await, Some(599));
     });
 }
