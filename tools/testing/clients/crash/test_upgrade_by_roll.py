@@ -1,23 +1,26 @@
-"""`cluster roll` upgrades a loaded cluster of 0.1.0, and takes one node back. `setup.sh released` builds that release."""
+"""`cluster roll` upgrades a loaded cluster of each release, and takes one node back. `setup.sh released` builds the releases."""
 
 from collections import Counter
 from contextlib import ExitStack
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, AcknowledgeType, Consumer, Producer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 from harness import mirror as mirrors
 from harness import transactions
 from harness.broker import Kafka, chosen
-from harness.cluster import Cluster
+from harness.cluster import SCRAM, Cluster
 from harness.command import PATIENT, Command
 from harness.console import console, get
 from harness.load import Load
-from harness.places import FLOWSTONED, RELEASED
+from harness.places import FLOWSTONED, RELEASED, free_port
 from harness.repeat import Repeat
 from harness.roll import restart, roll
+from harness.tiered import MIB, Directory, History
 from harness.until import HANG_SECONDS, until
 
-OLD = RELEASED / "743f2ae5"
+RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8"}
+LOGIN_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 PARTITIONS = 3
 SETTINGS = {
     "offsets.topic.replication.factor": "3",
@@ -108,31 +111,54 @@ class Jobs:
 
 
 @pytest.fixture
-def cluster(run_folder):
-    cluster = Cluster(run_folder / "upgrade-by-roll", settings=SETTINGS, daemon=OLD / "flowstoned")
+def has_tiering(old):
+    return old != "0.1.0"
+
+
+@pytest.fixture
+def scram_addresses():
+    """A second listener of each broker, for the mirror."""
+    return [f"127.0.0.1:{free_port()}" for _ in range(3)]
+
+
+@pytest.fixture
+def cluster(run_folder, old, has_tiering, scram_addresses):
+    store = Directory(run_folder / f"upgrade-store-{old}").settings if has_tiering else {}
+    cluster = Cluster(run_folder / f"upgrade-by-roll-{old}", settings=SETTINGS | store, daemon=RELEASES[old] / "flowstoned")
+    for node, address in zip(cluster.brokers, scram_addresses, strict=True):
+        text = node.properties.read_text().replace("\nlisteners=", f"\nlisteners=USERS://{address},").replace(".map=", ".map=USERS:SASL_PLAINTEXT,")
+        node.properties.write_text(f"{text}sasl.enabled.mechanisms={SCRAM}\nlistener.name.users.{SCRAM.lower()}.sasl.jaas.config={LOGIN_MODULE};\n")
     try:
         cluster.start()
+        user = UserScramCredentialUpsertion("mirror", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096), b"secret")
+        cluster.admin.alter_user_scram_credentials([user])["mirror"].result()
         yield cluster
     finally:
         cluster.close()
 
 
 @pytest.fixture
-def target(run_folder):
-    node = mirrors.Node(run_folder / "upgrade-target", host="127.0.0.1")
+def target(run_folder, old):
+    node = mirrors.Node(run_folder / f"upgrade-target-{old}", host="127.0.0.1")
     yield node.start()
     node.close()
 
 
 @pytest.fixture
-def mirror(cluster, target):
+def mirror(scram_addresses, target):
+    source = {
+        "bootstrap.servers": ",".join(scram_addresses),
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": SCRAM,
+        "sasl.jaas.config": f'{LOGIN_MODULE} username="mirror" password="secret";',
+    }
     keys = {
         "a->b.enabled": "true",
         "a->b.mode": "exact",
         "a->b.topics": "orders, payments, stock",
         "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy",
     }
-    mirror = mirrors.Mirror(target.folder / "mirror.properties", {"a": {"bootstrap.servers": cluster.bootstrap}, "b": target.client_keys}, keys)
+    mirror = mirrors.Mirror(target.folder / "mirror.properties", {"a": source, "b": target.client_keys}, keys)
     yield mirror
     mirror.stop()
 
@@ -140,12 +166,18 @@ def mirror(cluster, target):
 @pytest.mark.whole
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(chosen() is Kafka, reason="upgrades Flowstone")
-def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror):
+@pytest.mark.parametrize("old", RELEASES)
+def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror, old, has_tiering):
     def wait_for_all_clients():
         orders.wait_for_acks()
         for load in loads:
             load.wait_for_step()
         jobs.wait_for_delivery()
+        if tiered:
+            # Each mix of versions uploads segments, and reads those of the mixes before it.
+            tiered.write(2 * PARTITIONS * MIB)
+            tiered.wait_until_tiered()
+            tiered.check()
 
     def install(daemon, options=""):
         def replace(number):
@@ -170,8 +202,11 @@ def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror):
     flowstone("topics create stock --replica-assignment 4:5:6 -c cleanup.policy=compact -c max.compaction.lag.ms=2000")
     flowstone("configs set --group workers share.auto.offset.reset=earliest")
     orders, payments, stock, jobs = Load(cluster.bootstrap, "orders", PARTITIONS), Payments(cluster), Stock(cluster), Jobs(cluster)
+    tiered = History(cluster.bootstrap, "history", PARTITIONS) if has_tiering else None
+    if tiered:
+        tiered.write(PARTITIONS * MIB)
     orders.start()
-    mirror.start(program=OLD / "flowstone")
+    mirror.start(program=RELEASES[old] / "flowstone")
     with jobs.consumer, Repeat(jobs.work):
         with ExitStack() as running:
             running.callback(orders.stop)
@@ -185,14 +220,15 @@ def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror):
             assert mirror.stop() == 0
             mirror.start()
 
-            assert install(OLD / "flowstoned", f"--nodes {back.number}") == [back.number]
-            assert versions() == {new: 2, "0.1.0": 1}
+            assert install(RELEASES[old] / "flowstoned", f"--nodes {back.number}") == [back.number]
+            assert versions() == Counter([new, new, old])
             assert all(back.number in cluster.leaders(topic) for topic in ("orders", "payments", "stock", "jobs"))
         jobs.wait_for_delivery()
 
-    assert "0.1.0 on 4" in flowstone.run("doctor").stdout
+    assert (f"{old} on 4" in flowstone.run("doctor").stdout) == (old != new)
+    nodes = Counter([*5 * [new], old])
     with console(flowstone) as url:
-        until(lambda: [get(url)[1].count(f"<td>{version}</td>") for version in (new, "0.1.0")] == [5, 1], what="the versions in the console", pause=0.5)
+        until(lambda: {version: get(url)[1].count(f"<td>{version}</td>") for version in nodes} == nodes, what="the versions in the console", pause=0.5)
     orders.audit()
     assert orders.wrongs == [], cluster.warnings()
     until(mirror.has_caught_up, what="that the mirror has caught up", pause=0.5)
