@@ -1,7 +1,7 @@
 //! One cluster of a run: its nodes, and the newest metadata that any of them has.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -33,8 +33,22 @@ const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replic
 /// The other log directory of a broker with two disks. It gets the first partition.
 pub const SECOND_DISK: &str = "/second";
 
-/// The images before and after a change of the metadata.
-pub type Change = (Arc<Image>, Arc<Image>);
+/// A change of the metadata.
+pub struct Change {
+    pub before: Arc<Image>,
+    pub after: Arc<Image>,
+    /// The brokers that its records have changed.
+    brokers: BTreeSet<NodeId>,
+}
+
+impl Change {
+    /// Whether it fences a broker. If the quorum has stalled, one change can also unfence the broker again.
+    pub fn fences(&self, id: NodeId) -> bool {
+        let Self { before, after, brokers } = self;
+        let is_undone = brokers.contains(&id) && before.brokers.get(&id) == after.brokers.get(&id);
+        before.is_active(id) && (is_undone || !after.is_active(id))
+    }
+}
 
 pub struct Site {
     control: Control,
@@ -128,10 +142,15 @@ impl Site {
         seen.probes.borrow_mut().remove(&id);
         let started = move |probe: Probe| {
             let watcher = Rc::clone(&seen);
-            probe.watch_images(move |image, offset, _| {
+            probe.watch_images(move |image, offset, delta| {
                 if offset > watcher.newest.borrow().1 {
                     let (before, _) = watcher.newest.replace((Arc::clone(image), offset));
-                    watcher.changes.borrow_mut().push((before, Arc::clone(image)));
+                    let brokers = delta.map(|it| it.brokers.clone()).unwrap_or_default();
+                    watcher.changes.borrow_mut().push(Change {
+                        before,
+                        after: Arc::clone(image),
+                        brokers,
+                    });
                 }
             });
             seen.probes.borrow_mut().entry(id).or_default().push(probe);

@@ -56,10 +56,11 @@ pub async fn watch(run: Rc<Run>) {
 }
 
 /// Excuses what Apache Kafka loses by a change of the metadata.
-fn follow(run: &Run, (before, after): &Change) {
+fn follow(run: &Run, change: &Change) {
+    let Change { before, after, .. } = change;
     let weak = |name| Excuse { acks: Acks::One, ..Excuse::all(name) };
     for id in run.site().brokers().map(|it| NodeId(it.id)) {
-        if before.is_active(id) && !after.is_active(id) {
+        if change.fences(id) {
             reached(Irreversible::Fencing);
             run.excuse_recent(Excuse { broker: Some(id.0), ..weak("acks=1 to a fenced broker") });
         }
@@ -85,7 +86,7 @@ fn follow(run: &Run, (before, after): &Change) {
             acks: Acks::Zero,
             ..Excuse::of(topic, "acks=0 to a former leader")
         });
-        if !after.is_active(old.leader) {
+        if change.fences(old.leader) || !after.is_active(old.leader) {
             run.kafka.borrow_mut().lose_leader(topic);
         }
         let is_asked = run.moves_leaders.get() || run.has("eager-balance");
