@@ -20,12 +20,9 @@ use flowstone_wire::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use flowstone_wire::{ErrorCode, topic_name};
 use std::future::ready;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// No request overlaps a larger one, which so keeps its share of the memory until it is answered.
 const OVERLAPPED_BYTES_MAX: usize = 16 << 10;
-/// A client counts as one that does not wait for its commits for this long after two of them have overlapped.
-const ASYNCHRONOUS_FOR: Duration = Duration::from_secs(1);
 
 impl Serve for OffsetCommitRequest {
     /// Answers for every partition, once the offsets are stored. Partitions that do not exist get an error.
@@ -37,8 +34,7 @@ impl Serve for OffsetCommitRequest {
             return call.reply(response_to::<Self>(response));
         }
         let is_small = client.limits.request_bytes <= OVERLAPPED_BYTES_MAX;
-        let is_asynchronous = is_small
-            && client.commit_overlapped_at.is_some_and(|at| began < at.after(ASYNCHRONOUS_FOR));
+        let is_asynchronous = is_small && client.commit_pace.may_wait();
         let answer = begin_commit(broker, client.as_owner(), commit, is_asynchronous).await;
         response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
         let shard = Rc::clone(shard);

@@ -1,7 +1,7 @@
 //! Gathers offset commits, so that they share their writes and the fetches of the followers.
 //!
 //! A consumer that commits after each poll causes as many replicated writes as the records do. So while records flow, its commits
-//! wait for the shard's next round. A client that waits for each answer is not delayed.
+//! wait for the shard's next round. `CommitPace` spares a client that waits for each answer.
 //!
 //! Invariant: the coordinators get the commits in the order of their arrival. A commit that may not wait begins a round at once,
 //! and takes the waiting ones along.

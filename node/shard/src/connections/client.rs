@@ -1,5 +1,6 @@
 //! The client of a connection, and the shard whose partitions it uses most.
 
+use super::commit_pace::CommitPace;
 use super::last_refusal::LastRefusal;
 use crate::quotas::limits::Limits;
 use flowstone_base::peer_log::PeerLog;
@@ -43,8 +44,8 @@ pub struct Client {
     pub last_refusal: LastRefusal,
     /// When it last sent a Produce.
     pub produced_at: Cell<Option<Instant>>,
-    /// When it last sent an OffsetCommit before the one before was answered.
-    pub commit_overlapped_at: Option<Instant>,
+    /// Whether it waits for the answers to its offset commits.
+    pub commit_pace: CommitPace,
     /// The connection is closed after this response, so that the client asks another broker for metadata.
     pub is_sent_away: Cell<bool>,
     /// Its quotas.
@@ -125,7 +126,7 @@ impl Client {
             has_joined_group: Cell::new(false),
             last_refusal: LastRefusal::default(),
             produced_at: Cell::new(None),
-            commit_overlapped_at: None,
+            commit_pace: CommitPace::default(),
             is_sent_away: Cell::new(false),
             limits: Limits::default(),
             previous_key: -1,

@@ -3,6 +3,7 @@
 pub mod backlogs;
 pub mod client;
 pub mod client_memory;
+pub mod commit_pace;
 pub mod connection;
 pub mod connection_counts;
 pub mod end;

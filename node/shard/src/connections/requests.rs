@@ -229,11 +229,9 @@ impl<'a> Requests<'a> {
 
     /// Notes a request of this API that is handled now.
     fn note_overlap(&mut self, api: Option<Api>) {
-        if api == Some(Api::OffsetCommit)
-            && api == self.overlapping
-            && self.handle.replies.has_unsent()
-        {
-            self.state.client.commit_overlapped_at = Some(turn_began());
+        if api == Some(Api::OffsetCommit) {
+            let overlaps = api == self.overlapping && self.handle.replies.has_unsent();
+            self.state.client.commit_pace.note(overlaps, turn_began());
         }
         self.overlapping = api.filter(|api| api.row().overlaps);
     }
