@@ -1,5 +1,6 @@
 //! `flowstoned`: the command line of the Flowstone broker, and the checks before it starts.
 
+mod allocator;
 mod dev_cluster;
 
 use anyhow::{Context, anyhow, bail};
@@ -23,9 +24,6 @@ use tracing::{info, warn};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// mimalloc returns freed memory to the system. It survives a request for more memory than there is.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// With less memory for each shard, the process uses no huge pages. The allocator takes several for each thread, and uses little
 /// of them.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 << 20;

@@ -8,6 +8,7 @@ use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::turn_began;
 use flowstone_security::permissions::Permissions;
 use flowstone_wire::{Api, Request, RequestBody};
+use std::pin::Pin;
 use std::rc::Rc;
 
 /// Handles a request. The returned future gives the reply: at once, or, for a produce, once its records are committed.
@@ -27,7 +28,7 @@ pub fn answer<'a>(
         // node/broker knows what a policy must be asked first.
         RequestBody::Produce(request) if shard.security.policy.get().is_none() => {
             let client = &state.client;
-            Box::pin(async move {
+            pin_in_place(move || async move {
                 let permissions = &permissions(shard, client, Api::Produce);
                 let call = Call { shard, client, permissions, reply_to, began: turn_began() };
                 produce::answer(request, call).await
@@ -35,7 +36,7 @@ pub fn answer<'a>(
         }
         RequestBody::Fetch(request) => {
             let ConnectionState { client, sessions, share_sessions, .. } = state;
-            Box::pin(async move {
+            pin_in_place(move || async move {
                 let permissions = &permissions(shard, client, Api::Fetch);
                 let call = Call { shard, client, permissions, reply_to, began: turn_began() };
                 fetch::answer(request, call, Fetching { sessions, share_sessions, waiting }).await
@@ -43,6 +44,11 @@ pub fn answer<'a>(
         }
         _ => shard.services().answer(state, waiting, *request),
     }
+}
+
+/// As `Box::pin`, which would build a large future on the stack and then copy it.
+fn pin_in_place<F>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), make()))
 }
 
 fn permissions<'a>(shard: &'a Shard, client: &'a Client, api: Api) -> Permissions<'a> {
