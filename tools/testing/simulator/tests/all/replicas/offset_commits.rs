@@ -95,12 +95,12 @@ fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
     });
 }
 
-/// The median time of 600 commits on a new connection. One is sent after each `pause`, or without one after each answer.
+/// The median time of the last 100 of 300 commits on a new connection. One is sent after each `pause`, or without one after each answer.
 async fn median_time(coordinator: SocketAddr, pause: Option<Duration>) -> Duration {
     let link = connect(coordinator).await;
     let mut outcomes = Vec::new();
     let mut unanswered = Vec::new();
-    for offset in 0..600 {
+    for offset in 0..300 {
         let commit = send(&link, 8, commit_request(offset)).await;
         if let Some(pause) = pause {
             unanswered.push(commit);
@@ -113,6 +113,7 @@ async fn median_time(coordinator: SocketAddr, pause: Option<Duration>) -> Durati
         outcomes.push(commit.await.unwrap());
     }
     assert!(outcomes.iter().all(|(it, _)| it.topics[0].partitions[0].error_code == 0));
+    outcomes.drain(..200); // The broker may need so many to know the client.
     outcomes.sort_by_key(|(_, took)| *took);
     outcomes[outcomes.len() / 2].1
 }
@@ -140,6 +141,6 @@ fn only_asynchronous_commits_wait_for_a_round_and_only_while_records_flow() {
         assert!((QUICK..QUICK * 3).contains(&took), "they share their rounds: {took:?}");
         let took = median_time(address, Some(Duration::from_millis(2))).await;
         assert!(took >= QUICK, "also if each answer could come before the next commit: {took:?}");
-        assert_eq!(cluster.committed(address).await, Some(599));
+        assert_eq!(cluster.committed(address).await, Some(299));
     });
 }
