@@ -24,10 +24,10 @@ use crate::workload::pause;
 
 /// Kafka's defaults where [`Layout`] has short times, and short times for tasks that no fault depends on.
 const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\n\
-    initial.broker.registration.timeout.ms=600000\noffsets.topic.num.partitions=1\n\
+    initial.broker.registration.timeout.ms=600000\noffsets.topic.num.partitions=1\ndefault.replication.factor=3\n\
     transaction.state.log.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\nlog.cleaner.backoff.ms=500\n\
     transaction.abort.timed.out.transaction.cleanup.interval.ms=1000\nshare.coordinator.state.topic.num.partitions=1\n";
-const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
+const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\ndefault.replication.factor=1\nmin.insync.replicas=1\n\
     transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
     share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n";
 /// The other log directory of a broker with two disks. It gets the first partition.
