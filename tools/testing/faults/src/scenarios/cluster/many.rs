@@ -163,9 +163,13 @@ fn kill_busiest(
     Ok(victim)
 }
 
-/// The broker that leads the most is killed under load.
+/// The broker that leads the most is killed under load. A tenth of the partitions has records.
 pub fn failover(stage: &mut Stage) -> anyhow::Result<()> {
     let (mut cluster, load) = start_many(stage)?;
+    for first in (0..stage.partitions()).step_by(10 * OF_TOPIC as usize) {
+        let mut write = writer(&mut cluster, format!("many-{first}"), OF_TOPIC as usize)?;
+        (0..OF_TOPIC).try_for_each(|_| write(Duration::ZERO).map(drop))?;
+    }
     for _ in 0..stage.rounds(1, 2) {
         let victim = kill_busiest(stage, &mut cluster, || _ = load.take_longest_gap())?;
         goes_on(&load)?;
@@ -241,21 +245,23 @@ pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
     cluster.must_run()
 }
 
-/// A function that writes one record to the next of [`QUIET_WRITES`] partitions, and then pauses. It returns the time of the write.
-fn quiet_writer(
+/// A function that writes one record to the next of a topic's first `count` partitions, and then pauses. It returns the time of the write.
+fn writer(
     cluster: &mut Cluster,
+    name: String,
+    count: usize,
 ) -> anyhow::Result<impl FnMut(Duration) -> anyhow::Result<Duration> + use<>> {
-    let topic = admin::whole(cluster)?.remove("many-0").context("the first topic is gone")?;
+    let topic = admin::whole(cluster)?.remove(&name).context("the topic is gone")?;
     let clients = cluster.broker_ids().into_iter().map(|id| Ok((id, admin::connect(cluster, id)?)));
     let mut clients = clients.collect::<anyhow::Result<BTreeMap<_, _>>>()?;
     let mut index = 0_usize;
     Ok(move |pause: Duration| {
-        index = (index + 1) % QUIET_WRITES.min(topic.len());
+        index = (index + 1) % count.min(topic.len());
         let leader =
             topic[index].leader.and_then(|id| clients.get_mut(&id)).context("no leader")?;
         let began = Instant::now();
-        let code = produce(leader, "many-0", index as i32, plain_batch(&[b"quiet"]))?.code;
-        ensure!(code == ErrorCode::None, "many-0-{index}: {code}");
+        let code = produce(leader, &name, index as i32, plain_batch(&[b"quiet"]))?.code;
+        ensure!(code == ErrorCode::None, "{name}-{index}: {code}");
         let took = began.elapsed();
         sleep(pause);
         Ok(took)
@@ -268,7 +274,8 @@ fn write_beside_creation(
     cluster: &mut Cluster,
     new: Range<u32>,
 ) -> anyhow::Result<Duration> {
-    let (mut write, is_over) = (quiet_writer(cluster)?, AtomicBool::new(false));
+    let (mut write, is_over) =
+        (writer(cluster, "many-0".to_owned(), QUIET_WRITES)?, AtomicBool::new(false));
     let began = Instant::now();
     let mut took = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -296,7 +303,8 @@ fn idle_and_write(
     cluster: &mut Cluster,
     count: u32,
 ) -> anyhow::Result<(f64, Duration)> {
-    let (ids, mut write) = (cluster.broker_ids(), quiet_writer(cluster)?);
+    let (ids, mut write) =
+        (cluster.broker_ids(), writer(cluster, "many-0".to_owned(), QUIET_WRITES)?);
     let mut write_to_each = |pause: Duration| -> anyhow::Result<Vec<Duration>> {
         (0..QUIET_WRITES).map(|_| write(pause)).collect()
     };
