@@ -167,18 +167,27 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
     }
     site.forget_metadata();
     start_nodes(run).await;
+    let (released_at, epoch) = (now(), site.partition("tiered").map(|it| it.leader_epoch.0));
+    let excuse_refusals = || {
+        let (times, excuse) = (released_at..Instant::NEVER, Excuse::of("tiered", BEHIND_STORE));
+        run.excuse(Excuse { acks: Acks::Zero, times, ..excuse });
+    };
+    let mut has_diverged = false;
     if run.has("early-clients") {
-        let (released_at, epoch) = (now(), site.partition("tiered").map(|it| it.leader_epoch.0));
         run.clients.release();
         sleep(UNDISTURBED).await;
-        // Only a leader whose epoch the store may have refuses records.
+        // A leader whose epoch the store may have refuses records until it has a new epoch.
         if epoch.is_some() && epoch <= last_epoch {
-            let (times, excuse) = (released_at..Instant::NEVER, Excuse::of("tiered", BEHIND_STORE));
-            run.excuse(Excuse { acks: Acks::Zero, times, ..excuse });
+            excuse_refusals();
         }
+        has_diverged = epoch.is_some() && monitor::log_differs_from_store(run).await;
     }
     if let Some(last_epoch) = last_epoch {
         restore_tiered(run, last_epoch).await;
+    }
+    // A leader with other records than the store refuses until its broker holds the store.
+    if has_diverged {
+        excuse_refusals();
     }
     run.clients.release();
     Some(())
