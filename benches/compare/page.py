@@ -48,7 +48,7 @@ METHOD = """
 <p>Idempotent producers write records of 1 KiB with random keys, <code>acks=all</code> and <code>linger.ms=1</code>. Consumers read them at the end of the log.
 A record's latency lasts from the time at which it was due until a consumer has it, so it includes the time that a stalled producer holds it back.
 The OpenMessaging Benchmark counts from the real send time, so the same percentile of its send delay is added. Only its consumers commit offsets.</p>
-<p>The rate doubles until the consumers fall behind. The gap above the highest good rate is then halved until it is a tenth, and the rate above must miss twice.
+<p>The rate doubles until it misses the bound. The gap above the highest good rate is then halved until it is a tenth, and the rate above must miss twice.
 Each step runs for half its time before it is measured. At saturation, the producers send as fast as the brokers answer.
 Steps are short, so a broker that does not flush can exceed the speed of its drives.</p>
 """
