@@ -95,13 +95,22 @@ fn a_service_must_come_within_the_bound_while_it_is_expected() {
     for (why, rule) in [(Expected::Live, "Live"), (Expected::Honest, "Honest")] {
         let (mut ledger, all) = (Ledger::default(), [(Service::Change, why)]);
         let bound = Duration::from_secs(5);
-        assert_eq!(ledger.expect(&all, second(0), bound), Ok(()));
+        assert_eq!(ledger.expect(&all, second(0), Instant::NEVER, bound), Ok(()));
         ledger.served(Service::Change);
-        assert_eq!(ledger.expect(&all, second(6), bound), Ok(()));
-        assert_eq!(ledger.expect(&[], second(7), bound), Ok(()));
-        assert_eq!(ledger.expect(&all, second(12), bound), Ok(()));
-        breaks(ledger.expect(&all, second(18), bound), rule);
+        assert_eq!(ledger.expect(&all, second(6), Instant::NEVER, bound), Ok(()));
+        assert_eq!(ledger.expect(&[], second(7), Instant::NEVER, bound), Ok(()));
+        assert_eq!(ledger.expect(&all, second(12), Instant::NEVER, bound), Ok(()));
+        breaks(ledger.expect(&all, second(18), Instant::NEVER, bound), rule);
     }
+}
+
+#[test]
+fn a_check_that_hangs_claims_nothing_until_it_ends() {
+    let (mut ledger, all) = (Ledger::default(), [(Service::Change, Expected::Honest)]);
+    let bound = Duration::from_secs(5);
+    assert_eq!(ledger.expect(&all, second(0), second(2), bound), Ok(()));
+    assert_eq!(ledger.expect(&all, second(9), second(2), bound), Ok(()));
+    breaks(ledger.expect(&all, second(10), second(12), bound), "Honest");
 }
 
 #[test]

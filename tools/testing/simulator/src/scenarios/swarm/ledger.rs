@@ -333,21 +333,25 @@ impl Ledger {
         self.waiting_since.retain(|(waiting, _), _| *waiting != service);
     }
 
-    /// Replaces the list of the services that are expected. Judges those that were expected for all of `bound`.
+    /// Replaces the list of the services that are expected. Judges those that were expected for all of `bound`. The
+    /// reports of the cluster say nothing about the time after `reported_until`.
     pub fn expect(
         &mut self,
         all: &[(Service, Expected)],
         now: Instant,
+        reported_until: Instant,
         bound: Duration,
     ) -> Verdict {
         self.waiting_since.retain(|key, _| all.contains(key));
         for &(service, why) in all {
             let bound = if matches!(service, Service::InSync(..)) { JOINS_WITHIN } else { bound };
-            if now.since(*self.waiting_since.entry((service, why)).or_insert(now)) > bound {
-                let what = match why {
-                    Expected::Live => "Apache Kafka would serve a client that waits",
-                    Expected::Honest => "the cluster reports no problem while a client waits",
-                };
+            let (until, what) = match why {
+                Expected::Live => (now, "Apache Kafka would serve a client that waits"),
+                Expected::Honest => {
+                    (now.min(reported_until), "the cluster reports no problem while a client waits")
+                }
+            };
+            if until > self.waiting_since.entry((service, why)).or_insert(now).after(bound) {
                 return Err(format!("{why:?}: {what}: {service:?} for {bound:?}"));
             }
         }

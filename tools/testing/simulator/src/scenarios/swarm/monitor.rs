@@ -11,7 +11,8 @@ use flowstone_health::{
     Broker, ClusterFacts, Disk, Finding, Quorum, State, Topic, can_stop, diagnose_cluster, health,
     log_directories_of,
 };
-use flowstone_runtime::{random_u64, sleep};
+use flowstone_runtime::{now, random_u64, sleep};
+use flowstone_types::Instant;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest};
 use flowstone_wire::symptoms::Symptoms;
 use flowstone_wire::tiered::TieredStatus;
@@ -28,6 +29,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(300);
 /// What the commands that end with 0 have last claimed.
 #[derive(Clone, Copy, Default)]
 pub struct Claims {
+    /// When the next check begins. A check that hangs claims nothing.
+    pub until: Instant,
     /// All nodes do their work.
     pub nodes_work: bool,
     /// Each partition takes records.
@@ -51,6 +54,7 @@ impl Claims {
             is_sound && diagnosis.iter().any(|it| it.check == check && it.state == State::Good)
         };
         Self {
+            until: now().after(INTERVAL),
             nodes_work: is_healthy,
             takes_records: is_healthy || finds_good("writable"),
             has_quorum: is_healthy || one_can_stop || finds_good("controllers"),

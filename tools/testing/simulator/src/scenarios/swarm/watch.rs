@@ -50,8 +50,8 @@ pub async fn watch(run: Rc<Run>) {
             note_deletions(&run);
         }
         run.kafka.borrow_mut().follow(&run);
-        let expected = expected(&run);
-        run.judge(|ledger| ledger.expect(&expected, now(), run.history.session() + FAILOVER));
+        let (expected, bound) = (expected(&run), run.history.session() + FAILOVER);
+        run.judge(|ledger| ledger.expect(&expected, now(), run.clients.claims.get().until, bound));
     }
 }
 
