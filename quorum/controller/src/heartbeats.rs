@@ -372,11 +372,14 @@ impl Active {
         }
     }
 
-    /// Changes the partitions in which the broker is in the ISR or an eligible leader replica.
+    /// Changes the partitions in which the broker is in the ISR or an eligible leader replica. The elections come first, because
+    /// a partition without a leader serves nobody, and brokers need seconds to apply 100,000 records.
     fn move_broker(&self, mover: Mover, records: &mut Vec<MetadataRecord>) {
         let (Mover::Leaves(id) | Mover::Lost(id)) = mover else { return };
-        let partitions: Vec<_> = self.members.in_sync(id).collect();
-        self.move_partitions(mover, partitions, records);
+        let is_led = |partition: &PartitionId| self.members.is_led_by(*partition, id);
+        let (led, followed) = self.members.in_sync(id).partition(is_led);
+        self.move_partitions(mover, led, records);
+        self.move_partitions(mover, followed, records);
     }
 
     pub(crate) fn move_partitions(

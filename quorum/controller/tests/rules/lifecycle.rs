@@ -217,6 +217,20 @@ fn a_silent_broker_is_fenced() {
     assert_eq!(cluster.led(t, 0), (2, vec![2], vec![]));
 }
 
+#[test]
+fn the_elections_of_a_fencing_come_before_its_other_changes() {
+    let mut cluster = Cluster::new(&[1, 2]);
+    cluster.create(topic("t", &[&[2, 1], &[1, 2], &[2, 1], &[1, 2]]));
+    cluster.fall_silent(1);
+    cluster.pass(Duration::from_secs(8));
+    cluster.pass(Duration::from_secs(1));
+    let index = |record: &MetadataRecord| match record {
+        MetadataRecord::PartitionChangeRecord(change) => Some(change.partition_id),
+        _ => None,
+    };
+    assert_eq!(Vec::from_iter(cluster.last.iter().filter_map(index)), [1, 3, 0, 2]);
+}
+
 /// `flowstone.broker.disconnect.grace.ms`
 const GRACE: Duration = Duration::from_millis(500);
 const MOMENT: Duration = Duration::from_millis(1);

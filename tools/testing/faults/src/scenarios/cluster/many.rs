@@ -52,12 +52,17 @@ fn with_memory(stage: &Stage, layout: Layout) -> Layout {
     layout.set("flowstone.memory.bytes", &memory.to_string())
 }
 
+/// The topic that begins with this partition of all.
+fn topic_from(first: u32) -> String {
+    format!("many-{first}")
+}
+
 /// Makes the topics that have these partitions of all, and waits until each is served.
 fn create(cluster: &mut Cluster, all: Range<u32>) -> anyhow::Result<()> {
     for first in all.clone().step_by(OF_TOPIC as usize) {
         let partitions = OF_TOPIC.min(all.end - first) as i32;
         let placement = Placement::Spread { partitions, replicas: 3 };
-        let topic = format!("many-{first}");
+        let topic = topic_from(first);
         admin::create(cluster, &topic, &placement, &[])?;
         are_served(cluster, Some(&[&topic]), &[])?;
     }
@@ -141,9 +146,24 @@ fn kill_busiest(
 ) -> anyhow::Result<i32> {
     let (victim, led) = busiest(cluster)?;
     let live = without(&cluster.broker_ids(), &[victim]);
+    // The partitions of a topic get their leaders in order. Questions about all of them would delay the elections.
+    let (whole, mut last_led) = (admin::whole(cluster)?, BTreeMap::new());
+    for (topic, states) in &whole {
+        let last = states.iter().rposition(|state| state.leader == Some(victim));
+        last_led.extend(last.map(|index| (topic.as_str(), vec![index as i32])));
+    }
     before();
     let killed = Instant::now();
     cluster.kill(&[victim])?;
+    cluster.until("new leaders", |cluster| {
+        let mut served = 0;
+        for id in &live {
+            served += last_led.len() - not_served(&mut admin::connect(cluster, *id)?, &last_led)?;
+        }
+        ensure!(served == last_led.len(), "only {served} topics have them");
+        Ok(())
+    })?;
+    let elected = killed.elapsed();
     // The fencing follows the changes of all partitions in the metadata log.
     cluster.until("the broker to be fenced", |cluster| {
         for id in &live {
@@ -156,7 +176,7 @@ fn kill_busiest(
     are_served(cluster, None, &[victim])?;
     let served = killed.elapsed();
     stage.say(&format!(
-        "broker {victim} led {led} partitions: the others know their new leaders {known:.2?} after the kill, all are served after {served:.2?}"
+        "broker {victim} led {led} partitions: others lead them {elected:.2?} after the kill, all ISRs have changed after {known:.2?}, and all partitions are checked after {served:.2?}"
     ));
     let took = served.saturating_sub(GRACE);
     stage.within("seconds from fencing to all led elsewhere", took, LED_WITHIN);
@@ -167,7 +187,7 @@ fn kill_busiest(
 pub fn failover(stage: &mut Stage) -> anyhow::Result<()> {
     let (mut cluster, load) = start_many(stage)?;
     for first in (0..stage.partitions()).step_by(10 * OF_TOPIC as usize) {
-        let mut write = writer(&mut cluster, format!("many-{first}"), OF_TOPIC as usize)?;
+        let mut write = writer(&mut cluster, first, OF_TOPIC as usize)?;
         (0..OF_TOPIC).try_for_each(|_| write(Duration::ZERO).map(drop))?;
     }
     for _ in 0..stage.rounds(1, 2) {
@@ -248,9 +268,10 @@ pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
 /// A function that writes one record to the next of a topic's first `count` partitions, and then pauses. It returns the time of the write.
 fn writer(
     cluster: &mut Cluster,
-    name: String,
+    first: u32,
     count: usize,
 ) -> anyhow::Result<impl FnMut(Duration) -> anyhow::Result<Duration> + use<>> {
+    let name = topic_from(first);
     let topic = admin::whole(cluster)?.remove(&name).context("the topic is gone")?;
     let clients = cluster.broker_ids().into_iter().map(|id| Ok((id, admin::connect(cluster, id)?)));
     let mut clients = clients.collect::<anyhow::Result<BTreeMap<_, _>>>()?;
@@ -274,8 +295,7 @@ fn write_beside_creation(
     cluster: &mut Cluster,
     new: Range<u32>,
 ) -> anyhow::Result<Duration> {
-    let (mut write, is_over) =
-        (writer(cluster, "many-0".to_owned(), QUIET_WRITES)?, AtomicBool::new(false));
+    let (mut write, is_over) = (writer(cluster, 0, QUIET_WRITES)?, AtomicBool::new(false));
     let began = Instant::now();
     let mut took = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -303,8 +323,7 @@ fn idle_and_write(
     cluster: &mut Cluster,
     count: u32,
 ) -> anyhow::Result<(f64, Duration)> {
-    let (ids, mut write) =
-        (cluster.broker_ids(), writer(cluster, "many-0".to_owned(), QUIET_WRITES)?);
+    let (ids, mut write) = (cluster.broker_ids(), writer(cluster, 0, QUIET_WRITES)?);
     let mut write_to_each = |pause: Duration| -> anyhow::Result<Vec<Duration>> {
         (0..QUIET_WRITES).map(|_| write(pause)).collect()
     };
