@@ -22,13 +22,12 @@ use flowstone_partition::stalls::Timing;
 use flowstone_remote::Tier;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
-use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid, millis};
 use flowstone_wire::ErrorCode;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use tracing::{error, warn};
 
 /// The partitions of one shard.
@@ -365,13 +364,12 @@ fn others_have_all(partition: &Told, me: NodeId) -> bool {
 /// The rules for the replicas of a topic.
 pub fn rules(view: &ClusterView, topic: &TopicSettings) -> Rules {
     let config = view.config();
-    let duration = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     Rules {
         min_insync_replicas: usize::try_from(topic.min_insync_replicas).unwrap_or(1),
-        lag_time_max: duration(config.settings.replica_lag_time_ms_max),
+        lag_time_max: millis(config.settings.replica_lag_time_ms_max),
         two_racks: config.settings.two_racks,
         silence: Timing::of(config.settings.silence_ms),
-        fetch_backoff: duration(config.settings.replica_fetch_backoff_ms.into()),
+        fetch_backoff: millis(config.settings.replica_fetch_backoff_ms),
         is_rewritten: topic.is_internal,
         is_compacted: topic.log.compaction.is_some(),
     }

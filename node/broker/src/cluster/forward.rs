@@ -13,6 +13,7 @@ use flowstone_security::principal;
 use flowstone_shard::connections::client::Client;
 use flowstone_shard::connections::replies::Reply;
 use flowstone_shard::shard::Shard;
+use flowstone_types::millis;
 use flowstone_wire::{Api, ErrorCode, Request, RunsOn, StrBytes};
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -109,8 +110,7 @@ fn throttle_time(request: &Request, response: &[u8]) -> Duration {
     }
     let tags = usize::from(api.response_header_version(request.header.version) > 0);
     let field = response.get(CORRELATION_ID_BYTES + tags..).and_then(<[u8]>::first_chunk);
-    let ms = field.map_or(0, |bytes| i32::from_be_bytes(*bytes));
-    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
+    millis(field.map_or(0, |bytes| i32::from_be_bytes(*bytes)))
 }
 
 /// The error response to a request.

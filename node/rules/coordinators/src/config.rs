@@ -116,7 +116,7 @@ impl Config {
 
     /// It is never zero, because the clean-up would then never end.
     pub(crate) fn cleanup_interval(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.cleanup_interval_ms).unwrap_or(0).max(1))
+        millis(self.cleanup_interval_ms.max(1))
     }
 
     pub(crate) fn initial_delay(&self) -> Duration {

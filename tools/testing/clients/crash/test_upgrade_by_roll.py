@@ -9,7 +9,7 @@ from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScram
 from harness import mirror as mirrors
 from harness import transactions
 from harness.broker import Kafka, chosen
-from harness.cluster import SCRAM, Cluster
+from harness.cluster import LOGIN_MODULE, SCRAM, Cluster
 from harness.command import PATIENT, Command
 from harness.console import console, get
 from harness.load import Load
@@ -20,7 +20,6 @@ from harness.tiered import MIB, Directory, History
 from harness.until import HANG_SECONDS, until
 
 RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8"}
-LOGIN_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 PARTITIONS = 3
 SETTINGS = {
     "offsets.topic.replication.factor": "3",

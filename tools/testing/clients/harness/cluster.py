@@ -31,6 +31,7 @@ SETTINGS = {
 # Six nodes share this machine.
 FLOWSTONE_ALONE = {"flowstone.metrics.listener": "", "flowstone.memory.bytes": str(128 << 20)}
 SHARDS = {"controller": "1", "broker": "2"}
+LOGIN_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 SCRAM = "SCRAM-SHA-512"
 WHOLE_SECONDS_MAX = 40
 LAG_MAX = 3  # Records of the metadata log: the active controller writes one twice a second.
@@ -42,7 +43,7 @@ class Security:
     def __init__(self, folder: Path) -> None:
         self.authority = Authority(folder)
         self.format_words = ["--add-scram", f"{SCRAM}=[name=nodes,password={self.password('nodes')}]"]
-        jaas = f'org.apache.kafka.common.security.scram.ScramLoginModule required username="nodes" password="{self.password("nodes")}";'
+        jaas = f'{LOGIN_MODULE} username="nodes" password="{self.password("nodes")}";'
         trust = {"ssl.truststore.type": "PEM", "ssl.truststore.location": str(self.authority.certificate)}
         self.server = trust | self.authority.sign("node", "/CN=node", "IP:127.0.0.1").keys()
         self.server |= {
