@@ -228,7 +228,7 @@ fn the_elections_of_a_fencing_come_before_its_other_changes() {
         MetadataRecord::PartitionChangeRecord(change) => Some(change.partition_id),
         _ => None,
     };
-    assert_eq!(Vec::from_iter(cluster.last.iter().filter_map(index)), [1, 3, 0, 2]);
+    assert_eq!(cluster.last.iter().filter_map(index).collect::<Vec<_>>(), [1, 3, 0, 2]);
 }
 
 /// `flowstone.broker.disconnect.grace.ms`

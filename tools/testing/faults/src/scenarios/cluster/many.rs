@@ -144,6 +144,8 @@ fn kill_busiest(
     cluster: &mut Cluster,
     before: impl FnOnce(),
 ) -> anyhow::Result<i32> {
+    // Otherwise all nodes would apply the metadata on the first core.
+    cluster.ids().into_iter().try_for_each(|id| cluster.daemon(id).unpin())?;
     let (victim, led) = busiest(cluster)?;
     let live = without(&cluster.broker_ids(), &[victim]);
     // The partitions of a topic get their leaders in order. Questions about all of them would delay the elections.
@@ -152,13 +154,15 @@ fn kill_busiest(
         let last = states.iter().rposition(|state| state.leader == Some(victim));
         last_led.extend(last.map(|index| (topic.as_str(), vec![index as i32])));
     }
+    let clients = live.iter().map(|id| admin::connect(cluster, *id));
+    let mut clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
     before();
     let killed = Instant::now();
     cluster.kill(&[victim])?;
-    cluster.until("new leaders", |cluster| {
+    cluster.until("new leaders", |_| {
         let mut served = 0;
-        for id in &live {
-            served += last_led.len() - not_served(&mut admin::connect(cluster, *id)?, &last_led)?;
+        for client in &mut clients {
+            served += last_led.len() - not_served(client, &last_led)?;
         }
         ensure!(served == last_led.len(), "only {served} topics have them");
         Ok(())
@@ -260,7 +264,6 @@ pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
             share * 100.0
         ));
     }
-    cluster.ids().into_iter().try_for_each(|id| cluster.daemon(id).unpin())?;
     kill_busiest(stage, &mut cluster, || {})?;
     cluster.must_run()
 }
