@@ -124,7 +124,7 @@ def evenness(bench: Untyped, _row: object, side: brokers.Side) -> dict[str, Any]
             light.stop()
         with contextlib.closing(Blast("produce", broker, topic=TOPIC, batches=BATCHES, batch_bytes=16 << 10, connections=16, in_flight=2)) as heavy:
             bench.progress("warming up")
-            bench.sleep(bench.seconds)
+            bench.sleep(WARM_UP_SECONDS)  # The broker doubles its shards in use every two seconds.
             before = measure.scheduled(broker.pids, SHARD_THREADS)
             spent = steady.window(bench, broker, [heavy], bench.seconds)
             busy = [seconds - before[thread] for thread, seconds in measure.scheduled(broker.pids, SHARD_THREADS).items()]
