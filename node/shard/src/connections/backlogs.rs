@@ -99,6 +99,11 @@ impl Backlog {
         }
     }
 
+    /// Whether the kernel may drop segments: the peer was offered a window that no longer fits into the buffer.
+    pub fn may_drop(&self) -> bool {
+        self.limited.get().is_some() && self.bytes.get() > 0
+    }
+
     /// Gives the socket its buffer back, if that is limited.
     pub fn restore(&self, socket: &Stream) {
         if self.limited.take().is_some() {
