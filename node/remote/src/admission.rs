@@ -79,14 +79,18 @@ impl RemoteLog {
     /// This replica leads after an unclean election, whose loss the operator has accepted.
     pub fn elected_uncleanly(&self, end: Offset) {
         self.admission.replace(Admission::unchecked(end));
-        self.is_unclean.set(true);
+        self.is_loss_accepted.set(true);
     }
 
     /// Tiered storage was just turned on. If the disks are a copy, the store may have other records at any offset of the log.
-    pub fn turned_on(&self) {
+    /// If it `was_turned_off`, the store has only what was to be deleted, unless it is newer than the cluster.
+    pub fn turned_on(&self, was_turned_off: bool) {
         if let (Ok(log), Ok(Term { led_epoch: Some(_), .. })) = (self.log(), self.term())
             && self.conflict().is_none()
         {
+            if was_turned_off && !self.tier.is_shut_out() {
+                self.is_loss_accepted.set(true);
+            }
             self.take_unconfirmed(Offset::ZERO, log.log_end());
         }
     }
@@ -156,7 +160,7 @@ impl RemoteLog {
     }
 
     pub(crate) fn open(&self) {
-        self.is_unclean.set(false);
+        self.is_loss_accepted.set(false);
         if let Admission::Refused { .. } = self.admission.replace(Admission::Open) {
             info!(
                 topic = &*self.topic,
@@ -192,8 +196,7 @@ impl RemoteLog {
     /// Takes records before the comparison. Those `from` this offset on are in doubt until then.
     fn take_unconfirmed(&self, from: Offset, end: Offset) {
         self.admission.replace(Admission::Unconfirmed { end });
-        // The operator has accepted the loss of an unclean election.
-        if !self.is_unclean.get() {
+        if !self.is_loss_accepted.get() {
             self.unconfirmed_from.update(|it| it.min(from));
         }
         self.wake();
@@ -220,7 +223,7 @@ impl RemoteLog {
         };
         // An empty log has the most to lose, so it also waits for a store that has just failed.
         // A refusal would lose the records of a producer with acks=0 whose request has not waited.
-        let cannot_wait = self.tier.is_down() || (!retries && !self.is_unclean.get());
+        let cannot_wait = self.tier.is_down() || (!retries && !self.is_loss_accepted.get());
         let is_hopeless = cannot_wait && log_end > Offset::ZERO;
         if (is_hopeless || now() >= until) && self.continued_in.get() != Some(epoch) {
             self.take_unconfirmed(log_end, log_end);

@@ -108,8 +108,9 @@ pub struct RemoteLog {
     pub(crate) leftovers: RefCell<Vec<String>>,
     pub(crate) progress: Cell<Progress>,
     pub(crate) admission: RefCell<Admission>,
-    /// Whether this replica was elected uncleanly, and has not been compared with the store since.
-    pub(crate) is_unclean: Cell<bool>,
+    /// Whether the operator has given up records of the store since the last comparison: by an unclean election, or by turning tiered
+    /// storage off.
+    pub(crate) is_loss_accepted: Cell<bool>,
     /// From this offset on, the log has taken records that were not compared with the store.
     pub(crate) unconfirmed_from: Cell<Offset>,
     /// What its file says. `None` until that is read.
@@ -150,7 +151,7 @@ impl RemoteLog {
             leftovers: RefCell::default(),
             progress: Cell::default(),
             admission: RefCell::new(Admission::Open),
-            is_unclean: Cell::new(false),
+            is_loss_accepted: Cell::new(false),
             unconfirmed_from: Cell::new(CONFIRMED),
             stored_unconfirmed: Cell::new(None),
             continued_in: Cell::new(None),

@@ -180,7 +180,7 @@ impl Pass<'_> {
     /// Whether other records in the store may be more than the loss of an unclean election.
     fn has_reason_to_doubt(self) -> bool {
         let remote = self.remote;
-        !remote.is_unclean.get()
+        !remote.is_loss_accepted.get()
             && (remote.tier.is_shut_out() || remote.unconfirmed_from.get() != CONFIRMED)
     }
 
@@ -393,7 +393,7 @@ impl Pass<'_> {
                 match read.await {
                     Ok((part, producers)) => (part.epochs, producers),
                     Err(error) if !error.is_verdict() => return Err(error),
-                    Err(_) if remote.is_unclean.get() => return self.leave(ahead),
+                    Err(_) if remote.is_loss_accepted.get() => return self.leave(ahead),
                     Err(error) => {
                         return self.refuse(format!("the store is ahead of the log, but {error}"));
                     }
@@ -431,7 +431,8 @@ impl Pass<'_> {
         }
         let local = log.local_start()..log_end;
         let is_stored = local.is_empty() || (start < log_end && stored.hole_in(&local).is_none());
-        if remote.is_unclean.get() && (!is_stored || stored.hole_in(&(start..ahead.end)).is_some())
+        if remote.is_loss_accepted.get()
+            && (!is_stored || stored.hole_in(&(start..ahead.end)).is_some())
         {
             return self.leave(ahead);
         }

@@ -441,9 +441,10 @@ fn reconfigure_partition(shard: &Shard, partition: &Rc<Partition>) {
         partition.log.reconfigure(Arc::clone(&settings.log));
         partition.reconfigure(replicas::rules(&shard.view, &settings));
         partition.throttle(shard.node.id, &settings);
+        let was_turned_off = partition.remote().is_some();
         partition.follow_tiering(shard.replicas.tier.as_ref(), &settings);
         if let Some(remote) = partition.remote().filter(|_| is_turned_on) {
-            remote.turned_on();
+            remote.turned_on(was_turned_off);
         }
     }
 }

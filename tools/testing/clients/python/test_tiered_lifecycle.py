@@ -306,6 +306,33 @@ def test_an_unclean_leader_without_the_store_serves_and_uploads_its_own_history(
 
 
 @pytest.mark.whole
+def test_segments_that_an_unclean_election_lost_do_not_stop_tiering_that_is_turned_on_again(site, store):
+    first, second, third = site.brokers
+    topic = Topic(first, store, "--replica-assignment 2:3 -c min.insync.replicas=1")
+    topic.write(second, 3)
+    topic.until_offloaded(second, third)
+    third.stop()
+    topic.write(second, 4)
+    topic.until_offloaded(second)
+    second.stop()
+    with store.outage():
+        third.start()
+        until(lambda: topic.flowstone.run("partitions elect t --partition 0 --unclean --yes").returncode == 0, what="the election")
+        del topic.values[3:]
+        topic.set("remote.log.copy.disable=true local.retention.bytes=-2")
+        topic.write(third, 1)
+    topic.flowstone("topics trim t -p 0 --before 1 --yes")
+    until(lambda: 0 not in topic.remote(), what="a deletion, which follows the comparison with the store")
+    topic.set("remote.storage.enable=false remote.log.delete.on.disable=true")
+    until(lambda: 1 not in topic.remote(), what="the deletion")
+    topic.set("remote.storage.enable=true remote.log.copy.disable=false local.retention.bytes=1")
+    topic.write(third, 2)
+    topic.until_offloaded(third)
+    topic.check(2)
+    assert "refuses records" not in third.log.read_text()
+
+
+@pytest.mark.whole
 def test_a_replica_that_is_away_while_tiering_is_off_keeps_its_remote_records(site, store):
     first, second, third = site.brokers
     topic = Topic(first, store, "--replica-assignment 2:3 -c min.insync.replicas=1")
