@@ -193,6 +193,24 @@ fn a_write_waits_for_a_write() {
     );
 }
 
+/// The batch is in its segment, and a further append looks at the durable end.
+#[test]
+fn an_acknowledgement_waits_for_a_flush() {
+    check(
+        async |it| {
+            it.stall_journal(true).await;
+            it.begin(async |it| it.write_as(Durability::Flushed).await).await;
+        },
+        async |it| {
+            let written = it.log.log_end();
+            append(&it.log, batch(0, 10));
+            while it.log.durable_end() < written {
+                sleep(Duration::from_millis(100)).await;
+            }
+        },
+    );
+}
+
 #[test]
 fn a_flush_waits_for_a_flush() {
     check(
