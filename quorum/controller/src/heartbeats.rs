@@ -24,7 +24,8 @@ use alloc::format;
 use alloc::vec::Vec;
 use flowstone_metadata::features::ELR_VERSION;
 use flowstone_metadata::records::{
-    BrokerRegistrationChangeRecord, ConfigRecord, RegisterBrokerRecord, UnregisterBrokerRecord,
+    BrokerRegistrationChangeRecord, ConfigRecord, NO_LEADER_CHANGE, RegisterBrokerRecord,
+    UnregisterBrokerRecord,
 };
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
@@ -372,16 +373,13 @@ impl Active {
         }
     }
 
-    /// Changes the partitions in which the broker is in the ISR or an eligible leader replica. The elections come first, because
-    /// a partition without a leader serves nobody, and brokers need seconds to apply 100,000 records.
+    /// Changes the partitions in which the broker is in the ISR or an eligible leader replica.
     fn move_broker(&self, mover: Mover, records: &mut Vec<MetadataRecord>) {
         let (Mover::Leaves(id) | Mover::Lost(id)) = mover else { return };
-        let is_led = |partition: &PartitionId| self.members.is_led_by(*partition, id);
-        let (led, followed) = self.members.in_sync(id).partition(is_led);
-        self.move_partitions(mover, led, records);
-        self.move_partitions(mover, followed, records);
+        self.move_partitions(mover, self.members.in_sync(id).collect(), records);
     }
 
+    /// The elections come first, because a partition without a leader serves nobody, and brokers need seconds to apply 100,000 records.
     pub(crate) fn move_partitions(
         &self,
         mover: Mover,
@@ -389,12 +387,17 @@ impl Active {
         records: &mut Vec<MetadataRecord>,
     ) {
         let mut rules = BTreeMap::new(); // The rules of each topic are looked up once.
+        let mut later = Vec::new();
         for id in partitions {
             let rules = rules.entry(id.topic).or_insert_with(|| self.rules(id.topic));
             let before = self.image.topics.partition(id).expect("a member of the image");
             let change = Change::new(self, id, before, *rules, mover);
-            records.extend(change.build().map(MetadataRecord::from));
+            match change.build() {
+                Some(record) if record.leader == NO_LEADER_CHANGE => later.push(record.into()),
+                election => records.extend(election.map(MetadataRecord::from)),
+            }
         }
+        records.append(&mut later);
     }
 
     /// The configs of a topic that affect its partitions.

@@ -102,11 +102,6 @@ impl Memberships {
         self.led.get(&broker).into_iter().flat_map(Partitions::iter)
     }
 
-    pub fn is_led_by(&self, id: PartitionId, broker: NodeId) -> bool {
-        let indexes = self.led.get(&broker).and_then(|led| led.0.get(&id.topic));
-        indexes.is_some_and(|it| it.contains(&id.index))
-    }
-
     /// Whether `broker` leads any partition.
     pub fn leads(&self, broker: NodeId) -> bool {
         self.led.contains_key(&broker)

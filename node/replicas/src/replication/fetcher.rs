@@ -206,7 +206,7 @@ impl Fetcher {
         let settings = &config.settings;
         let timeout = millis(settings.replica_socket_timeout_ms);
         let usual = millis(settings.replica_fetch_wait_ms_max);
-        let lag = Duration::from_millis(settings.replica_lag_time_ms_max.unsigned_abs());
+        let lag = millis(settings.replica_lag_time_ms_max);
         // With `replica.fetch.min.bytes`, records wait for this time too.
         let limit = if settings.replica_fetch_bytes_min > 1 { usual } else { lag.min(timeout) / 2 };
         let wait = self.session.borrow().wait(usual, limit);

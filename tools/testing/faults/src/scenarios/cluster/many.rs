@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use flowstone_wire::ErrorCode;
 
 use super::{LEDGER, LEDGER_PARTITIONS, admin, ending, goes_on, load, plan, start, without};
-use crate::client::cluster::{live_brokers, not_served, partitions};
+use crate::client::cluster::{Partitions, live_brokers, not_served, partitions};
 use crate::client::{Client, Placement, create_topic, plain_batch, produce};
 use crate::load::Load;
 use crate::probe::{MIB, cpu, held, mappings};
@@ -91,8 +91,7 @@ fn are_served(cluster: &mut Cluster, topics: Option<&[&str]>, dead: &[i32]) -> a
 }
 
 /// The broker that leads the most partitions, and how many.
-fn busiest(cluster: &mut Cluster) -> anyhow::Result<(i32, usize)> {
-    let whole = admin::whole(cluster)?;
+fn busiest(whole: &Partitions, cluster: &Cluster) -> anyhow::Result<(i32, usize)> {
     let led = |id| whole.values().flatten().filter(|state| state.leader == Some(id)).count();
     let all = cluster.broker_ids().into_iter().map(|id| (id, led(id)));
     all.max_by_key(|(_, led)| *led).context("there is no broker")
@@ -102,7 +101,7 @@ fn busiest(cluster: &mut Cluster) -> anyhow::Result<(i32, usize)> {
 pub fn restart(stage: &mut Stage) -> anyhow::Result<()> {
     let (mut cluster, mut load) = start_many(stage)?;
     for _ in 0..stage.rounds(1, 1) {
-        let (victim, _) = busiest(&mut cluster)?;
+        let (victim, _) = busiest(&admin::whole(&mut cluster)?, &cluster)?;
         cluster.kill(&[victim])?;
         goes_on(&load)?;
         let ready = cluster.start(&[victim])?;
@@ -146,10 +145,11 @@ fn kill_busiest(
 ) -> anyhow::Result<i32> {
     // Otherwise all nodes would apply the metadata on the first core.
     cluster.ids().into_iter().try_for_each(|id| cluster.daemon(id).unpin())?;
-    let (victim, led) = busiest(cluster)?;
+    let whole = admin::whole(cluster)?;
+    let (victim, led) = busiest(&whole, cluster)?;
     let live = without(&cluster.broker_ids(), &[victim]);
     // The partitions of a topic get their leaders in order. Questions about all of them would delay the elections.
-    let (whole, mut last_led) = (admin::whole(cluster)?, BTreeMap::new());
+    let mut last_led = BTreeMap::new();
     for (topic, states) in &whole {
         let last = states.iter().rposition(|state| state.leader == Some(victim));
         last_led.extend(last.map(|index| (topic.as_str(), vec![index as i32])));
