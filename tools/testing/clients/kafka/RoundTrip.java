@@ -67,14 +67,17 @@ public final class RoundTrip {
 
     /** The tags of Flowstone's own fields, by Kafka's class. Kafka must skip them. */
     static final Map<String, Set<Integer>> OUR_TAGS = Map.of(
+        "AlterPartitionRequestData$PartitionData", Set.of(10_000, 10_001),
         "AssignReplicasToDirsRequestData", Set.of(10_000, 10_001, 10_002, 10_003, 10_004, 10_005),
         "AssignReplicasToDirsResponseData", Set.of(10_000),
-        "BrokerHeartbeatRequestData", Set.of(10_000),
+        "BrokerHeartbeatRequestData", Set.of(10_000, 10_001),
+        "BrokerHeartbeatResponseData", Set.of(10_000),
         "BrokerRegistrationRequestData", Set.of(10_000, 10_001),
         "EnvelopeRequestData", Set.of(10_000));
 
     static boolean isOurs(Message message, RawTaggedField field) {
-        return OUR_TAGS.getOrDefault(message.getClass().getSimpleName(), Set.of()).contains(field.tag());
+        String name = message.getClass().getName();
+        return OUR_TAGS.getOrDefault(name.substring(name.lastIndexOf('.') + 1), Set.of()).contains(field.tag());
     }
 
     /** A tagged field under a number that Kafka does not know would come back unchanged, too. */
