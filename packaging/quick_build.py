@@ -11,8 +11,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent / "target").resolve()
 FOLDER = BUILD / "test-packages"
-# The commit of 0.1.0.
-RELEASED = "743f2ae5"
+# The commit of each release.
+RELEASED = {"0.1.0": "743f2ae5", "0.2.0": "250488b8"}
 
 
 @cache
@@ -51,10 +51,11 @@ def packages(version: str) -> dict[str, Path]:
 
 
 @cache
-def released_packages() -> dict[str, Path]:
-    """The packages of 0.1.0, with that release's programs, scripts and units. `setup.sh released` builds the programs."""
-    folder = FOLDER / RELEASED
+def released_packages(version: str) -> dict[str, Path]:
+    """The packages of a release, with its own programs, scripts and units. `setup.sh released` builds the programs."""
+    commit = RELEASED[version]
+    folder = FOLDER / commit
     shutil.rmtree(folder, ignore_errors=True)
     (source := folder / "source").mkdir(parents=True)
-    subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", RELEASED], cwd=HERE.parent), check=True)
-    return pack(source / "packaging/build.py", [str(BUILD / "released" / RELEASED)], folder / "packages", "0.1.0")
+    subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", commit], cwd=HERE.parent), check=True)
+    return pack(source / "packaging/build.py", [str(BUILD / "released" / commit)], folder / "packages", version)

@@ -7,9 +7,8 @@ import subprocess
 import time
 from pathlib import Path
 
-import build_version
 import pytest
-from quick_build import build, packages, released_packages
+from quick_build import RELEASED, build, packages, released_packages
 from scratch_root import ScratchRoot
 
 HERE = Path(__file__).resolve().parent
@@ -26,6 +25,7 @@ needs_nspawn = pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("systemd
 
 
 OLD, NEW = "0.1.0", "0.1.1"
+AFTER_ALL_RELEASES = "99.0.0"
 
 
 @pytest.fixture
@@ -196,17 +196,18 @@ def test_an_rpm_is_installed_upgraded_and_erased(root):
 @pytest.mark.whole
 @needs_nspawn
 @pytest.mark.parametrize(("package", "install"), [("flowstone.deb", "dpkg -i --force-confold"), ("flowstone.rpm", f"{RPM} -U")], ids=["deb", "rpm"])
-def test_an_installed_release_is_upgraded(root, package, install):
+@pytest.mark.parametrize("release", RELEASED)
+def test_an_installed_release_is_upgraded(root, package, install, release):
     def running():
-        return root.run("for pid in $(pidof flowstoned); do /proc/$pid/exe --version; done")
+        return root.run("for pid in $(pidof flowstoned); do /proc/$pid/exe --version; cksum </proc/$pid/exe; done")
 
-    root.run(f"{install} {root.copy_in(released_packages()[package])}")
+    root.run(f"{install} {root.copy_in(released_packages(release)[package])}")
     check_service(root)
     old, before = running(), time.monotonic()
 
-    root.run(f"echo '# mine' >>{CONFIG}; {install} {root.copy_in(packages(build_version.of_programs())[package])}")
+    root.run(f"echo '# mine' >>{CONFIG}; {install} {root.copy_in(packages(AFTER_ALL_RELEASES)[package])}")
     check_upgrade(root, before)
-    assert old.count("flowstoned 0.1.0") == 2
-    assert running() == 2 * root.run("flowstoned --version") != old
+    assert old.count(f"flowstoned {release}") == 2
+    assert running() == 2 * root.run("flowstoned --version; cksum </usr/bin/flowstoned") != old
     root.run("echo again | flowstone produce orders; systemd-analyze verify flowstone.service flowstone@b.service")
     assert root.run(READ) == "hello\nagain\n"
