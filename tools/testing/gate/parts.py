@@ -79,25 +79,30 @@ def pytest(name: str, path: Path, marks: str, **env: str) -> Job:
     return Job(name, [*PYTEST, "-m", marks, path], of_pytest, env)
 
 
-def client_tests(marks: str, *suites: str) -> list[str]:
+def listed_tests(root: Path, marks: str, *suites: str, **env: str) -> list[str]:
     """The ids of the tests with these marks. All files if one cannot be imported, so that its job shows the error."""
-    directories = [CLIENTS / suite for suite in suites]
-    listed = subprocess.run([*PYTEST, "-m", marks, "--collect-only", *directories], stdout=subprocess.PIPE, text=True, check=False)
+    directories = [root / suite for suite in suites]
+    command = [*PYTEST, "--rootdir", str(root), "-m", marks, "--collect-only", *map(str, directories)]
+    listed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, env=os.environ | env)
     if listed.returncode != 0:
-        return sorted(str(file.relative_to(CLIENTS)) for directory in directories for file in directory.rglob("test_*.py"))
+        return sorted(str(file.relative_to(root)) for directory in directories for file in directory.rglob("test_*.py"))
     tests = re.findall(r"^\S+\.py::.*", listed.stdout, re.MULTILINE)
     assert tests, f"pytest lists its tests in an unknown form: {listed.stdout}"
     return tests
 
 
+def files_of(tests: list[str]) -> list[str]:
+    return sorted({test.partition("::")[0] for test in tests})
+
+
 def by_file(marks: str, *suites: str, **env: str) -> list[Job]:
-    files = sorted({test.partition("::")[0] for test in client_tests(marks, *suites)})
+    files = files_of(listed_tests(CLIENTS, marks, *suites))
     return [pytest(f"Clients: {file}", CLIENTS / file, marks, FLOWSTONE_RUN=file.removesuffix(".py").replace("/test_", "-"), **env) for file in files]
 
 
 def by_function(marks: str, *suites: str) -> list[Job]:
     """For long tests, of which an interruption or a failure should repeat few."""
-    functions = dict.fromkeys(test.partition("[")[0] for test in client_tests(marks, *suites))
+    functions = dict.fromkeys(test.partition("[")[0] for test in listed_tests(CLIENTS, marks, *suites))
     return [pytest(f"Clients: {it}", CLIENTS / it, marks, FLOWSTONE_RUN=f"long-{zlib.crc32(it.encode()):x}") for it in functions]
 
 
@@ -258,16 +263,15 @@ def packages(run: Run) -> None:
     run.step(PROGRAMS)
     if not IS_QUICK:
         run.step(FIPS_PROGRAMS)
-    monitoring = packaging / "monitoring"
-    path = {"PYTHONPATH": f"{packaging}:{monitoring}"}
-    jobs = [pytest("Packages", packaging, slow(), PYTEST_ADDOPTS="--ignore-glob=*/monitoring/*", **path), pytest("Monitoring", monitoring, slow(), **path)]
-    run.steps("Packages and monitoring", jobs)
+    path = {"PYTHONPATH": f"{packaging}:{packaging / 'monitoring'}"}
+    files = files_of(listed_tests(packaging, slow(), ".", **path))
+    run.steps("Packages and monitoring", [pytest(f"Packages: {file}", packaging / file, slow(), **path) for file in files])
 
 
 def containers(run: Run) -> None:
     run.step(setup("kcat", "jars", "python", "image", "containers", *([] if IS_QUICK else ["released"])))
     run.step(PROGRAMS)
-    run.step(pytest("The image, Compose files and the Helm chart", CLIENTS / "containers", slow()))
+    run.steps("The image, Compose files and the Helm chart", by_file(slow(), "containers"))
 
 
 def fault_scenarios(run: Run, *names: str) -> list[Job]:
