@@ -34,6 +34,8 @@ PROGRAMS = {
     "franz-go": [GO],
 }
 GROUPS = "classic", "consumer", "share"
+# As in Kafka, the upgrade of a group ends each waiting JoinGroup with this error. librdkafka reports the error, and joins again.
+JOIN_ENDED_BY_UPGRADE = "JoinGroup failed: Broker: Group rebalance in progress"
 SETTINGS = {
     "num.partitions": "3",
     "offsets.topic.replication.factor": "3",
@@ -194,7 +196,8 @@ def test_clients_with_slow_responses_miss_nothing(run_folder, name, request, sec
     restart_members_while_a_broker_hangs(clients, cluster)
     kill_a_broker(clients, cluster)
     end_the_transactions(clients, cluster)
+    assert clients.errors() == []
     add_a_partition_and_upgrade_a_group(clients, cluster, flowstone)
     for topic in PROGRAMS:
         assert [read(cluster.bootstrap, topic, partition) for partition in range(3)] == [clients.values[partition::3] for partition in range(3)]
-    assert clients.errors() == []
+    assert [line for _, line in clients.errors() if JOIN_ENDED_BY_UPGRADE not in line] == []
