@@ -24,6 +24,8 @@ TESTS = CLIENTS / "librdkafka" / "tests"
 
 # Enough of the suite to find a broken broker within a minute. The others are marked `whole`.
 QUICK = {"0001", "0005", "0008", "0012", "0013", "0015", "0017", "0022", "0026", "0030", "0031", "0054", "0063", "0073", "0090", "0099", "0130"}
+# These tests need an idle machine. 0127 allows 60 ms for a fetch. In 0137, one thread must seek before another gets its first record.
+TIMING = {"0127", "0137"}
 # These tests need SASL.
 SCENARIOS = dict.fromkeys(("0081", "0135", "0142"), "sasl")
 # These tests need ACLs without SASL.
@@ -83,6 +85,10 @@ def left_out():
     return dict(re.findall(r"^\| (\d{4}) \| (.+?) \|$", (HERE / "librdkafka" / "left-out.md").read_text(), re.M))
 
 
+def marks_of(number):
+    return ([] if number in QUICK else [pytest.mark.whole]) + ([pytest.mark.timing] if number in TIMING else [])
+
+
 def cases():
     # A share consumer has no group.protocol.
     found = {
@@ -91,7 +97,7 @@ def cases():
         for protocol in (["classic"] if "share_consumer" in name or number in CLASSIC_ONLY else ["classic", "consumer"])
         if number not in left_out()
     }
-    return [pytest.param(case, id="-".join(case), marks=[] if case.number in QUICK else [pytest.mark.whole]) for case in sorted(found)]
+    return [pytest.param(case, id="-".join(case), marks=marks_of(case.number)) for case in sorted(found)]
 
 
 def start_brokers(folder, scenario, stack):
