@@ -35,7 +35,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A peer that could not send because it waited for us has this long to resume.
 const RESUMPTION: Duration = Duration::from_secs(1);
 /// The longest pause before TCP sends a dropped segment again: `TCP_RTO_MAX` of Linux.
-const BACKOFF_MAX: Duration = Duration::from_secs(120);
+const BACKOFF_MAX: Duration = Duration::from_mins(2);
 /// How long a frame that goes over the budget may take while others wait for memory: the default of `request.timeout.ms`.
 const OVERDRAFT_MAX: Duration = Duration::from_secs(30);
 
