@@ -26,6 +26,15 @@ class Topic:
         configs = f"-c remote.storage.enable={str(is_tiered).lower()} -c segment.ms=1 -c local.retention.bytes={local_bytes}"
         self.id = self.flowstone(f"topics create {name} {options} {configs}")["id"]
         self.folder = (store.root if store else broker.folder / "no-store") / f"{name}-{self.id}" / "0"
+        if "--replica-assignment" in options:
+            until(self.elect_preferred, what="the preferred leaders")
+
+    def elect_preferred(self) -> bool:
+        """Whether the first replicas lead. The controller passes over a broker whose disk was just slow, as on a busy machine."""
+        if all(it["leader"] == it["replicas"][0] for it in self.flowstone(f"topics describe {self.name}")[0]["partitions"]):
+            return True
+        self.flowstone.run(f"partitions elect {self.name}")
+        return False
 
     def set(self, configs: str) -> None:
         """Sets configs of the topic."""
