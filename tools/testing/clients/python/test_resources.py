@@ -204,7 +204,9 @@ class Loads:
                         selector.unregister(key.fileobj)
 
     def frozen_disk(self):
-        request = produce_frame("busy", [(self.on_disk("busy", False)[0], self.large), (self.on_disk("busy", True)[0], batch([bytes(100)]))])
+        """The broker reads a producer's next request when the last one times out. Meanwhile the producer's TCP backs off for seconds."""
+        batches = [(self.on_disk("busy", False)[0], self.large), (self.on_disk("busy", True)[0], batch([bytes(100)]))]
+        request = produce_frame("busy", batches, timeout_ms=8000)
         subprocess.run(["fsfreeze", "--freeze", self.disk], check=True)
         self.send_from_each(120, request * 5)
 
