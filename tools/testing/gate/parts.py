@@ -242,7 +242,7 @@ def applications(run: Run) -> None:
 def librdkafka(run: Run) -> None:
     run.step(setup("jars", "python", "librdkafka"))
     run.step(PROGRAMS)
-    run.step(pytest("librdkafka's own tests", CLIENTS / "librdkafka", slow()))
+    run.step(pytest("librdkafka's own tests", CLIENTS / "librdkafka", slow(), FLOWSTONE_RUN="librdkafka"))
 
 
 def fips(run: Run) -> None:
@@ -253,8 +253,8 @@ def fips(run: Run) -> None:
     run.step(Job("FIPS: lints", ["cargo", "clippy", *crates, *features, "--all-targets", "--", *rust.lint_flags()]))
     run.step(Job("FIPS: tests of tls", ["cargo", "test", "-p", "flowstone-tls", *features, "--no-fail-fast"], of_rust, module))
     run.step(FIPS_PROGRAMS)
-    daemon = str(BUILD / "fips-programs" / "flowstoned")
-    run.step(pytest("FIPS: TLS, authentication and ACLs", CLIENTS / "security", slow("timing or not timing"), FIPS="1", FLOWSTONED=daemon))
+    env = {"FIPS": "1", "FLOWSTONED": str(BUILD / "fips-programs" / "flowstoned"), "FLOWSTONE_RUN": "fips"}
+    run.step(pytest("FIPS: TLS, authentication and ACLs", CLIENTS / "security", slow("timing or not timing"), **env))
 
 
 def packages(run: Run) -> None:
