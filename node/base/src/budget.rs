@@ -91,8 +91,9 @@ impl Budget {
 
     /// Changes the limit. Bytes that are in use above it stay until they are returned.
     pub fn set_limit(self: &Rc<Self>, limit: u64) {
-        self.limit.set(limit);
-        self.serve();
+        if limit > self.limit.replace(limit) {
+            self.serve();
+        }
     }
 
     /// Bytes that would be free if all callers that wait were served. It is negative if they do not fit.
