@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages package-tests machine arm promtool fips released seaweedfs
+#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages package-tests machine arm promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -59,6 +59,7 @@ declare_packages() {
         want krb5-kdc "a KDC that the tests start on loopback" test -x /usr/sbin/krb5kdc
         want krb5-admin-server "kadmin.local makes its principals" test -x /usr/sbin/kadmin.local
         want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e "$libraries"/sasl2/libgssapiv2.so ;;
+      chromium) want chromium "a browser for the console's pages" chromium --version ;;
       jars | omb | aiven)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
@@ -378,5 +379,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | profdata | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | chromium | profdata | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done

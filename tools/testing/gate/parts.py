@@ -215,7 +215,7 @@ def instructions(run: Run) -> None:
 
 
 def clients(run: Run) -> None:
-    run.step(setup("kcat", "kerberos", "jars", "python", "node", "go", "seaweedfs"))
+    run.step(setup("kcat", "kerberos", "chromium", "jars", "python", "node", "go", "seaweedfs"))
     run.step(PROGRAMS)
     run.steps("Real clients, TLS, authentication and ACLs", by_file(slow(), "python", "security", "kcat", "node", "go"), CPUS)
 
@@ -302,7 +302,7 @@ def epoll(run: Run) -> None:
 
 def timing(run: Run) -> None:
     """One test at a time, on a machine that does nothing else."""
-    run.step(setup("kcat", "jars", "python", "network", "seaweedfs", "librdkafka"))
+    run.step(setup("kcat", "chromium", "jars", "python", "network", "seaweedfs", "librdkafka"))
     run.step(rust.BUILD_JOB)
     run.step(PROGRAMS)
     run.step(build("release", "faults"))

@@ -24,7 +24,7 @@ MARKUP = "<script>document.title='run'</script><img src=x onerror=\"document.tit
 ESCAPED = "&lt;script&gt;document.title='run'&lt;/script&gt;&lt;img src=x"
 HOUR_MS = 3_600_000
 
-needs_chromium = pytest.mark.skipif(not shutil.which("chromium"), reason="needs Debian's package chromium")
+needs_chromium = pytest.mark.skipif(not shutil.which("chromium"), reason="needs `setup.sh chromium`")
 
 
 @pytest.fixture
