@@ -302,7 +302,7 @@ def epoll(run: Run) -> None:
 
 def timing(run: Run) -> None:
     """One test at a time, on a machine that does nothing else."""
-    run.step(setup("kcat", "chromium", "jars", "python", "network", "seaweedfs", "librdkafka"))
+    run.step(setup("kcat", "chromium", "jars", "python", "network", "seaweedfs", "librdkafka", "image", "containers"))
     run.step(rust.BUILD_JOB)
     run.step(PROGRAMS)
     run.step(build("release", "faults"))
