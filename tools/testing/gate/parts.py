@@ -331,7 +331,7 @@ class Part:
 
 # The parts of `make test-all`, in their order.
 ALL = {
-    "gate": Part(gate, 17),
+    "gate": Part(gate, 30),
     "audit": Part(audit, 1),
     "docs": Part(docs, 6),
     "demo": Part(release_demo, 11),
