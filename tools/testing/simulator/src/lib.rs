@@ -7,6 +7,7 @@
 pub mod client;
 mod consumers;
 pub mod crash_points;
+mod crowd;
 pub mod daemon_log;
 mod link;
 pub mod members;

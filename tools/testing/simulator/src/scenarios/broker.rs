@@ -15,6 +15,7 @@ use flowstone_config::{Config, ShardPlacement};
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::sleep;
 
+use crate::crowd;
 use crate::members::Members;
 use crate::nemesis::{Kinds, Victim};
 use crate::passing::Passing;
@@ -105,6 +106,9 @@ pub fn play(world: &World) -> Stats {
         workload.final_check().await;
         if has_members {
             group.final_check().await;
+        }
+        if control.random().is_multiple_of(4) {
+            crowd::is_served(&workload).await;
         }
         (stats.sent, stats.acknowledged) = workload.counts();
         stats.commits = commits.total();
