@@ -193,7 +193,7 @@ bring_lint() {
 }
 
 bring_librdkafka() {
-  local stamp=librdkafka-$(sum_of "$here/librdkafka/Cargo.toml" "$here/librdkafka/Cargo.lock")
+  local stamp=librdkafka-$(sum_of "$here"/librdkafka/{Cargo.toml,Cargo.lock,0113.sed})
   done_before "$stamp" && return
   say "librdkafka with its test suite, from its crate, into $clients/librdkafka (a minute or two)"
   local manifest
@@ -203,6 +203,7 @@ bring_librdkafka() {
   cp -r "$(dirname "$manifest")/librdkafka" "$clients/librdkafka"
   (
     cd "$clients/librdkafka"
+    sed -i -f "$here/librdkafka/0113.sed" tests/0113-cooperative_rebalance.cpp
     ./configure --disable-debug-symbols --disable-gssapi --disable-curl --disable-lz4-ext
     make -j"$(nproc)" libs
     make -C tests -j"$(nproc)" build
