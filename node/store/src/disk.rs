@@ -12,6 +12,8 @@ use crate::write_back::WriteBack;
 
 /// Logs opened at once, and logs closed or deleted at once: enough to keep a disk busy, few enough files and buffers.
 pub const AT_ONCE: usize = 32;
+/// Directories of new logs that are made at once. The file system makes them one by one, and more only take CPU time from requests.
+const NEW_AT_ONCE: usize = 4;
 /// Reads of one kind that a shard has in flight or in the scheduler. So a shard with many readers leaves turns to the others.
 const READS_AT_ONCE: usize = 16;
 
@@ -22,6 +24,8 @@ pub struct Disk {
     pub opening: Semaphore,
     /// The same for logs that a write waits for.
     pub opening_first: Semaphore,
+    /// Held while the directory of a new log is made, unless a write waits for that log.
+    pub creating: Semaphore,
     pub deleting: Semaphore,
     pub reading: Semaphore,
     pub reading_ahead: Semaphore,
@@ -60,6 +64,7 @@ impl Disk {
             room: Room::new(waiting_bytes_max),
             opening: Semaphore::new(AT_ONCE),
             opening_first: Semaphore::new(AT_ONCE),
+            creating: Semaphore::new(NEW_AT_ONCE),
             deleting: Semaphore::new(AT_ONCE),
             reading: Semaphore::new(READS_AT_ONCE),
             reading_ahead: Semaphore::new(READS_AT_ONCE),

@@ -51,7 +51,8 @@ pub(crate) async fn write_partition_metadata(path: &Path, id: Uuid) -> Result<()
     let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
     let write = async {
         let metadata = File::open(&file, options).await?;
-        metadata.set_len(0).await?;
+        // Not 0: when a file was truncated to nothing, ext4 writes it to the disk as soon as it is closed (`auto_da_alloc`).
+        metadata.set_len(text.len() as u64).await?;
         metadata.write_at(vec![text], 0).await
     };
     write.await.map_err(StorageError::io(Action::Write, &file))

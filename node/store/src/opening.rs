@@ -153,6 +153,10 @@ impl Store {
                 }
                 loaded?
             } else {
+                let _place = match class {
+                    Class::Background => Some(shard.disks[at].creating.acquire().await),
+                    _ => None,
+                };
                 home::create(dir, &path, &topic, id.index, id.topic, class).await?;
                 let (opened, writer) = (Opened::empty(wall_clock()), Writer::new(Offset::ZERO));
                 let (unstored, cleaned) = (Vec::new(), Checkpoint::default());
