@@ -13,8 +13,7 @@ use flowstone_runtime::{now, random_u64};
 use flowstone_types::Instant;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use flowstone_wire::messages::{FetchRequest, FetchResponse, ListOffsetsRequest};
+use flowstone_wire::messages::{FetchRequest, FetchResponse};
 use flowstone_wire::{ErrorCode, topic_name};
 
 use crate::link::Link;
@@ -309,15 +308,7 @@ impl Consumer {
 
     /// What ListOffsets says: the first offset from a time on, if there is one.
     async fn list(&mut self, partition: i32, epoch: i32, time: i64) -> Option<Option<i64>> {
-        let mut wanted = ListOffsetsPartition::default();
-        (wanted.partition_index, wanted.timestamp) = (partition, time);
-        wanted.current_leader_epoch = epoch;
-        let mut topic = ListOffsetsTopic::default();
-        (topic.name, topic.partitions) = (topic_name(TOPIC), vec![wanted]);
-        let mut request = ListOffsetsRequest::default();
-        (request.replica_id, request.topics) = ((-1).into(), vec![topic]);
-        let response = self.link.ask(5, &request).await?;
-        let answer = &response.topics.first()?.partitions[0];
+        let answer = self.link.list_offset(partition, epoch, time).await?;
         match code(answer.error_code) {
             ErrorCode::None => Some(Some(answer.offset).filter(|offset| *offset >= 0)),
             code if code.is_retriable() => {

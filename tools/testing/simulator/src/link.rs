@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use flowstone_runtime::random_u64;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::MetadataRequest;
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use flowstone_wire::messages::list_offsets_response::ListOffsetsPartitionResponse;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::messages::{ListOffsetsRequest, MetadataRequest};
 use flowstone_wire::topic_name;
 
 use crate::client::Client;
@@ -17,6 +19,10 @@ use crate::workload::TOPIC;
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// How often each broker is asked for its leader epoch, since connections break at random.
 const METADATA_ATTEMPTS: u32 = 3;
+/// ListOffsets: the high watermark.
+const LATEST: i64 = -1;
+/// ListOffsets: the broker does not check the leader epoch.
+const ANY_EPOCH: i32 = -1;
 
 /// What one broker knows of the leader of a partition.
 struct Leadership {
@@ -62,9 +68,11 @@ impl Link {
         }
     }
 
-    /// Goes to the leader of the newest leader epoch that any broker knows. Returns whether that is another broker than
-    /// this one.
-    pub async fn leave_former_leader(&mut self, partition: i32) -> bool {
+    /// Leaves this broker if another one has led the partition since. Returns whether it has left.
+    ///
+    /// Usually a broker knows the newer leader epoch. If those brokers do not answer, the high watermark tells: that of a former
+    /// leader stays below `acknowledged`, the end of the acknowledged records.
+    pub async fn leave_former_leader(&mut self, partition: i32, acknowledged: i64) -> bool {
         let mut known = Vec::new();
         for &address in self.servers.iter() {
             let mut link = Self::new(&Rc::from([address]));
@@ -76,9 +84,37 @@ impl Link {
             }
         }
         let newest = known.iter().max_by_key(|it| it.epoch).and_then(|it| it.leader);
-        let Some(other) = newest.filter(|leader| *leader != self.address) else { return false };
-        self.move_to(other);
+        if let Some(other) = newest.filter(|leader| *leader != self.address) {
+            self.move_to(other);
+            return true;
+        }
+        if known.len() == self.servers.len() {
+            return false;
+        }
+        let answer = self.list_offset(partition, ANY_EPOCH, LATEST).await;
+        if answer.is_some_and(|it| it.error_code == 0 && it.offset >= acknowledged) {
+            return false;
+        }
+        (self.client, self.address) = (None, any(&self.servers));
         true
+    }
+
+    /// Asks this broker for the first offset from a time on. `None` if it does not answer.
+    pub async fn list_offset(
+        &mut self,
+        partition: i32,
+        epoch: i32,
+        time: i64,
+    ) -> Option<ListOffsetsPartitionResponse> {
+        let mut wanted = ListOffsetsPartition::default();
+        (wanted.partition_index, wanted.timestamp) = (partition, time);
+        wanted.current_leader_epoch = epoch;
+        let mut topic = ListOffsetsTopic::default();
+        (topic.name, topic.partitions) = (topic_name(TOPIC), vec![wanted]);
+        let mut request = ListOffsetsRequest::default();
+        (request.replica_id, request.topics) = ((-1).into(), vec![topic]);
+        let response = self.ask(5, &request).await?;
+        Some(response.topics.first()?.partitions[0].clone())
     }
 
     /// Asks this broker who leads a partition. `None` if it does not answer.

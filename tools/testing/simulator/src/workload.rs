@@ -317,7 +317,7 @@ impl Workload {
                     // A former leader lacks what its successor has acknowledged. This client tries any broker after a
                     // broken connection; Kafka's never go back to an older leader epoch (KIP-320).
                     ErrorCode::OutOfOrderSequenceNumber
-                        if !self.is_alone() && link.leave_former_leader(partition).await => {}
+                        if !self.is_alone() && self.leave_former_leader(link, partition).await => {}
                     // One batch is under way at a time, so the broker knows where each is.
                     code @ (ErrorCode::OutOfOrderSequenceNumber
                     | ErrorCode::DuplicateSequenceNumber
@@ -341,6 +341,11 @@ impl Workload {
             }
             pause(100).await;
         }
+    }
+
+    async fn leave_former_leader(&self, link: &mut Link, partition: i32) -> bool {
+        let acknowledged = self.with(partition, |history| history.acknowledged_end());
+        link.leave_former_leader(partition, acknowledged).await
     }
 
     /// Commits a position of a partition, as the one member of its group.

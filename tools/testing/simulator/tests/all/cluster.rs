@@ -61,6 +61,12 @@ fn a_repair_counts_a_record_whose_flush_the_broker_did_not_see() {
     pass_each(repair::recover, &[2_777_612_705]);
 }
 
+/// Only a former leader is left, and a producer reaches it. The brokers that know its successor have ended.
+#[test]
+fn a_former_leader_need_not_know_the_sequences_of_its_successor() {
+    pass_each(repair::recover, &[3_915_982_610]);
+}
+
 /// The session timeout is 9 s. The controllers see that all connections of the process have ended.
 #[test]
 fn a_killed_broker_is_replaced_at_once_and_a_living_one_is_not() {
