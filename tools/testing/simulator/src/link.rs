@@ -51,7 +51,7 @@ impl Link {
             None => None,
         };
         if answer.is_none() {
-            (self.client, self.address) = (None, any(&self.servers));
+            self.move_to_any();
         }
         answer
     }
@@ -63,7 +63,7 @@ impl Link {
         }
         match self.leadership(partition).await {
             Some(Leadership { leader: Some(address), .. }) => self.move_to(address),
-            Some(_) => (self.client, self.address) = (None, any(&self.servers)),
+            Some(_) => self.move_to_any(),
             None => {}
         }
     }
@@ -95,7 +95,7 @@ impl Link {
         if answer.is_some_and(|it| it.error_code == 0 && it.offset >= acknowledged) {
             return false;
         }
-        (self.client, self.address) = (None, any(&self.servers));
+        self.move_to_any();
         true
     }
 
@@ -143,6 +143,11 @@ impl Link {
         if address != self.address {
             (self.client, self.address) = (None, address);
         }
+    }
+
+    /// Closes the connection, even if the same broker is drawn again.
+    fn move_to_any(&mut self) {
+        (self.client, self.address) = (None, any(&self.servers));
     }
 }
 
