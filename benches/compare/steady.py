@@ -4,6 +4,7 @@ import measure
 from clients import DEFAULT_BATCHES, MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, whole_run
 from jit import Compilers
 from places import CPUS, DATA
+from report import number
 
 WINDOW_SECONDS = 1.5
 TOOL_RUNS_MAX, TOOL_RUNS_AGREE = 5, 0.1
@@ -94,6 +95,12 @@ def window(bench, broker, clients, seconds):
     return spent | {"counts": delta, "latency_us": then["latency_us"], "others": others}
 
 
+def last_agree(costs: list[float | None], count: int, share: float) -> bool:
+    """Whether the last `count` costs differ by at most this share. A window in which no byte arrived has no cost, and agrees with none."""
+    last = [cost for cost in costs[-count:] if cost is not None]
+    return len(last) == count and max(last) <= min(last) * (1 + share)
+
+
 def run(bench, row, side, broker, topic):
     """Creates the row's topic, warms up, measures, checks, deletes it. Returns the sample."""
     load = row.load
@@ -109,11 +116,11 @@ def run(bench, row, side, broker, topic):
             warm.append(window(bench, broker, clients, WINDOW_SECONDS))
             windows_left -= 1
             compilers.look()
-            last = [figures(one)[row.cost.key] for one in warm[-WINDOWS_THAT_AGREE:]]
-            bench.progress(f"warming up, {last[-1]:.2f} {row.cost.title}")
+            costs = [figures(one)[row.cost.key] for one in warm]
+            bench.progress(f"warming up, {number(costs[-1], 2)} {row.cost.title}")
             if load.writes and sum(one["counts"]["bytes"] for one in warm) > WARM_UP_BYTES_MAX:
                 break
-            is_warm = len(last) == WINDOWS_THAT_AGREE and max(last) <= min(last) * (1 + row.agree) and not compilers.are_busy()
+            is_warm = last_agree(costs, WINDOWS_THAT_AGREE, row.agree) and not compilers.are_busy()
         bench.progress("measuring")
         seconds = row.seconds or bench.seconds
         spent = window(bench, broker, clients, seconds / 2 if bench.is_quick and row.seconds else seconds)
@@ -196,7 +203,7 @@ def whole_runs(bench, tool, broker, topic):
         whole_run(tool.command(broker, topic, records // 2), f"{tool.name}-warm.log")
         warm.append(measure.cpu_of(*broker.pids) - began)
         compilers.look()
-        is_warm = len(warm) > 1 and max(warm[-2:]) <= min(warm[-2:]) * (1 + TOOL_RUNS_AGREE) and not compilers.are_busy()
+        is_warm = last_agree(warm, 2, TOOL_RUNS_AGREE) and not compilers.are_busy()
     bench.progress("measuring")
     before = measure.look(broker.pids, bench.feeder.pids, DATA)
     wall, cpu, text = whole_run(tool.command(broker, topic, records), f"{tool.name}.log")

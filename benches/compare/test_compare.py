@@ -11,6 +11,7 @@ import printed
 import pytest
 import report
 import rows
+import steady
 from clients import ClientFailed
 
 CPUS = os.cpu_count()
@@ -159,6 +160,11 @@ def test_a_warm_up_waits_while_the_compilers_of_a_jvm_are_busy(monkeypatch):
     for is_busy in (True, True, False):
         compilers.look()
         assert compilers.are_awaited() == is_busy
+
+
+def test_a_window_without_bytes_prolongs_the_warm_up():
+    costs = [None, 1.0, 1.04, 1.02, None, 1.0, 1.0, 1.1]
+    assert [end for end in range(len(costs) + 1) if steady.last_agree(costs[:end], 3, 0.05)] == [4]
 
 
 def test_a_process_without_compilers_is_never_waited_for():
