@@ -38,7 +38,7 @@ const APPEND_SECONDS: f64 = 0.7;
 /// CPU seconds for each batch that is appended.
 const BATCH_SECONDS: f64 = 11e-6;
 /// CPU seconds for a GB that is read, mostly from disk. A read from memory costs less.
-const READ_SECONDS: f64 = 0.22;
+const READ_SECONDS: f64 = 0.33;
 /// Share of the cores that is used at the given rate. The rest is for peaks, and for the load of a node that is away.
 const CORES_USED: f64 = 0.5;
 /// Share of the disks that is filled. `flowstone host check` and the alert warn from 75 %, and ext4 keeps 5 % for itself.
