@@ -1,5 +1,6 @@
 """The commands for administration against one node: Flowstone, or Apache Kafka."""
 
+import json
 import os
 import ssl
 import subprocess
@@ -243,6 +244,17 @@ def test_a_cordoned_directory_gets_no_replica_and_the_log_filter_changes(new_bro
     until(lambda: "is no longer cordoned" in broker.log.read_text())
     assert len(flowstone.changes(f"partitions move-disk orders -p 0,2 --broker 1 --to {one} --wait")) == 2
     assert sorted(path.name for path in one.glob("orders-*")) == ["orders-0", "orders-2"]
+
+    # A rollback plan of kafka-reassign-partitions names the directory of each replica.
+    plan = tmp_path / "plan.json"
+    entries = [{"topic": "orders", "partition": index, "replicas": [1], "log_dirs": [str(two)]} for index in (0, 1)]
+    plan.write_text(json.dumps({"version": 1, "partitions": entries}))
+    assert f"would move to log directory {two} of broker 1: 1" in flowstone.run(f"partitions move --plan {plan} --dry-run").stderr
+    flowstone(f"partitions move --plan {plan} --wait")
+    until(lambda: [path.name for path in one.glob("orders-?")] == ["orders-2"])
+    assert sorted(path.name for path in two.glob("orders-?")) == ["orders-0", "orders-1"]
+    plan.write_text(plan.read_text().replace(str(two), "/elsewhere"))
+    assert "broker 1 has no log directory /elsewhere" in flowstone.fails(f"partitions move --plan {plan}", 2)
 
 
 @pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Apache Kafka does not record the users of topics")

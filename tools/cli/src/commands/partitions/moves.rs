@@ -16,6 +16,7 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, topic_name};
 use serde_json::json;
 
+use super::disk::DiskMoves;
 use super::plan::{self, Candidate, Planned};
 use super::{Place, Scope, by_topic, throttle};
 use crate::client::{Cluster, until};
@@ -36,7 +37,7 @@ Producers and consumers continue during a move. An old replica is deleted when t
 A throttle stays until --wait has ended, or until `flowstone partitions unthrottle`. Both also remove a throttle that
 was set before on these topics or on any broker.";
 
-/// How often `--wait` asks the controller.
+/// How often `--wait` asks the cluster.
 pub const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// `flowstone partitions move`.
@@ -57,7 +58,7 @@ pub struct Move {
     /// Add or remove replicas. New replicas go to other racks, and to the brokers with the fewest replicas
     #[arg(short, long, value_name = "COUNT", group = "target", requires = "topics", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
-    /// A JSON file with the new replicas, in the format of kafka-reassign-partitions
+    /// A JSON file with the new replicas, in the format of kafka-reassign-partitions. Replicas also move to its `log_dirs`
     #[arg(long, value_name = "FILE", group = "target", conflicts_with_all = ["topics", "partition"])]
     plan: Option<PathBuf>,
     /// Bytes a second that each broker sends and receives for moves, such as 50MB
@@ -94,6 +95,8 @@ impl Move {
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let planned = self.planned()?;
         let mut changes = self.changes(cluster, planned.as_ref())?;
+        let dirs = planned.as_ref().map(|plan| DiskMoves::of_plan(cluster, &plan.dirs));
+        let mut disk_moves = dirs.transpose()?.unwrap_or_default();
         let mut topics = topics(&changes);
         let mut failures = Vec::new();
         let dry_run = self.confirm.dry_run;
@@ -108,15 +111,34 @@ impl Move {
                     "The throttle stays until --wait has ended, or until `flowstone partitions unthrottle {topics}`."
                 );
             }
+            let asked: Vec<Place> = changes.keys().cloned().collect();
             failures = alter(cluster, &mut changes, |change| Some(&change.new))?;
+            let refused: BTreeSet<_> =
+                asked.iter().filter(|it| !changes.contains_key(it)).collect();
+            for moves in &mut disk_moves {
+                moves.places.retain(|place| !refused.contains(place));
+            }
         }
         report(common, dry_run, &table(&changes), ("Moves", "started"))?;
+        for moves in &mut disk_moves {
+            if !dry_run {
+                failures.extend(moves.start(cluster)?);
+            }
+            let DiskMoves { broker, to, places } = &*moves;
+            let verb = if dry_run { "would move" } else { "move" };
+            eprintln!(
+                "Replicas that {verb} to log directory {to} of broker {broker}: {}",
+                places.len()
+            );
+        }
         if !dry_run && self.wait {
             wait(cluster, |place| changes.contains_key(place))?;
             if self.throttle.is_some() {
                 // The moves of an interrupted command may have ended before it was repeated.
                 topics.extend_from_slice(&self.scope.topics);
-                topics.extend(planned.into_iter().flatten().map(|((topic, _), _)| topic));
+                topics.extend(
+                    planned.into_iter().flat_map(|it| it.replicas).map(|((topic, _), _)| topic),
+                );
                 topics.sort_unstable();
                 topics.dedup();
                 let deleted = throttle::remove(cluster, &topics, false)?;
@@ -125,6 +147,7 @@ impl Move {
                 }
             }
             verify(cluster, &changes)?;
+            disk_moves.iter().try_for_each(|moves| moves.wait(cluster))?;
         }
         fail_with_last(failures)
     }
@@ -157,7 +180,7 @@ impl Move {
         let wrong = |(topic, index): &Place, why: &str| {
             Failure::Usage(format!("partition {topic}-{index}: {why}"))
         };
-        let mut named = planned.into_iter().flat_map(BTreeMap::keys);
+        let mut named = planned.into_iter().flat_map(|plan| plan.replicas.keys());
         if let Some(place) = named.find(|place| !partitions.contains_key(*place)) {
             return Err(wrong(place, "it does not exist"));
         }
@@ -169,7 +192,7 @@ impl Move {
                 partition.replicas.clone_from(&change.new);
             }
             let new = match (planned, self.from.zip(self.to), self.replication_factor) {
-                (Some(plan), ..) => match plan.get(&place) {
+                (Some(plan), ..) => match plan.replicas.get(&place) {
                     Some(replicas) => Ok(replicas.clone()),
                     None => continue,
                 },

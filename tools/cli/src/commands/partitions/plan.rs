@@ -7,8 +7,17 @@ use serde_json::Value;
 use super::Place;
 use crate::client::Partition;
 
-/// The new replicas in a plan, by partition.
-pub type Planned = BTreeMap<Place, Vec<i32>>;
+/// The partitions whose replicas a plan puts into a certain log directory, by broker and directory.
+pub type Directories = BTreeMap<i32, BTreeMap<String, BTreeSet<Place>>>;
+
+/// A plan of kafka-reassign-partitions.
+#[derive(Debug, Default, PartialEq)]
+pub struct Planned {
+    /// The new replicas, by partition.
+    pub replicas: BTreeMap<Place, Vec<i32>>,
+    /// The entries of `log_dirs` other than `any`.
+    pub dirs: Directories,
+}
 
 /// A broker that can take replicas.
 pub struct Candidate {
@@ -78,13 +87,15 @@ pub fn check(replicas: &[i32]) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a plan in the format of kafka-reassign-partitions.
+/// Reads a plan in the format of kafka-reassign-partitions, or the rollback plan in the whole output of its `--execute`.
 pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
     const EXPECTED: &str =
         r#"expected {"partitions": [{"topic": "orders", "partition": 0, "replicas": [4, 5, 6]}]}"#;
+    const ANY_DIR: &str = "any";
     const PROPOSED: &str = "Proposed partition reassignment configuration";
     let text = flowstone_config::properties::decode(bytes);
-    let document: Value = serde_json::from_str(&text).map_err(|error| {
+    let text = rollback_plan(&text).unwrap_or(&text);
+    let document: Value = serde_json::from_str(text).map_err(|error| {
         if text.contains(PROPOSED) {
             return format!(
                 "this is the output of --generate: keep only the JSON below \"{PROPOSED}\""
@@ -104,20 +115,34 @@ pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
             .as_array()
             .and_then(|ids| ids.iter().map(number).collect::<Option<Vec<_>>>());
         let replicas = replicas.ok_or("\"replicas\" must be a list of numbers without quotes")?;
-        Ok::<_, &str>((topic.to_owned(), index, replicas))
-    };
-    let mut plan = BTreeMap::new();
-    for (at, entry) in document["partitions"].as_array().ok_or(EXPECTED)?.iter().enumerate() {
-        let (topic, index, replicas) =
-            read(entry).map_err(|why| format!("entry {}, {entry}: {why}", at + 1))?;
-        if entry["log_dirs"].as_array().is_some_and(|dirs| dirs.iter().any(|dir| dir != "any")) {
-            return Err(format!("{topic}-{index}: this command does not choose log directories"));
+        let dirs = entry["log_dirs"].as_array().into_iter().flatten().map(Value::as_str);
+        let dirs: Vec<&str> =
+            dirs.collect::<Option<_>>().ok_or("\"log_dirs\" must be a list of paths in quotes")?;
+        if dirs.len() != replicas.len() && dirs.iter().any(|dir| *dir != ANY_DIR) {
+            return Err("\"log_dirs\" must have a path or \"any\" for each replica");
         }
-        if plan.insert((topic.clone(), index), replicas).is_some() {
-            return Err(format!("{topic}-{index} is listed twice"));
+        let chosen = replicas.iter().zip(dirs).filter(|(_, dir)| *dir != ANY_DIR);
+        let chosen: Vec<_> = chosen.map(|(broker, dir)| (*broker, dir.to_owned())).collect();
+        Ok(((topic.to_owned(), index), replicas, chosen))
+    };
+    let mut plan = Planned::default();
+    for (at, entry) in document["partitions"].as_array().ok_or(EXPECTED)?.iter().enumerate() {
+        let (place, replicas, dirs) =
+            read(entry).map_err(|why| format!("entry {}, {entry}: {why}", at + 1))?;
+        for (broker, dir) in dirs {
+            plan.dirs.entry(broker).or_default().entry(dir).or_default().insert(place.clone());
+        }
+        if plan.replicas.insert(place.clone(), replicas).is_some() {
+            return Err(format!("{}-{} is listed twice", place.0, place.1));
         }
     }
     Ok(plan)
+}
+
+/// The JSON between the two sentences that `--execute` prints around the rollback plan.
+fn rollback_plan(output: &str) -> Option<&str> {
+    let (_, rest) = output.split_once("Current partition replica assignment")?;
+    Some(rest.split_once("Save this to use as")?.0)
 }
 
 #[cfg(test)]
@@ -129,6 +154,13 @@ mod tests {
         let broker =
             |rack: char| Candidate { rack: Some(rack.into()), replicas: 0, is_cordoned: false };
         (1..).zip(racks.chars().map(broker)).collect()
+    }
+
+    fn moving_t2_to(replicas: &[i32]) -> Planned {
+        Planned {
+            replicas: [(("t".to_owned(), 2), replicas.into())].into(),
+            dirs: Directories::new(),
+        }
     }
 
     fn partition(replicas: &[i32], isr: &[i32]) -> Partition {
@@ -176,9 +208,14 @@ mod tests {
         let plan = |entries: &str| {
             parse(format!(r#"{{"version":1,"partitions":[{entries}]}}"#).as_bytes())
         };
-        assert_eq!(plan(entry), Ok([(("t".to_owned(), 2), vec![4, 5])].into()));
+        assert_eq!(plan(entry), Ok(moving_t2_to(&[4, 5])));
         assert!(plan(&format!("{entry},{entry}")).unwrap_err().contains("twice"));
-        assert!(plan(&entry.replace("\"any\"]", "\"/d\"]")).unwrap_err().contains("directories"));
+        let dirs = [(5, [("/d".to_owned(), [("t".to_owned(), 2)].into())].into())].into();
+        let with_dirs = Planned { dirs, ..moving_t2_to(&[4, 5]) };
+        assert_eq!(plan(&entry.replace("\"any\"]", "\"/d\"]")), Ok(with_dirs));
+        assert!(
+            plan(&entry.replace("\"any\",\"any\"", "\"/d\"")).unwrap_err().contains("each replica")
+        );
         assert!(plan(&entry.replace("[4,", "[4.5,")).is_err() && parse(b"[]").is_err());
     }
 
@@ -187,8 +224,12 @@ mod tests {
         let plan = r#"{"partitions":[{"topic":"t","partition":2,"replicas":[4]}]}"#;
         let marked = format!("\u{feff}{plan}\r\n");
         let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [marked.as_bytes(), &wide] {
-            assert_eq!(parse(bytes), Ok([(("t".to_owned(), 2), vec![4])].into()));
+        let executed = format!(
+            "Current partition replica assignment\n\n{plan}\n\nSave this to use as the --reassignment-json-file option \
+             during rollback\nSuccessfully started partition reassignment for t-2\n"
+        );
+        for bytes in [marked.as_bytes(), &wide, executed.as_bytes()] {
+            assert_eq!(parse(bytes), Ok(moving_t2_to(&[4])));
         }
         for (text, cause) in [
             (format!("Proposed partition reassignment configuration\n{plan}"), "--generate"),
