@@ -18,6 +18,7 @@ pub mod zookeeper;
 use flowstone_config::{Config, Endpoint, SaslMechanism, properties};
 
 pub use settings::Settings;
+pub use variables::unquoted;
 use variables::{JvmFiles, Variables};
 pub use volumes::check_directories;
 
@@ -61,7 +62,7 @@ impl Plan {
     pub fn ignored_after_first_start(&self, cluster_id: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         let stated = self.new_cluster_id.as_deref().filter(|id| *id != SHARED_CLUSTER_ID);
-        if let Some(stated) = stated.filter(|id| *id != cluster_id) {
+        if let Some(stated) = stated.filter(|id| *id != unquoted(cluster_id)) {
             warnings.push(format!(
                 "the cluster id {stated} has no effect, because the volume belongs to cluster {cluster_id}"
             ));

@@ -51,6 +51,20 @@ fn for_bitnami(variables: &str) -> String {
 }
 
 #[test]
+fn quotes_and_carriage_returns_around_a_value_are_dropped() {
+    for saved in ["abc", "'abc'", "\"abc\"", "abc\r", " \"abc\" \r"] {
+        let plan =
+            planned(&format!("{KRAFT}|CLUSTER_ID={saved}|KAFKA_KRAFT_CLUSTER_ID={saved}"), &[])
+                .unwrap();
+        assert_eq!(plan.required_cluster_id.as_deref(), Some("abc"), "{saved:?}");
+        assert_eq!(plan.new_cluster_id.as_deref(), Some("abc"), "{saved:?}");
+    }
+    let plan = planned(&format!("{KRAFT}|CLUSTER_ID_FILE='/id'\r"), &[("/id", "abc\r\n")]).unwrap();
+    assert_eq!(plan.required_cluster_id.as_deref(), Some("abc"));
+    assert_eq!(planned(&format!("{KRAFT}|CLUSTER_ID=''"), &[]).unwrap().required_cluster_id, None);
+}
+
+#[test]
 fn without_variables_the_node_is_a_cluster_on_localhost() {
     let config = loaded("PATH=/bin", &[]).unwrap();
     assert_eq!(config.advertised[0].host.as_deref(), Some("localhost"));

@@ -80,9 +80,12 @@ impl Variables {
         names.iter().any(|name| has(BITNAMI_PREFIX, name) && !has(PREFIX, name))
     }
 
-    /// The value of a variable, unless it is empty.
+    /// The value of a variable, unless it is empty. A password is taken exactly. Other values lose what an env file or a list in a
+    /// Compose file leaves around them.
     pub fn take(&mut self, name: &str) -> Option<String> {
-        self.0.remove(name).filter(|value| !value.is_empty())
+        let value = self.0.remove(name)?;
+        let is_exact = name.contains("PASSWORD") && !name.ends_with("_FILE");
+        Some(if is_exact { value } else { unquoted(&value).to_owned() }).filter(|it| !it.is_empty())
     }
 
     /// The same, or the content of the file in `NAME_FILE`.
@@ -158,6 +161,13 @@ impl Variables {
         let why = "these variables are ignored, because they are for the JVM or name no server key";
         (!ignored.is_empty()).then(|| format!("{why}: {}", ignored.join(", ")))
     }
+}
+
+/// A value without the white space, the carriage return and the pair of quotes around it.
+pub fn unquoted(value: &str) -> &str {
+    let value = value.trim();
+    let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).unwrap_or(value)
 }
 
 /// Whether it could weaken security to ignore this unknown key.

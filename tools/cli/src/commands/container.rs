@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use clap::Args;
 use flowstone_config::{Config, File};
-use flowstone_container::{Files, Plan, check_directories, is_standalone};
+use flowstone_container::{Files, Plan, check_directories, is_standalone, unquoted};
 use flowstone_log::names;
 use flowstone_metadata::format::InitialControllers;
 use rustix::fs::{Access, access};
@@ -120,8 +120,9 @@ pub fn check_owner(dir: &Path) -> anyhow::Result<()> {
 fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Result<()> {
     let dirs = format::examine(config);
     let known = dirs.iter().find_map(|dir| Some((&dir.path, &dir.meta.as_ref()?.cluster_id)));
+    // Kafka's image keeps the quotes of CLUSTER_ID in the id.
     if let (Some((path, known)), Some(required)) = (known, &plan.required_cluster_id)
-        && known != required
+        && unquoted(known) != required
     {
         bail!("CLUSTER_ID is {required}, but {} belongs to cluster {known}", path.display());
     }
