@@ -287,6 +287,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit of open files"
           action: "Raise LimitNOFILE of the service, or find clients that open too many connections."
+      - alert: FlowstoneCertificateRenewalFailed
+        expr: flowstone_certificate_renewal_failed{job="flowstone"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the new keystore or truststore of the listener {{ $labels.listener }}"
+          action: "The node keeps the old certificate, and may not start again. Its log has the reason. Correct the file or its permissions, then run `systemctl reload flowstone`."
       - alert: FlowstoneCertificateEnds
         expr: flowstone_certificate_ends_timestamp_seconds{job="flowstone"} - time() < 14 * 86400
         labels: {severity: warning}

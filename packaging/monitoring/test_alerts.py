@@ -94,6 +94,7 @@ REASONS = {
         ("kafka_server_brokertopicmetrics_remotecopybytes_total", 'topic="orders"'): counter(100, 100),
     },
     "FlowstoneOpenFiles": {("process_open_fds", ""): gauge(100, 900), ("process_max_fds", ""): gauge(1000, 1000)},
+    "FlowstoneCertificateRenewalFailed": {("flowstone_certificate_renewal_failed", 'listener="SSL"'): gauge(0, 1)},
     "FlowstoneCertificateEnds": {("flowstone_certificate_ends_timestamp_seconds", 'listener="SSL"'): gauge(2_000_000, 1_000_000)},
 }
 # An almost full disk is a filling one, too.

@@ -262,6 +262,14 @@ def certificate_ends(scene):
 
 
 @contextmanager
+def keystore_is_damaged(scene):
+    scene.node.keystore.write_text("no keystore")
+    scene.node.process.send_signal(signal.SIGHUP)
+    yield
+    scene.node.certify(days=15)
+
+
+@contextmanager
 def transaction_hangs(scene):
     """The coordinator loses its topic."""
     scene.node.run("topics", "create", "payments", "--partitions", "1")
@@ -354,6 +362,7 @@ REASONS = {
     "FlowstoneOfflineLogDirectory": (disk_is_broken, {"FlowstoneOfflineReplicas", "FlowstoneProduceFails"}),
     "FlowstoneLoginsFail": (lambda scene: repeated(lambda: scene.node.asks_as_guest("wrong")), set()),
     "FlowstoneDenials": (lambda scene: repeated(lambda: scene.node.asks_as_guest(scene.node.PASSWORD)), set()),
+    "FlowstoneCertificateRenewalFailed": (keystore_is_damaged, set()),
     "FlowstoneCertificateEnds": (certificate_ends, set()),
     "FlowstoneAuditIncomplete": (audit_log_is_not_written, set()),
     "FlowstoneNodeDown": (node_is_down, set()),

@@ -352,6 +352,9 @@ metrics! {
     Gauge "flowstone_certificate_ends_timestamp_seconds" [listener]
         "When the certificate of a TLS listener expires, in seconds since 1970." =
         |all, out| all.certificates(out);
+    Gauge "flowstone_certificate_renewal_failed" [listener]
+        "1 if the node cannot use the listener's new keystore or truststore, and keeps the old ones." =
+        |all, out| all.failed_renewals(out);
     Gauge "kafka_network_socketserver_networkprocessoravgidle_percent" []
         "Idle fraction of the shards, from 0 to 1, over about a minute." =
         |all, out| out.put(&[], all.idle_share());

@@ -87,7 +87,7 @@ async fn renew(shard: &Rc<Shard>, seen: &mut Files, by_signal: bool) -> bool {
         );
     }
     seen.extend(new.files.clone());
-    if new.is_like(&old) {
+    if new.is_like(&old) && new.failures == old.failures {
         if by_signal && new.failures.is_empty() {
             info!("TLS: no store has changed");
         }
@@ -95,7 +95,15 @@ async fn renew(shard: &Rc<Shard>, seen: &mut Files, by_signal: bool) -> bool {
     }
     new.keep_failed(&config, &old);
     install(shard, &new).await;
-    info!("TLS: reloaded the keystore and truststore; new connections use them");
+    if new.failures.is_empty() {
+        info!("TLS: reloaded the keystore and truststore; new connections use them");
+    } else {
+        let listeners: Vec<&str> = new.failures.keys().map(String::as_str).collect();
+        error!(
+            listeners = listeners.join(","),
+            "TLS: the reload has failed for these listeners; correct their stores, or the node may not start again"
+        );
+    }
     true
 }
 

@@ -1,9 +1,11 @@
-//! When the certificates of this host's node end. Its metrics tell those that it serves, whatever its files have.
+//! When the certificates of this host's node expire, and whether their renewal has failed. The node's metrics describe the
+//! certificates that it serves, whatever its files have.
 
 use super::{Facts, some_of};
 use crate::finding::{Finding, State};
 
-const METRIC: &str = "flowstone_certificate_ends_timestamp_seconds";
+const EXPIRES: &str = "flowstone_certificate_ends_timestamp_seconds";
+const RENEWAL_FAILED: &str = "flowstone_certificate_renewal_failed";
 const DAY_SECONDS: i64 = 86_400;
 /// The limit of the alert FlowstoneCertificateEnds.
 const SECONDS_LEFT_MIN: i64 = 14 * DAY_SECONDS;
@@ -15,17 +17,27 @@ pub struct Certificate {
     pub listener: String,
     /// Negative once it has expired.
     pub seconds_left: i64,
+    /// Whether the node cannot use the stores that the listener's configuration names now.
+    pub has_failed_renewal: bool,
 }
 
 /// The certificates in the text of `/metrics`.
 pub fn parse(metrics: &str, now_seconds: i64) -> Vec<Certificate> {
-    let certificate = |line: &str| {
-        let (labels, end) = line.strip_prefix(METRIC)?.rsplit_once(' ')?;
-        let (listener, _) = labels.split_once("listener=\"")?.1.split_once('"')?;
-        let seconds_left = end.parse::<i64>().ok()?.saturating_sub(now_seconds);
-        Some(Certificate { listener: listener.to_owned(), seconds_left })
+    let certificate = |(listener, expires): (&str, i64)| Certificate {
+        listener: listener.to_owned(),
+        seconds_left: expires.saturating_sub(now_seconds),
+        has_failed_renewal: by_listener(metrics, RENEWAL_FAILED).any(|it| it == (listener, 1)),
     };
-    metrics.lines().filter_map(certificate).collect()
+    by_listener(metrics, EXPIRES).map(certificate).collect()
+}
+
+/// The value of a metric for each listener.
+fn by_listener<'a>(metrics: &'a str, name: &str) -> impl Iterator<Item = (&'a str, i64)> {
+    metrics.lines().filter_map(move |line| {
+        let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
+        let (listener, _) = labels.split_once("listener=\"")?.1.split_once('"')?;
+        Some((listener, value.parse().ok()?))
+    })
 }
 
 /// `None` if the node has no listener with TLS.
@@ -38,11 +50,18 @@ pub fn check(facts: &Facts) -> Option<Finding> {
     let Some(least) = certificates.iter().map(|it| it.seconds_left).min() else {
         return Some(Finding::unknown(CHECK, "the node's metrics list no certificate"));
     };
+    let failed = certificates.iter().filter(|it| it.has_failed_renewal);
+    let failed: Vec<String> = failed.map(|it| format!("listener {}", it.listener)).collect();
+    if !failed.is_empty() {
+        let found = format!("the node cannot use the new stores of {}", some_of(&failed));
+        let advice = "The node still serves the old certificate, and may not start again. `journalctl -u flowstone -g TLS` has the reason. Correct the file or its permissions, then run `systemctl reload flowstone`.";
+        return Some(Finding::new(CHECK, State::Wrong, found, advice));
+    }
     if least >= SECONDS_LEFT_MIN {
         let found = format!("the first expires in {} days", least / DAY_SECONDS);
         return Some(Finding::good(CHECK, found));
     }
-    let text = |Certificate { listener, seconds_left }: &Certificate| match seconds_left {
+    let text = |Certificate { listener, seconds_left, .. }: &Certificate| match seconds_left {
         ..=0 => format!("listener {listener}: expired"),
         1..DAY_SECONDS => format!("listener {listener}: expires within a day"),
         _ => format!("listener {listener}: expires in {} days", seconds_left / DAY_SECONDS),

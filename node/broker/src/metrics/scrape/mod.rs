@@ -97,6 +97,8 @@ pub struct OfShard {
     pub logins: BTreeMap<&'static str, Logins>,
     /// When the certificate of each listener ends. One shard tells it.
     pub certificates_end: Vec<(String, Timestamp)>,
+    /// The listeners that keep their old stores, because the new ones cannot be used.
+    pub failed_renewals: Vec<String>,
     /// Connections closed or refused because of what their client did.
     pub peer_faults: u64,
     /// Requests with an unsupported version, by API and version.
@@ -260,6 +262,7 @@ impl OfShard {
             connections,
             logins: broker.metrics.logins(),
             certificates_end,
+            failed_renewals: broker.security.tls.loaded.borrow().failures.keys().cloned().collect(),
             peer_faults: broker.peer_log.count(),
             refused_versions: broker.metrics.refused_versions.borrow().clone(),
             denials: broker.security.denials.rate.total(),

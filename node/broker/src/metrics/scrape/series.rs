@@ -291,6 +291,15 @@ impl Scrape {
         }
     }
 
+    /// Whether the last renewal of each listener's stores has failed.
+    pub fn failed_renewals(&self, out: &mut Series<'_>) {
+        for shard in &self.shards {
+            for (listener, _) in &shard.certificates_end {
+                out.put(&[listener], u8::from(shard.failed_renewals.contains(listener)));
+            }
+        }
+    }
+
     /// The average idle share of the shards.
     pub fn idle_share(&self) -> f64 {
         let sum: f64 = self.shards.iter().map(|shard| shard.idle_share).sum();
