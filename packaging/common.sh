@@ -26,16 +26,13 @@ serves() {
 	return 1
 }
 
-# Whether the cluster stays available without a node, now or within a minute. upgrade.env may set FLOWSTONE_BOOTSTRAP and
-# FLOWSTONE_COMMAND_CONFIG, for nodes that have no plaintext listener.
+# Whether the cluster stays available without a node, now or within a minute. The check connects as the node does, unless
+# upgrade.env sets FLOWSTONE_BOOTSTRAP and FLOWSTONE_COMMAND_CONFIG.
 can_stop() (
 	set -a
 	[ ! -r /etc/flowstone/upgrade.env ] || . /etc/flowstone/upgrade.env
 	config=$(systemctl show --value --property ExecStart "$1" | sed -n -E 's/.* (--config|-c)[ =]([^ ;]+).*/\2/p')
-	flowstone cluster can-stop --config "$config" --allow-unavoidable --wait 1m >/dev/null && return
-	# Status 2 says that the node has no plaintext listener.
-	[ $? -eq 2 ] && [ ! -e /etc/flowstone/upgrade.env ] || return 1
-	echo "flowstone: $1 is restarted without the check 'flowstone cluster can-stop'; write /etc/flowstone/upgrade.env, as upgrade.md in the manual shows" >&2
+	flowstone cluster can-stop --config "$config" --allow-unavoidable --wait 1m >/dev/null
 )
 
 # Restarts one node after another: each once the one before serves, and the cluster can do without it.

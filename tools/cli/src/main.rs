@@ -34,13 +34,13 @@ mod tiered;
 mod time;
 mod units;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use client::{Cluster, Security};
+use client::{Cluster, OwnNode, PACKAGED_FILE, Security};
 use failure::{EXIT_CODES, FAILED, Failure};
 
 /// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
@@ -68,6 +68,10 @@ pub struct Common {
     /// Take the brokers and the client properties from this profile (see `flowstone profiles`)
     #[arg(long, value_name = "NAME", env = "FLOWSTONE_PROFILE", value_parser = units::trimmed::<String>, global = true)]
     profile: Option<String>,
+    /// Without -b and --command-config, connect to the cluster of the node with this server.properties, as that node does
+    /// [default: /etc/flowstone/server.properties, if it is readable and needs credentials]
+    #[arg(long, value_name = "FILE", env = "FLOWSTONE_NODE_CONFIG", global = true)]
+    node_config: Option<PathBuf>,
     /// Print JSON instead of tables
     #[arg(long, global = true)]
     json: bool,
@@ -77,6 +81,9 @@ pub struct Common {
     /// The brokers that the file of `--command-config` names.
     #[arg(skip)]
     bootstrap_of_file: Option<String>,
+    /// The node whose address and credentials are used. Only if the user has named neither brokers nor client properties.
+    #[arg(skip)]
+    own_node: Option<OwnNode>,
 }
 
 impl Common {
@@ -86,7 +93,8 @@ impl Common {
 
     /// The brokers to ask first.
     fn bootstrap(&self) -> &str {
-        self.stated_bootstrap().unwrap_or(BOOTSTRAP)
+        let own = self.own_node.as_ref().map(|node| &*node.address);
+        self.stated_bootstrap().or(own).unwrap_or(BOOTSTRAP)
     }
 
     /// The same, if the user has named any.
@@ -96,7 +104,31 @@ impl Common {
 
     /// How connections are secured.
     fn security(&self) -> Result<Security, Failure> {
-        self.command_config.as_deref().map_or_else(|| Ok(Security::default()), Security::read)
+        match (&self.command_config, &self.own_node) {
+            (Some(file), _) => Security::read(file),
+            (None, Some(node)) => node.security(),
+            (None, None) => Ok(Security::default()),
+        }
+    }
+
+    /// Whether the user has named neither brokers nor client properties. Only then may a node's credentials be used.
+    fn names_no_cluster(&self) -> bool {
+        self.bootstrap_server.is_none() && self.command_config.is_none()
+    }
+
+    /// Uses the node of `--node-config`, or else the packages' node if that needs credentials.
+    fn find_own_node(&mut self) -> anyhow::Result<()> {
+        match &self.node_config {
+            _ if !self.names_no_cluster() => {}
+            Some(file) => self.own_node = OwnNode::of(commands::format::load(file)?),
+            None => self.use_node_if_secured(Path::new(PACKAGED_FILE)),
+        }
+        Ok(())
+    }
+
+    /// Uses the node of this file if that needs credentials, and else no node.
+    fn use_node_if_secured(&mut self, file: &Path) {
+        self.own_node = self.names_no_cluster().then(|| OwnNode::if_secured(file)).flatten();
     }
 }
 
@@ -261,6 +293,12 @@ fn main() -> ExitCode {
     if !prints_text_only && let Err(why) = flowstone_tls::fips_status() {
         eprintln!("flowstone: {why}");
         return ExitCode::from(Failure::Fips(why).status());
+    }
+    // The console would lend the node's permissions to each visitor. `doctor` must also work with a wrong file.
+    let may_be_node = !matches!(command, Command::Console(_) | Command::Doctor(_));
+    if may_be_node && let Err(error) = common.find_own_node() {
+        eprintln!("flowstone: {error:#}");
+        return ExitCode::from(FAILED);
     }
     let result = match command {
         Command::Format(FormatOrUuid { format: Some(format), .. }) => format.run(&common),

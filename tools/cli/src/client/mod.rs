@@ -6,6 +6,7 @@ mod blocking;
 mod cluster;
 mod connection;
 mod group;
+mod own_node;
 mod registry;
 mod registry_login;
 mod security;
@@ -20,6 +21,7 @@ pub use flowstone_client::{
 pub use flowstone_links::{CLOSED, NOT_KAFKA};
 pub use flowstone_runtime::block_on;
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
+pub use own_node::{OwnNode, PACKAGED_FILE};
 pub use registry::Registry;
 pub use security::{Security, clock, read_properties, server_tls};
 pub use timed::NO_ANSWER;

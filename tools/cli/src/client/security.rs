@@ -87,16 +87,23 @@ impl Security {
             let known = "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
             format!("security.protocol={name} is unknown; use {known}")
         })?;
-        let account = protocol.has_sasl().then(|| account(settings, cas).map(Rc::new));
-        let plain = Self { account: account.transpose()?, ..Self::default() };
-        if !protocol.has_tls() {
-            return Ok(plain);
+        let account = protocol.has_sasl().then(|| account(settings, cas));
+        let account = account.transpose()?;
+        let tls = protocol.has_tls().then(|| ClientTls::new(settings, cas));
+        let tls = tls.transpose().map_err(|error| error.to_string())?;
+        if let Some(tls) = &tls {
+            warn(path, &tls.warnings);
         }
-        let tls = ClientTls::new(settings, cas).map_err(|error| error.to_string())?;
-        warn(path, &tls.warnings);
+        Ok(Self::with(tls, account))
+    }
+
+    /// Connections with this TLS and this SASL account.
+    pub(super) fn with(tls: Option<ClientTls>, account: Option<Credentials>) -> Self {
+        let plain = Self { account: account.map(Rc::new), ..Self::default() };
+        let Some(tls) = tls else { return plain };
         let subject = tls.subject.clone();
         plain.links.use_tls(Ok(tls));
-        Ok(Self { has_tls: true, subject, ..plain })
+        Self { has_tls: true, subject, ..plain }
     }
 
     /// Whether it is for listeners with this protocol.

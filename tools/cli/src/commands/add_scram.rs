@@ -1,11 +1,15 @@
-//! `--add-scram`: the SCRAM credentials that a new cluster starts with, in the syntax of kafka-storage (KIP-900).
+//! The SCRAM credentials that a new cluster starts with: `--add-scram` in the syntax of kafka-storage (KIP-900), and the file of
+//! `--scram-users`.
 
+use crate::outside::OUTSIDE;
 use crate::record_json::BASE64;
 use base64::Engine;
+use flowstone_config::properties::{self, Property};
+use flowstone_config::{Config, SaslMechanism, resolve_references};
 use flowstone_metadata::records::UserScramCredentialRecord;
 use flowstone_tls::fips::{self, SALT_BYTES_MIN};
 use flowstone_tls::scram::{Credential, Mechanism, nonce};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 const EXPECTED: &str =
@@ -17,8 +21,67 @@ pub const ITERATIONS_MAX: u32 = 16_384;
 /// The mechanisms, with Kafka's numbers.
 pub const MECHANISMS: [(Mechanism, i8); 2] = [(Mechanism::Sha256, 1), (Mechanism::Sha512, 2)];
 
-/// Reads one value of the option. Errors do not repeat it, since it has a password.
-pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
+/// The `config.providers` of a node, with which a password can be a reference such as `${file:PATH:KEY}`.
+#[derive(Default)]
+pub struct Providers(Vec<Property>);
+
+impl Providers {
+    /// Those of a `server.properties` that has been checked.
+    pub fn of(file: &[u8]) -> Self {
+        let mut all = properties::parse(&properties::decode(file)).unwrap_or_default();
+        all.retain(|it| it.key.starts_with("config.providers"));
+        Self(all)
+    }
+
+    /// The password that `text` stands for. A reference without a provider is refused: its text would become the password.
+    fn password(&self, text: &str) -> Result<String, String> {
+        let own = Property { key: "password".to_owned(), value: text.to_owned(), line: 0 };
+        let mut all = [&self.0[..], &[own]].concat();
+        resolve_references(&mut all, OUTSIDE)?;
+        let password = all.pop().expect("it is the last").value;
+        let inside = text.split_once("${").and_then(|(_, rest)| rest.split_once('}'));
+        if password == text && inside.is_some_and(|(inside, _)| inside.contains(':')) {
+            let why = "the password is a reference, but config.providers of the node's file lacks its provider";
+            return Err(why.to_owned());
+        }
+        Ok(password)
+    }
+}
+
+/// Reads a properties file with a line `USER=PASSWORD` for each user. A user gets a credential for each SCRAM mechanism that a
+/// listener of the node has, and else for SCRAM-SHA-512. Errors show no text of the file.
+pub fn of_file(
+    file: &[u8],
+    config: &Config,
+    providers: &Providers,
+) -> Result<Vec<UserScramCredentialRecord>, String> {
+    let listeners = config.listeners.iter().chain(&config.controller_listeners);
+    let enabled = listeners.flat_map(|it| config.sasl_mechanisms(&it.listener));
+    let mut mechanisms: BTreeSet<&str> =
+        enabled.map(SaslMechanism::name).filter(|name| name.starts_with("SCRAM")).collect();
+    if mechanisms.is_empty() {
+        mechanisms.insert(SaslMechanism::ScramSha512.name());
+    }
+    let users = properties::parse(&properties::decode(file)).map_err(|why| why.to_string())?;
+    let (mut names, mut records) = (BTreeSet::new(), Vec::new());
+    for Property { key: user, value, line } in &users {
+        let password = providers.password(value).map_err(|why| format!("line {line}: {why}"))?;
+        if user.is_empty() || password.is_empty() {
+            return Err(format!("line {line} has no password or no user; write USER=PASSWORD"));
+        }
+        if !names.insert(user) {
+            return Err(format!("line {line} repeats a user"));
+        }
+        records.extend(mechanisms.iter().map(|it| of_password(it, user, &password)));
+    }
+    if records.is_empty() {
+        return Err("it has no user; write a line USER=PASSWORD for each".to_owned());
+    }
+    Ok(records)
+}
+
+/// Reads one value of `--add-scram`. Errors do not repeat it, since it has a password.
+pub fn credential(text: &str, providers: &Providers) -> Result<UserScramCredentialRecord, String> {
     let (mechanism, options) = text.trim().split_once('=').ok_or(EXPECTED)?;
     let named = MECHANISMS.into_iter().find(|(known, _)| known.name() == mechanism);
     let (mechanism, number) = named.ok_or(EXPECTED)?;
@@ -54,7 +117,7 @@ pub fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
     let made = match (password, salted) {
         (Some(password), _) => {
             let salt = given_salt.unwrap_or_else(|| nonce().into_bytes());
-            Credential::new(mechanism, password, &salt, iterations)
+            Credential::new(mechanism, &providers.password(password)?, &salt, iterations)
         }
         (None, Some(salted)) => {
             let salt = given_salt.ok_or("saltedpassword needs salt")?;
@@ -100,6 +163,10 @@ fn record(user: &str, number: i8, made: Credential) -> UserScramCredentialRecord
 mod tests {
     use super::*;
 
+    fn credential(text: &str) -> Result<UserScramCredentialRecord, String> {
+        super::credential(text, &Providers::default())
+    }
+
     #[test]
     fn a_credential_is_of_one_mechanism_and_one_password() {
         let record = of_password("SCRAM-SHA-512", "nodes", "a");
@@ -139,6 +206,7 @@ mod tests {
             ("SCRAM-SHA-256=[name=a,secret]", "expected SCRAM-SHA-256="),
             ("SCRAM-SHA-256=[password=secret]", "name is missing"),
             ("SCRAM-SHA-256=[name=a]", "password is missing"),
+            ("SCRAM-SHA-256=[name=a,password=${file:/secret:a}]", "lacks its provider"),
             ("SCRAM-SHA-256=[name=a,saltedpassword=secret]", "needs salt"),
             ("SCRAM-SHA-256=[name=a,password=secret,iterations=5]", "must be 4096 to 16384"),
             ("SCRAM-SHA-256=[name=a,password=secret,pass=x]", "\"pass\" is unknown"),

@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::produce::now_ms;
 use crate::Common;
+use crate::client::{OwnNode, PACKAGED_FILE};
 use crate::doctor::{Sources, collect, diagnose, has_unplanned_warning, review, write_bundle};
 use crate::finding::{self, State};
 use crate::host::Root;
@@ -20,13 +21,11 @@ Examples:
   sudo flowstone doctor --readiness             what to change before production
 
 States: wrong, clients are refused or data is at risk; warning, it costs something; unknown, it could not be
-read. The exit status is 1 if something is wrong, or if the principal may not describe the cluster.
+read. The exit status is 1 if something is wrong, if the node or the cluster could not be asked, or if the principal
+may not describe the cluster.
 
 The bundle has configs without secret values, names of topics and groups, metrics, and the node's log. It has no
 records.";
-
-/// The file of the packages.
-const FILE: &str = "/etc/flowstone/server.properties";
 
 /// Diagnose a node, its cluster and its host, and show what to do.
 #[derive(Args, Debug)]
@@ -53,15 +52,24 @@ impl Doctor {
     /// Collects, judges and prints.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let root = Root(self.root.clone());
-        let file = self.config.clone().or_else(|| Some(root.at(FILE)).filter(|file| file.exists()));
+        let named = self.config.clone().or_else(|| common.node_config.clone());
+        let file = named.or_else(|| Some(root.at(PACKAGED_FILE)).filter(|file| file.exists()));
         // With -c, that node is asked unless -b names another.
         let bootstrap = if self.config.is_some() {
             common.bootstrap_server.as_deref()
         } else {
             common.stated_bootstrap()
         };
-        let (bootstrap, timeout) = (bootstrap.map(str::to_owned), common.timeout);
-        let security = common.security()?;
+        let (mut bootstrap, timeout) = (bootstrap.map(str::to_owned), common.timeout);
+        let mut security = common.security()?;
+        let own = file.as_deref().filter(|_| common.names_no_cluster());
+        if let Some(node) = own.and_then(OwnNode::if_secured).filter(OwnNode::is_broker) {
+            match node.security() {
+                Ok(own) => (bootstrap, security) = (Some(node.address), own),
+                // The other checks may show the cause.
+                Err(failure) => eprintln!("flowstone: {failure}"),
+            }
+        }
         let sources = Sources { bootstrap, timeout, security, file, root: root.clone() };
         let facts = collect(&sources);
         let all = if self.readiness { review(&facts) } else { diagnose(&facts) };
@@ -71,7 +79,8 @@ impl Doctor {
             finding::print(&all, true)?;
         } else if self.readiness {
             finding::print(&all, false)?;
-            let verdict = if wrong + warnings == 0 { "Ready" } else { "Not ready" };
+            let is_ready = wrong + warnings == 0 && facts.has_answer();
+            let verdict = if is_ready { "Ready" } else { "Not ready" };
             let unknown = count(State::Unknown);
             say(format_args!(
                 "{verdict} for production. Wrong: {wrong}, warnings: {warnings}, to check by hand: {unknown}"
@@ -88,6 +97,10 @@ impl Doctor {
             eprintln!("{} has {}", path.display(), names.join(", "));
         }
         finding::outcome(&all)?;
+        ensure!(
+            facts.has_answer(),
+            "the checks are not complete: the node was not asked, or does not serve"
+        );
         let is_denied = facts.cluster.is_ok_and(|cluster| cluster.is_denied());
         ensure!(
             !is_denied,

@@ -19,7 +19,8 @@ use flowstone_metadata::records::UserScramCredentialRecord;
 use flowstone_types::{NodeId, Timestamp, Uuid};
 use serde_json::json;
 
-use super::add_scram::credential;
+use super::add_scram::{self, Providers};
+use super::new_owner::NewOwner;
 use super::produce::now_ms;
 use crate::durable::sync_parent;
 use crate::failure::Failure;
@@ -37,7 +38,8 @@ Examples:
     -I 1@a:9093:JEXY6aqzQY-32P5TStzaFg,2@b:9093:MvDxzVmcRsaTz33bUuRU6A,3@c:9093:07R5amHmR32VDA6jHkGbTA
 
 All nodes of a cluster get the same cluster id. Unless controller.quorum.voters is set, a controller needs
-one of --standalone, --initial-controllers and --no-initial-controllers.";
+one of --standalone, --initial-controllers and --no-initial-controllers. Run as root, the command gives new
+directories to the owner of their parent, or else to the user flowstone.";
 const INFO_EXAMPLES: &str = "Examples:\n  flowstone info -c server.properties";
 
 /// Format a node's log directories, before its first start.
@@ -71,10 +73,16 @@ pub struct Format {
     #[arg(short, long, value_name = "NAME=LEVEL", value_parser = feature)]
     feature: Vec<(String, i16)>,
     /// Start the cluster with a user for SCRAM: SCRAM-SHA-256=[name=USER,password=PASSWORD], or SCRAM-SHA-512. May be given
-    /// several times. Use the same list on all nodes
+    /// several times. Use the same list on all nodes. PASSWORD may be a reference to the node's config.providers
     // No value parser: clap would repeat a wrong value, with its password.
     #[arg(short = 'S', long, value_name = "CREDENTIAL")]
     add_scram: Vec<String>,
+    /// The same with the users of a file, so that no password is on the command line. Each line is USER=PASSWORD
+    #[arg(long, value_name = "FILE")]
+    scram_users: Option<PathBuf>,
+    /// Whether this process becomes the node, so that its user must keep the directories.
+    #[arg(skip)]
+    is_node: bool,
 }
 
 /// Say what a node's log directories hold, and check its configuration as a start does.
@@ -94,10 +102,20 @@ pub fn random_uuid() -> anyhow::Result<()> {
 impl Format {
     /// Writes the files.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let credentials: Result<_, _> =
-            self.add_scram.iter().map(|text| credential(text)).collect();
-        let credentials = credentials.map_err(|why| anyhow!("--add-scram: {why}"))?;
-        self.write(common, &load(&self.config)?, credentials)
+        let mut providers = Providers::default();
+        let config = read_config(&self.config, |file| {
+            providers = Providers::of(file.bytes);
+            Config::load_for_tool(file, OUTSIDE)
+        })?;
+        let given = self.add_scram.iter().map(|text| add_scram::credential(text, &providers));
+        let given = given.collect::<Result<Vec<_>, _>>();
+        let mut credentials = given.map_err(|why| anyhow!("--add-scram: {why}"))?;
+        if let Some(path) = &self.scram_users {
+            let file = fs::read(path).map_err(|why| why.to_string());
+            let users = file.and_then(|file| add_scram::of_file(&file, &config, &providers));
+            credentials.extend(users.map_err(|why| anyhow!("{}: {why}", path.display()))?);
+        }
+        self.write(common, &config, credentials)
     }
 
     /// Leaves formatted directories as they are. A controller without `voters` that is not alone joins a running quorum.
@@ -112,6 +130,7 @@ impl Format {
             no_initial_controllers: voters.is_none() && !is_alone,
             initial_controllers: voters,
             ignore_formatted: true,
+            is_node: true,
             ..Self::default()
         }
     }
@@ -163,9 +182,13 @@ impl Format {
             None => contents.files(now),
         }
         .map_err(|error| Failure::Usage(error.to_string()))?;
+        let owners: Vec<_> =
+            dirs.iter().map(|dir| NewOwner::of(dir).filter(|_| !self.is_node)).collect();
         for file in files.iter().filter(|file| fresh[file.dir]) {
-            let path = dirs[file.dir].join(&file.path);
-            write_durably(&path, &file.bytes).with_context(|| path.display().to_string())?;
+            let (dir, owner) = (&dirs[file.dir], owners[file.dir].as_ref());
+            let path = dir.join(&file.path);
+            let give = |written: &Path| owner.into_iter().for_each(|it| it.give(dir, written));
+            write_durably(&path, &file.bytes, give).with_context(|| path.display().to_string())?;
         }
         let is_voter = contents.standalone.is_some() || own_id.is_some();
         report(common, &contents, is_voter, &dirs, &fresh)
@@ -456,8 +479,8 @@ fn read_meta(dir: &Path) -> anyhow::Result<Option<MetaProperties>> {
     }
 }
 
-/// Writes a file so that after a crash it is there whole or not at all.
-fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Writes a file so that after a crash it is there whole or not at all. `prepare` gets the file before it has its name.
+fn write_durably(path: &Path, bytes: &[u8], prepare: impl FnOnce(&Path)) -> io::Result<()> {
     let dir = path.parent().expect("a file stands in a directory");
     fs::create_dir_all(dir)?;
     let mut name = path.as_os_str().to_owned();
@@ -465,6 +488,7 @@ fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = PathBuf::from(name);
     let mut file = File::create(&temporary)?;
     file.write_all(bytes)?;
+    prepare(&temporary);
     file.sync_all()?;
     fs::rename(&temporary, path)?;
     sync_parent(path)?;
@@ -480,11 +504,13 @@ pub fn own_host_name() -> String {
 pub fn cluster_id(text: &str) -> Result<String, String> {
     let valid =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '=' | '+' | '/' | '.');
-    if text.is_empty() || !text.chars().all(valid) {
-        return Err(
-            "expected an id such as MkU3OEVBNTcwNTJENDM2Qg: `flowstone random-uuid` makes one"
-                .to_owned(),
-        );
+    const EXPECTED: &str =
+        "expected an id such as MkU3OEVBNTcwNTJENDM2Qg: `flowstone random-uuid` makes one";
+    if let Some(wrong) = text.chars().find(|c| !valid(*c)) {
+        return Err(format!("{text:?} has the character {wrong:?}; {EXPECTED}"));
+    }
+    if text.is_empty() {
+        return Err(EXPECTED.to_owned());
     }
     if text.parse::<Uuid>().is_ok_and(Uuid::is_zero) {
         return Err("that id means \"none\"".to_owned());
@@ -562,6 +588,7 @@ mod tests {
             assert!(check(bad, DYNAMIC).is_err(), "{bad}");
         }
         assert!(cluster_id("a b").is_err() && cluster_id("").is_err());
+        assert!(cluster_id("ab\r").unwrap_err().contains(r"the character '\r'"));
         assert!(cluster_id("MkU3OEVBNTcwNTJENDM2Qg==").is_ok());
         assert!(cluster_id("AAAAAAAAAAAAAAAAAAAAAA").is_err());
     }

@@ -52,7 +52,7 @@ pub struct CanStop {
     /// Also all nodes with this broker.rack, and the controllers on their hosts. Give the ids of its other controllers
     #[arg(long, conflicts_with = "config")]
     rack: Option<String>,
-    /// The node's server.properties, in place of its id. Without -b, that node is asked
+    /// The node's server.properties, in place of its id. Without -b, that node is asked, with its own credentials if needed
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Accept an outage that no waiting can avoid: of a partition with too few replicas, or of a quorum of one or two voters
@@ -71,16 +71,20 @@ impl CanStop {
         let (mut common, mut ids, mut ask) =
             (common.clone(), self.id.clone(), doctor::ask_availability as Ask);
         if let Some(file) = &self.config {
-            let (config, security) = (load(file)?, common.security()?);
+            let config = load(file)?;
             ids.push(config.settings.node_id);
-            if common.bootstrap_server.is_none() {
+            common.use_node_if_secured(file);
+            if !config.roles.broker && common.bootstrap_server.is_none() {
+                ask = doctor::ask_quorum;
+            }
+            if common.bootstrap_server.is_none() && common.own_node.is_none() {
+                let security = common.security()?;
                 let own = if config.roles.broker {
                     match doctor::of_node(&config, |it| security.is_for(it)) {
                         Target::Broker(address) => Some(address),
                         Target::Controller(_) | Target::Nobody(_) => None,
                     }
                 } else {
-                    ask = doctor::ask_quorum;
                     let mut listeners = config.controller_listeners.iter();
                     let usable =
                         listeners.find(|it| security.is_for(config.protocol_of(&it.listener)));

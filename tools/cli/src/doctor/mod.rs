@@ -52,6 +52,13 @@ pub struct Facts {
     pub host: Vec<Finding>,
 }
 
+impl Facts {
+    /// Whether a broker has answered, or a dedicated controller that knows the active controller.
+    pub fn has_answer(&self) -> bool {
+        self.cluster.is_ok() || self.instead == Some(Instead::Controller(Ok(())))
+    }
+}
+
 /// What is known of a node that cannot be asked about its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Instead {

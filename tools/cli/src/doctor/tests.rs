@@ -72,6 +72,13 @@ fn grant(principal: &str, host: &str) -> Grant {
     Grant { principal: principal.to_owned(), host: host.to_owned(), resource: "orders".to_owned() }
 }
 
+/// What the metrics of a node say of a certificate that expires in years, and could not be renewed.
+fn failed_renewal() -> Vec<Certificate> {
+    let metrics = "flowstone_certificate_ends_timestamp_seconds{listener=\"SSL\"} 100000000\n\
+                   flowstone_certificate_renewal_failed{listener=\"SSL\"} 1\n";
+    certificates::parse(metrics, 0)
+}
+
 /// What the metrics of a node say of a certificate with so many seconds left.
 fn certificate(seconds_left: i64) -> Vec<Certificate> {
     const NOW: i64 = 1_800_000_000;
@@ -343,6 +350,7 @@ fn a_node_that_cannot_be_asked_is_not_wrong() {
         (facts.cluster, facts.instead) = (Err("no broker".to_owned()), Some(instead));
         let reviewed = problems(review(&facts)).into_iter().filter(|it| it.state == Wrong).count();
         let found = problems(diagnose(&facts));
+        assert_eq!(facts.has_answer(), found.is_empty());
         (reviewed, found.iter().map(|it| (it.check, it.state)).collect::<Vec<_>>())
     };
     assert_eq!(found(Instead::Controller(Ok(()))), (0, vec![]));
@@ -563,6 +571,7 @@ fn a_certificate_that_ends_soon_is_found() {
         ),
         (|it| it.certificates = Some(Ok(certificate(-1))), CHECK, Wrong, "SSL: expired"),
         (|it| it.certificates = Some(Err("refused".to_owned())), CHECK, Unknown, "refused"),
+        (|it| it.certificates = Some(Ok(failed_renewal())), CHECK, Wrong, "listener SSL"),
     ];
     check_cases(diagnose, &[], cases);
     check_cases(review, &BY_HAND, cases);
