@@ -1,9 +1,42 @@
-"""A memory cgroup (version 1) for one node, below that of the test. It needs root."""
+"""Cgroups below that of the tests: for Docker's containers, and a memory cgroup (version 1) for one node. They need root."""
 
+import contextlib
+import errno
 import os
 from pathlib import Path
 
-ROOT = Path("/sys/fs/cgroup/memory")
+from harness.until import until
+
+TREE = Path("/sys/fs/cgroup")
+ROOT = TREE / "memory"
+
+
+def allow_containers(tree: Path) -> None:
+    """Lets Docker start containers if the tests themselves run in a container with cgroup version 2.
+
+    A cgroup that has processes cannot pass its controllers to its children. So the container's processes move into a child, under the same limits.
+    The root cgroup of a host is exempt from that rule. It has no file cgroup.type, and neither has version 1: there, nothing is changed.
+    """
+    if not (tree / "cgroup.type").exists():
+        return
+    child = tree / "flowstone-tests"
+    controllers = " ".join(f"+{name}" for name in (tree / "cgroup.controllers").read_text().split())
+
+    def is_passed_on() -> bool:
+        for pid in (tree / "cgroup.procs").read_text().split():
+            child.mkdir(exist_ok=True)
+            with contextlib.suppress(ProcessLookupError):
+                (child / "cgroup.procs").write_text(pid)
+        try:
+            (tree / "cgroup.subtree_control").write_text(controllers)
+        except OSError as error:
+            # A process has started another one before it was moved.
+            if error.errno == errno.EBUSY:
+                return False
+            raise
+        return True
+
+    until(is_passed_on, what=f"{tree} without processes")
 
 
 def has_memory_cgroups() -> bool:

@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from harness import cgroups
 from harness.places import BUILD, FLOWSTONED, REPO
 from harness.until import HANG_SECONDS, until
 
@@ -76,6 +77,7 @@ class Docker:
 @contextlib.contextmanager
 def daemon() -> Iterator[Docker]:
     """The daemon, with the image `flowstone` of the programs under test."""
+    cgroups.allow_containers(cgroups.TREE)
     # The path of a socket must be short.
     folder = Path(tempfile.mkdtemp(prefix="flowstone-docker-", dir="/var/tmp"))
     settings = {"hosts": [f"unix://{folder}/socket"], "data-root": f"{folder}/data", "deprecated-key-path": f"{folder}/key.json"}
@@ -95,7 +97,7 @@ def daemon() -> Iterator[Docker]:
     finally:
         process.kill()
         process.wait()
-        for cgroup in list(Path("/sys/fs/cgroup").rglob(folder.name)):
+        for cgroup in list(cgroups.TREE.rglob(folder.name)):
             with contextlib.suppress(OSError):
                 cgroup.rmdir()
         shutil.rmtree(folder, ignore_errors=True)
