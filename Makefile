@@ -13,7 +13,7 @@ VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time and profile-guided optimisation. That takes about 40 minutes on two cores.
 TRAINING := $(if $(PROFDATA),,jars python profdata)
 
-.PHONY: dist help build image packages packages-fips packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
+.PHONY: dist help build image packages packages-fips repository packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
 
 help: ## Says what there is to make.
@@ -41,6 +41,10 @@ packages-fips: cargo ## The same of flowstone-fips: the FIPS build with the Open
 	@$(SETUP) base packages fips $(TRAINING)
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py --fips
+
+repository: ## Turns the packages into an apt and dnf repository, signed with the GnuPG key KEY=. PACKAGES=, OUT= and URL= are optional.
+	@$(SETUP) repository
+	@python3 packaging/repository.py --key="$(or $(KEY),$(error KEY= must name a secret key of gpg))" --out="$(or $(OUT),$(BUILD)/repository)" --url="$(URL)" $(or $(PACKAGES),$(BUILD)/packages)
 
 packages-test: cargo ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 30 minutes.
 	@$(SETUP) base

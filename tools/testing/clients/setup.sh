@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages package-tests machine arm promtool fips released seaweedfs
+#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages repository package-tests release-tests machine arm promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -86,6 +86,14 @@ declare_packages() {
       packages)
         want dpkg-dev "builds the deb" dpkg-shlibdeps --version
         want rpm "builds the rpm" rpmbuild --version ;;
+      repository)
+        want gnupg "signs the repository" gpg --version
+        want dpkg-dev "writes apt's index" dpkg-scanpackages --version
+        want rpm "signs the rpms" rpmsign --version
+        want createrepo-c "writes dnf's index" createrepo_c --version ;;
+      release-tests)
+        want dnf "installs from the repository" command -v dnf
+        want skopeo "pushes the image" skopeo --version ;;
       image)
         want busybox "the tools in the image" command -v busybox
         want netcat-openbsd "nc -z, for health checks" command -v nc.openbsd
@@ -266,23 +274,28 @@ bring_deny() {
 }
 
 # Unpacked, not installed: that would start a server.
-bring_promtool() {
-  [ -x "$build/tools/prometheus/usr/bin/promtool" ] && return
-  say "promtool, which plays alert rules, into $build/tools"
+unpack() { # PACKAGE PROGRAM WHY: Debian's package goes into $build/tools/PACKAGE
+  local package=$1 folder=$build/tools/$1
+  [ -x "$folder/usr/bin/$2" ] && return
+  say "$2, which $3, into $build/tools"
   mkdir -p "$build/tools"
-  rm -f "$build"/tools/prometheus_*.deb
+  rm -f "$folder"_*.deb
   local root=()
   [ "$(id -u)" -eq 0 ] || root=(sudo)
   (
     cd "$build/tools"
     # A new machine has no lists of packages yet.
-    apt-get -q download prometheus || { "${root[@]}" apt-get -q update && apt-get -q download prometheus; }
-  ) >>"$clients/apt.log" 2>&1 || { say "promtool cannot be fetched: see $clients/apt.log. The alert rules are not played"; return; }
-  rm -rf "$build/tools/prometheus" "$build/tools/prometheus.new"
-  dpkg-deb -x "$build"/tools/prometheus_*.deb "$build/tools/prometheus.new"
-  mv "$build/tools/prometheus.new" "$build/tools/prometheus"
-  rm "$build"/tools/prometheus_*.deb
+    apt-get -q download "$package" || { "${root[@]}" apt-get -q update && apt-get -q download "$package"; }
+  ) >>"$clients/apt.log" 2>&1 || { say "$2 cannot be fetched: see $clients/apt.log. Its tests are left out"; return; }
+  rm -rf "$folder" "$folder.new"
+  dpkg-deb -x "$folder"_*.deb "$folder.new"
+  mv "$folder.new" "$folder"
+  rm "$folder"_*.deb
 }
+
+bring_promtool() { unpack prometheus promtool "plays alert rules"; }
+
+bring_release-tests() { unpack docker-registry docker-registry "receives the image of a release"; }
 
 # Docker is unpacked, not installed: the tests start a daemon of their own. Needs `jars` and `python`.
 bring_containers() {
@@ -380,5 +393,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | chromium | profdata | perf | xfs | faketime | network | image | packages | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | chromium | profdata | perf | xfs | faketime | network | image | packages | repository | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done

@@ -259,7 +259,8 @@ def fips(run: Run) -> None:
 
 def packages(run: Run) -> None:
     packaging = REPO / "packaging"
-    run.step(setup("kcat", "packages", "python", "promtool", *([] if IS_QUICK else ["package-tests", "machine", "fips", "released"])))
+    whole = [] if IS_QUICK else ["package-tests", "machine", "fips", "released"]
+    run.step(setup("kcat", "packages", "repository", "release-tests", "python", "promtool", *whole))
     run.step(PROGRAMS)
     if not IS_QUICK:
         run.step(FIPS_PROGRAMS)
