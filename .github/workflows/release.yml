@@ -1,4 +1,5 @@
-name: Packages and image
+# packaging/release.py has the steps.
+name: Release
 
 on:
   push:
@@ -8,11 +9,14 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    uses: ./.github/workflows/test.yml
+
   build:
     strategy:
       fail-fast: false
       matrix:
-        target: [packages, packages-fips, image]
+        goal: [packages, packages-fips]
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
@@ -28,14 +32,51 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Check that the tag is the version in Cargo.toml
-        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup component add llvm-tools
-      - run: make "$GOAL"
+      - run: python3 packaging/release.py build "$GOAL"
         env:
-          GOAL: ${{ matrix.target }}
+          GOAL: ${{ matrix.goal }}
       - uses: actions/upload-artifact@v5
         with:
-          name: ${{ matrix.target }}-${{ runner.arch }}-${{ github.ref_name }}
-          path: /build/${{ matrix.target == 'image' && 'flowstone-image.tar' || 'packages' }}
+          name: release-${{ matrix.goal }}-${{ runner.arch }}
+          path: release-files
           if-no-files-found: error
+          # A job that is run again replaces its files.
+          overwrite: true
+
+  # Only this job may write. It compiles nothing, so no dependency's code runs with its token. The runner has gh and skopeo.
+  publish:
+    needs: [gate, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write # the release
+      packages: write # the image
+      id-token: write # the certificate that signs the attestations
+      attestations: write
+    env:
+      REGISTRY: ghcr.io
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: release-*
+          path: release-files
+          merge-multiple: true
+      - id: push
+        run: python3 packaging/release.py push
+      - id: attest-files
+        uses: actions/attest@v4
+        with:
+          subject-checksums: ${{ steps.push.outputs.checksums }}
+      - uses: actions/attest@v4
+        with:
+          subject-name: ${{ steps.push.outputs.image }}
+          subject-digest: ${{ steps.push.outputs.digest }}
+      - run: python3 packaging/release.py publish --digest "$DIGEST" --attestation "$ATTESTATION"
+        env:
+          DIGEST: ${{ steps.push.outputs.digest }}
+          ATTESTATION: ${{ steps.attest-files.outputs.bundle-path }}
