@@ -68,7 +68,11 @@ class Dnf(Host):
 
     def install(self, version=None):
         package = f"flowstone-{version}" if version else "flowstone"
-        return run("dnf", "-y", "--noplugins", f"--installroot={self.root}", "--releasever=9", "install", package, env=self.env)
+        result = run("dnf", "-y", "--noplugins", f"--installroot={self.root}", "--releasever=9", "install", package, env=self.env)
+        # dnf leaves an agent running for each of its key rings.
+        for ring in self.root.glob("var/cache/dnf/*/pubring"):
+            subprocess.run(["gpgconf", "--homedir", ring, "--kill", "gpg-agent"], check=True)
+        return result
 
 
 @pytest.fixture(scope="module")
