@@ -64,7 +64,8 @@ class Run:
         self.running: set[int] = set()
         self.stopping = threading.Event()
         self.is_interrupted = False
-        self.seconds: dict[str, float] = {}
+        # The CPU time and the elapsed time of each job. Only the first is independent of the jobs beside it.
+        self.seconds: dict[str, tuple[float, float]] = {}
         LOGS.mkdir(parents=True, exist_ok=True)
 
     def part(self, name: str, steps: Callable[["Run"], None]) -> None:
@@ -114,24 +115,25 @@ class Run:
         if self.record and not job.prepares and (earlier := self.record.passed(self.part_name, job.name)):
             return earlier.totals
         began = time.monotonic()
-        status = self.execute(job)
+        status, cpu_seconds = self.execute(job)
         if self.is_interrupted:  # The job has neither passed nor failed, whatever its status.
             return Totals()
-        self.seconds[job.name] = time.monotonic() - began
+        elapsed = time.monotonic() - began
+        self.seconds[job.name] = (cpu_seconds, elapsed)
         text = re.sub(r"\x1b\[[0-9;]*m", "", job.log.read_text(errors="replace"))
         totals = job.count(text)
         if status != 0:
             totals.failed, totals.checks = max(totals.failed, 1), 0
         if self.record:
-            self.record.add(self.part_name, job.name, totals, self.seconds[job.name] / at_once)
+            self.record.add(self.part_name, job.name, totals, elapsed / at_once)
         if totals.failed:
             if not self.keep_going:
                 self.stopping.set()
             print("\n".join([*text.splitlines()[-LINES_SHOWN:], f"   FAILED: {job.name}. The whole output is in {job.log}"]), flush=True)
         return totals
 
-    def execute(self, job: Job) -> int:
-        """Returns the job's exit status. The processes that the job started end with it."""
+    def execute(self, job: Job) -> tuple[int, float]:
+        """Returns the job's exit status, and the CPU time of the processes that it has waited for. The processes that the job started end with it."""
         with job.log.open("ab") as out:
             out.truncate(0)
             process = subprocess.Popen(
@@ -140,12 +142,20 @@ class Run:
             self.running.add(process.pid)
             if self.is_interrupted:
                 signal_group(process.pid, signal.SIGINT)
+
+            def end_hanging_job() -> None:
+                os.write(out.fileno(), f"\nended: it was not done after {job.seconds_max // 60} minutes\n".encode())
+                signal_group(process.pid, signal.SIGKILL)
+
+            guard = threading.Timer(job.seconds_max, end_hanging_job)
+            guard.start()
             try:
-                return process.wait(job.seconds_max)
-            except subprocess.TimeoutExpired:
-                out.write(f"\nended: it was not done after {job.seconds_max // 60} minutes\n".encode())
-                return 1
+                _, status, usage = os.wait4(process.pid, 0)
+                process.returncode = os.waitstatus_to_exitcode(status)
+                return process.returncode, usage.ru_utime + usage.ru_stime
             finally:
+                guard.cancel()
+                guard.join()
                 self.running.discard(process.pid)
                 signal_group(process.pid, signal.SIGKILL)
                 process.wait()
@@ -156,8 +166,9 @@ class Run:
 
     def end(self) -> None:
         """Prints the totals, alone on the last line, and exits."""
-        slowest = sorted(self.seconds.items(), key=lambda item: -item[1])
-        (LOGS / "seconds.txt").write_text("".join(f"{seconds:7.1f} {name}\n" for name, seconds in slowest))
+        costliest = sorted(self.seconds.items(), key=lambda item: item[1], reverse=True)
+        rows = (f"{cpu:7.1f} {elapsed:7.1f} {name}\n" for name, (cpu, elapsed) in costliest)
+        (LOGS / "seconds.txt").write_text("    CPU elapsed job\n" + "".join(rows))
         totals, minutes = self.totals, (time.monotonic() - self.began) / 60
         print(f"\n{totals.checks} builds and lints passed; the simulators played {totals.seeds:,} seeds; {minutes:.1f} minutes")
         if totals.skipped and SKIPS_FAIL:

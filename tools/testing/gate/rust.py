@@ -74,7 +74,9 @@ def tests() -> list[Test]:
 
 def build() -> None:
     """Builds all targets. If lints fail, a warning fails the build, also one that cargo repeats for a crate that has not changed."""
-    command = ["cargo", "build", "--workspace", "--all-targets", "--locked", "--keep-going", "--message-format", "json"]
+    # --all-targets would also compile each library with `test = false` a second time, as a benchmark.
+    targets = ["--lib", "--bins", "--tests", "--examples", "--bench", "*"]
+    command = ["cargo", "build", "--workspace", *targets, "--locked", "--keep-going", "--message-format", "json"]
     binaries, warnings = {}, set()
     with subprocess.Popen(command, cwd=REPO, env=os.environ | with_lints(), stdout=subprocess.PIPE, text=True) as cargo:
         for message in map(json.loads, cargo.stdout or []):
