@@ -110,10 +110,15 @@ pub fn report(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
     let ([events, sent, acknowledged, crashes, power_losses], name) = (sums, scenario.name);
     let seconds = begun.elapsed().as_secs_f64();
     let rate = events as f64 / seconds / 1e3;
+    // Some scenarios do not count them.
+    let ends = if crashes + power_losses > 0 {
+        format!(", {crashes} crashes, {power_losses} power losses")
+    } else {
+        String::new()
+    };
     println!(
         "{name}: {count} seeds in {seconds:.1} s, {events} events ({rate:.0} k/s), {sent} records sent, \
-         {acknowledged} acknowledged, {crashes} crashes, {power_losses} power losses: nothing lost, duplicated, \
-         reordered or torn"
+         {acknowledged} acknowledged{ends}: nothing lost, duplicated, reordered or torn"
     );
     if name == swarm::NAME {
         println!("{}", swarm::report::summary(&tally));

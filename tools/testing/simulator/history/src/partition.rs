@@ -212,12 +212,19 @@ impl PartitionHistory {
     /// Nothing is under way any more and `log` is the whole partition, from its first offset on
     /// (0, or what [`PartitionHistory::starts_at`] was told).
     pub fn is_all(&self, log: &[(i64, RecordId)]) -> Result<(), Violation> {
+        if let Some((&(got, _), expected)) =
+            log.iter().zip(self.start..).find(|(it, at)| it.0 != *at)
+        {
+            return Err(Violation::Skipped { expected, got });
+        }
+        self.is_all_with_gaps(log)
+    }
+
+    /// The same for a log that may lack offsets, as one with compaction or transactions does.
+    pub fn is_all_with_gaps(&self, log: &[(i64, RecordId)]) -> Result<(), Violation> {
         let mut copies = BTreeMap::<RecordId, u32>::new();
         let mut newest = BTreeMap::<u32, RecordId>::new();
-        for (&(offset, record), expected) in log.iter().zip(self.start..) {
-            if offset != expected {
-                return Err(Violation::Skipped { expected, got: offset });
-            }
+        for &(offset, record) in log {
             let count = copies.entry(record).or_default();
             *count += 1;
             let sent = &self.sent[&record];
@@ -232,11 +239,9 @@ impl PartitionHistory {
                 return Err(Violation::Reordered { offset, first, second: record });
             }
         }
-        let end = self.start + log.len() as i64;
+        let end = log.last().map_or(self.start, |(offset, _)| offset + 1);
         for (&offset, &record) in &self.known {
-            let there =
-                usize::try_from(offset - self.start).ok().and_then(|offset| log.get(offset));
-            match there {
+            match log.binary_search_by_key(&offset, |it| it.0).ok().map(|at| &log[at]) {
                 None => return Err(Violation::Lost { offset, record, end }),
                 Some((_, second)) if *second != record => {
                     return Err(Violation::TwoValues { offset, first: record, second: *second });

@@ -2,14 +2,31 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use flowstone_batch::{BatchBuilder, Limits, Record, records};
+use flowstone_history::RecordId;
 use flowstone_simulator::scenarios::swarm::ledger::{
-    Acks, Excuse, Expected, Ledger, Receipt, Service, Verdict,
+    Acks, Excuse, Expected, Ledger, Receipt, Sent, Service, Subject, TopicPartition, Verdict,
 };
 use flowstone_simulator::scenarios::swarm::{History, replay};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Offset, Timestamp};
+
+const T: TopicPartition = TopicPartition::first("t");
+const SENT: Sent = Sent {
+    partition: T,
+    is_idempotent: false,
+    is_transactional: false,
+    time: Timestamp(1),
+    key: None,
+    value: Some(Bytes::from_static(b"v")),
+};
 
 fn second(number: u64) -> Instant {
     Instant(0).after(Duration::from_secs(number))
+}
+
+const fn id(number: u32) -> RecordId {
+    RecordId { producer: 1, number }
 }
 
 /// Broker 1 acknowledges the offset `n` in the second `n`.
@@ -17,74 +34,120 @@ fn receipt(offset: i64, acks: Acks) -> Receipt {
     Receipt { at: second(offset as u64), acks, broker: 1, offset: Some(offset) }
 }
 
-/// Each record has a key or none, and may be a tombstone. Its id is its offset.
-fn ledger(acks: Acks, records: &[(Option<u32>, bool)]) -> Ledger {
+/// The number of each record is its offset.
+fn ledger(acks: Acks, records: impl IntoIterator<Item = Sent>) -> Ledger {
     let mut ledger = Ledger::default();
-    for &(key, is_tombstone) in records {
-        let id = ledger.sending("t", key, is_tombstone);
-        ledger.acknowledged(id, receipt(id as i64, acks));
+    for (number, sent) in (0..).zip(records) {
+        ledger.sending(id(number), sent);
+        ledger.acknowledged(id(number), receipt(number.into(), acks));
     }
     ledger
 }
 
+/// Judges a log of offsets and the numbers of their records.
+fn judge(ledger: &mut Ledger, log: &[(i64, u32)]) -> Verdict {
+    ledger.judge_records(T, &log.iter().map(|it| (it.0, id(it.1))).collect::<Vec<_>>())
+}
+
 #[track_caller]
-fn breaks(verdict: Verdict, rule: &str) {
+fn breaks<T: std::fmt::Debug>(verdict: Result<T, String>, rule: &str) {
     let broken = verdict.expect_err(rule);
     assert!(broken.starts_with(rule), "{broken}");
 }
 
 #[test]
-fn a_lost_moved_or_doubled_record_breaks_kept() {
-    let mut ledger = ledger(Acks::All, &[(None, false); 2]);
-    assert_eq!(ledger.judge_records("t", &[(0, 0), (1, 1)]), Ok(()));
-    breaks(ledger.judge_records("t", &[(1, 1)]), "Kept: a record with acks=All is lost");
-    breaks(ledger.judge_records("t", &[(0, 0), (2, 1)]), "Kept: a record with acks=All is moved");
-    breaks(ledger.judge_records("t", &[(0, 0), (1, 1), (2, 1)]), "Kept");
+fn an_excuse_covers_a_lost_record_but_no_moved_or_doubled_one() {
+    let mut ledger = ledger(Acks::All, [SENT; 2]);
+    assert_eq!(judge(&mut ledger, &[(0, 0), (1, 1)]), Ok(()));
+    breaks(judge(&mut ledger, &[(1, 1)]), "Kept: a record with acks=All is lost");
+    ledger.excuse(Excuse::all("a fault"), second(2));
+    assert_eq!(judge(&mut ledger, &[(1, 1)]), Ok(()));
+    for log in [&[(0, 0), (2, 1)][..], &[(0, 1)], &[(0, 0), (1, 1), (2, 1)]] {
+        breaks(judge(&mut ledger, log), "Kept: a record is moved or doubled");
+    }
 }
 
 #[test]
 fn an_excuse_covers_only_its_scope_and_is_counted() {
     let all = Excuse::all("a fault");
     let others = [
-        Excuse::of("other", "a fault"),
+        Excuse::of(TopicPartition { index: 1, ..T }, "a fault"),
         Excuse { broker: Some(2), ..all.clone() },
         Excuse { acks: Acks::Zero, ..all.clone() },
         Excuse { offsets: 0..1, ..all.clone() },
-        Excuse { group: Some("g"), ..all.clone() },
+        Excuse { subject: Subject::Commits("g"), ..all.clone() },
+        Excuse { subject: Subject::Transactions, ..all.clone() },
     ];
-    let mut ledger = ledger(Acks::One, &[(None, false); 2]);
-    ledger.excuse(all.clone());
+    let mut ledger = ledger(Acks::One, [SENT; 2]);
+    ledger.excuse(all.clone(), second(0));
     ledger.close_excuses(second(1));
     for other in others {
-        ledger.excuse(other);
+        ledger.excuse(other, second(2));
     }
-    breaks(ledger.judge_records("t", &[(0, 0)]), "Kept");
+    breaks(judge(&mut ledger, &[(0, 0)]), "Kept");
     assert!(ledger.used_excuses().is_empty());
-    ledger.excuse(all);
-    assert_eq!(ledger.judge_records("t", &[(0, 0)]), Ok(()));
+    ledger.excuse(all, second(5));
+    assert_eq!(judge(&mut ledger, &[(0, 0)]), Ok(()));
     assert!(ledger.used_excuses().contains("a fault"));
+    // A copy that is older than the excuse must have the record.
+    breaks(ledger.judge_copy(T, &[(0, id(0))], second(4)), "Kept");
 }
 
 #[test]
-fn a_committed_offset_goes_back_only_as_far_as_its_excuse() {
+fn a_record_that_was_read_stays_although_its_acknowledgement_is_excused() {
+    let mut ledger = ledger(Acks::One, [SENT]);
+    ledger.excuse(Excuse { acks: Acks::One, ..Excuse::all("a fault") }, second(1));
+    assert_eq!(judge(&mut ledger, &[]), Ok(()));
+    ledger.delivered(id(0), receipt(0, Acks::All), false);
+    breaks(judge(&mut ledger, &[]), "Kept: a record that was read is lost");
+}
+
+#[test]
+fn a_consumer_gets_only_what_was_sent_and_committed() {
+    let record = |number, value: &[u8]| -> Record {
+        let mut batch = BatchBuilder::new(Offset::ZERO);
+        batch.push(SENT.time, None, Some(value), &[("id", Some(&id(number).value(0)))]);
+        records(&batch.build(), &Limits::default()).unwrap().next().unwrap().unwrap()
+    };
     let mut ledger = Ledger::default();
-    for offset in [3, 7] {
-        ledger.committed(("t", "g"), offset, Some(receipt(offset, Acks::All)));
+    ledger.sending(id(0), Sent { is_transactional: true, ..SENT });
+    assert_eq!(ledger.identify(T, &record(0, b"v"), false), Ok(id(0)));
+    breaks(
+        ledger.identify(T, &record(0, b"v"), true),
+        "Gone: a consumer gets a record that is not",
+    );
+    ledger.committing(id(0));
+    assert_eq!(ledger.identify(T, &record(0, b"v"), true), Ok(id(0)));
+    breaks(ledger.identify(T, &record(0, b"w"), true), "Kept: a record has changed");
+    breaks(ledger.identify(T, &record(1, b"v"), true), "Kept: nobody has sent a record");
+}
+
+#[test]
+fn a_group_has_its_last_commit_or_an_unanswered_one_and_goes_back_only_as_far_as_its_excuse() {
+    let (mut ledger, place) = (Ledger::default(), (T, "g"));
+    ledger.committed(place, 3, None);
+    for offset in [50, 100] {
+        ledger.committed(place, offset, Some(receipt(offset, Acks::All)));
     }
-    breaks(ledger.judge_offset(("t", "g"), Some(3)), "Kept: a committed offset");
-    ledger.excuse(Excuse { offsets: 5..i64::MAX, ..Excuse::all("a fork") });
-    assert_eq!(ledger.judge_offset(("t", "g"), Some(5)), Ok(()));
-    breaks(ledger.judge_offset(("t", "g"), None), "Kept: a committed offset");
+    assert_eq!([3, 100].map(|it| ledger.judge_offset(place, Some(it))), [Ok(()), Ok(())]);
+    ledger.excuse(Excuse::of(T, "a loss of records"), second(101));
+    breaks(ledger.judge_offset(place, Some(50)), "Kept: a committed offset is lost");
+    ledger.excuse(Excuse { offsets: 60..i64::MAX, ..Excuse::all("a fork") }, second(101));
+    assert_eq!(ledger.judge_offset(place, Some(60)), Ok(()));
+    breaks(ledger.judge_offset(place, Some(50)), "Kept: a committed offset is lost");
+    breaks(ledger.judge_offset(place, Some(101)), "Kept: a committed offset skips");
 }
 
 #[test]
 fn removed_records_deleted_keys_and_refused_readers_stay_gone() {
-    let mut ledger = ledger(Acks::All, &[(Some(1), false), (Some(1), true), (Some(2), false)]);
-    assert_eq!(ledger.judge_records("t", &[(2, 2)]), Ok(()));
-    breaks(ledger.judge_records("t", &[]), "Kept");
-    breaks(ledger.judge_records("t", &[(0, 0), (2, 2)]), "Gone: a deleted key");
-    ledger.removed(&Excuse::all("a trim"));
-    breaks(ledger.judge_records("t", &[(2, 2)]), "Gone: a record is back after a trim");
+    let keyed = |key: &'static str| Sent { key: Some(key.into()), ..SENT };
+    let mut ledger =
+        ledger(Acks::All, [keyed("a"), Sent { value: None, ..keyed("a") }, keyed("b")]);
+    assert_eq!(judge(&mut ledger, &[(2, 2)]), Ok(()));
+    breaks(judge(&mut ledger, &[]), "Kept");
+    breaks(ledger.judge_copy(T, &[(0, id(0)), (2, id(2))], second(3)), "Gone: a deleted key");
+    ledger.removed(&Excuse::all("a trim"), second(3));
+    breaks(judge(&mut ledger, &[(2, 2)]), "Gone: a record is back after a trim");
     assert_eq!(ledger.judge_reader("t", "anna", "copy"), Ok(()));
     ledger.refuse("t", "anna", "a revocation");
     breaks(ledger.judge_reader("t", "anna", "copy"), "Gone: a user reads");
@@ -154,11 +217,11 @@ histories! {
         "one-node short-timeouts second-site plain acks-all groups; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1",
     a_second_fork_is_saved_once_the_first_is_deleted:
         "one-node short-timeouts second-site plain acks-all; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1; +0 fail-over leader plain 1; +0 stop-mirror leader plain 3000; +1000 lose-site leader plain 1",
-    a_return_asks_before_it_revives_a_permission:
+    a_return_revives_no_permission_that_its_plan_does_not_name:
         "one-node short-timeouts second-site plain acks-all guests; +0 lose-site leader plain 1; +0 revoke leader plain 1",
     a_rebuilt_site_with_early_clients_keeps_old_records:
         "one-node short-timeouts second-site old-records early-clients plain acks-all; +0 rebuild-site leader plain 1",
-    a_promotion_asks_before_it_revives_trimmed_records:
+    a_promoted_copy_may_keep_trimmed_records:
         "one-node second-site plain acks-1; +5263 trim follower plain 1035; +244 fail-over voter plain 1281",
     a_recovered_quorum_keeps_a_trim:
         "one-controller short-timeouts plain acks-all quiet; +500 kill follower plain 12000; +4000 trim leader plain 1; +0 lose-quorum leader plain 1",

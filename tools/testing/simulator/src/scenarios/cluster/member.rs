@@ -88,7 +88,7 @@ impl Member {
     }
 
     /// What watches all nodes of its cluster.
-    pub(super) fn witness(&self) -> &Rc<Witness> {
+    pub(crate) fn witness(&self) -> &Rc<Witness> {
         &self.witness
     }
 
@@ -134,7 +134,8 @@ impl Member {
     pub fn boot(&self, control: &Control) {
         let (witness, node, watching) =
             (Rc::clone(&self.witness), NodeId(self.id), control.clone());
-        let started = Rc::new(move |probe| witness.watch(&watching, node, probe));
+        let started =
+            Rc::new(move |probe| witness.watch(&watching, node, Rc::new(probe), |_, _, _| {}));
         self.boot_probed(control, MEMORY_BYTES, started);
     }
 

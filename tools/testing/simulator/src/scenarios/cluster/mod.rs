@@ -12,7 +12,7 @@ pub mod repair_changes;
 mod settle;
 pub mod stalls;
 mod table;
-mod witness;
+pub(crate) mod witness;
 
 use std::rc::Rc;
 use std::time::Duration;

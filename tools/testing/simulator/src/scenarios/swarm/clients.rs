@@ -1,12 +1,14 @@
 //! The producers of the active site. Each tells the ledger what it was told.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_client::{Error, Network, check};
+use flowstone_history::RecordId;
 use flowstone_mirror::join_all;
 use flowstone_runtime::sim::MachineId;
 use flowstone_runtime::{now, random_u64, sleep, wall_clock};
@@ -23,9 +25,10 @@ use flowstone_wire::{string, topic_name};
 use futures_lite::future::zip;
 
 use super::commands::BULK;
-use super::ledger::{Acks, Receipt, Service};
+use super::ledger::{Acks, Receipt, Sent, Service, TopicPartition};
 use super::monitor::Claims;
 use super::run::{Client, Run, TICK};
+use super::table::Kind;
 use crate::client::{one_record, produce_request};
 use crate::network::Simulated;
 use crate::workload::pause;
@@ -40,6 +43,9 @@ const HURRY: (u64, Duration) = (20, Duration::from_millis(200));
 const METADATA_AGE_MAX: Duration = Duration::from_secs(1);
 /// The keys of each producer in a compacted topic.
 const KEYS: u32 = 6;
+const VALUE_BYTES_MAX: usize = 200;
+/// The requests that a producer sends at once, with the row `pipelining`.
+const IN_FLIGHT_MAX: u64 = 3;
 const MONTH_MS: i64 = 30 * 24 * 3_600_000;
 
 /// The kinds of producers.
@@ -69,9 +75,11 @@ impl Style {
 
 #[derive(Default)]
 pub struct Clients {
-    /// Whether the producers and the groups rest.
+    /// Whether the producers, the consumers and the groups rest.
     pub is_quiet: Cell<bool>,
     pub claims: Cell<Claims>,
+    /// The next offset of each consumer, by its partition and its isolation level.
+    pub positions: RefCell<BTreeMap<(TopicPartition, &'static str), i64>>,
     is_held: Cell<bool>,
     /// Clients start anew when it changes.
     generation: Cell<u32>,
@@ -98,10 +106,11 @@ impl Clients {
         }
     }
 
-    /// Starts them again, with new connections and producer ids.
+    /// Starts them again, with new connections and producer ids. Consumers read everything again.
     pub fn release(&self) {
         self.generation.update(|it| it + 1);
         self.claims.take();
+        self.positions.take();
         self.is_held.set(false);
     }
 
@@ -111,6 +120,25 @@ impl Clients {
             self.busy.update(|it| it + 1);
             Box::pin(work).await;
             self.busy.update(|it| it - 1);
+        }
+    }
+
+    /// Lets a client work and pause, for ever. After each release, `new` makes another one.
+    pub async fn keep_working<C>(
+        &self,
+        new: impl Fn() -> C,
+        work: impl AsyncFn(&mut C) -> Result<(), Error>,
+        pause_ms_max: u64,
+    ) {
+        loop {
+            let (generation, mut client) = (self.generation.get(), new());
+            while generation == self.generation.get() {
+                let mut has_failed = false;
+                if !self.is_quiet.get() {
+                    self.turn(async { has_failed = work(&mut client).await.is_err() }).await;
+                }
+                self.pause(if has_failed { RETRY_MS_MAX } else { pause_ms_max }).await;
+            }
         }
     }
 
@@ -126,30 +154,23 @@ impl Clients {
     }
 }
 
-pub fn start_producers(run: &Rc<Run>, name: &'static str, style: Style) {
-    for &topic in &run.topics {
-        let own = Rc::clone(run);
+/// Starts each kind of producer that the run has.
+pub fn start_producers(run: &Rc<Run>, partition: TopicPartition) {
+    for row in &run.history.rows {
+        let (Kind::Producer(style), name, own) = (row.kind, row.name, Rc::clone(run)) else {
+            continue;
+        };
         run.control.spawn_on(run.desk, async move {
-            let clients = &own.clients;
-            loop {
-                let generation = clients.generation.get();
-                let mut producer = Producer::new(&own, topic, name, style);
-                while generation == clients.generation.get() {
-                    let mut has_failed = false;
-                    if !clients.is_quiet.get() {
-                        clients.turn(async { has_failed = producer.write().await.is_err() }).await;
-                    }
-                    clients.pause(if has_failed { RETRY_MS_MAX } else { PAUSE_MS_MAX }).await;
-                }
-            }
+            let new = || Producer::new(&own, partition, name, style);
+            own.clients.keep_working(new, async |it| it.write().await, PAUSE_MS_MAX).await;
         });
     }
 }
 
-/// Writes one record at a time. Only with idempotence does it send a record twice.
+/// Writes batches of one record. Only with idempotence does it send a record twice.
 pub struct Producer<'a> {
     run: &'a Run,
-    topic: &'static str,
+    partition: TopicPartition,
     name: &'static str,
     style: Style,
     client: Client,
@@ -157,104 +178,162 @@ pub struct Producer<'a> {
     leader: Option<(i32, Instant)>,
     /// The producer id, its epoch, and the next sequence number.
     identity: Option<(i64, i16, i32)>,
-    unanswered: Option<(usize, Bytes)>,
+    /// Its number in the ids of its records. It changes when the producer gives up records, which may then arrive late.
+    number: u32,
+    unanswered: Vec<(RecordId, Bytes)>,
 }
 
 impl<'a> Producer<'a> {
-    pub fn new(run: &'a Run, topic: &'static str, name: &'static str, style: Style) -> Self {
-        let client = run.client();
-        Self { run, topic, name, style, client, leader: None, identity: None, unanswered: None }
+    pub fn new(run: &'a Run, partition: TopicPartition, name: &'static str, style: Style) -> Self {
+        let (client, number, unanswered) = (run.client(), random_u64() as u32, Vec::new());
+        Self {
+            run,
+            partition,
+            name,
+            style,
+            client,
+            leader: None,
+            identity: None,
+            number,
+            unanswered,
+        }
     }
 
     /// One attempt.
     pub async fn write(&mut self) -> Result<(), Error> {
         let result = self.attempt().await;
         if let Err(error) = &result {
-            self.run.control.note(format_args!("{} to {}: {error}", self.name, self.topic));
+            self.run.control.note(format_args!("{} to {}: {error}", self.name, self.partition));
             self.leader = None;
-            if self.style == Style::Acks0 {
+            if self.style == Style::Acks0 || error.ends_connection() {
                 self.client = self.run.client();
             }
             if self.style != Style::Idempotent || !error.may_pass() {
-                (self.identity, self.unanswered) = (None, None);
+                (self.identity, self.number, self.unanswered) =
+                    (None, random_u64() as u32, Vec::new());
             }
         }
         result
     }
 
     async fn attempt(&mut self) -> Result<(), Error> {
-        let (run, topic, acks) = (self.run, self.topic, self.style.acks());
         let broker = self.find_leader().await?;
-        let transaction =
-            (self.style == Style::Transactional).then(|| TransactionalId(string(topic)));
-        let coordinator = match self.style {
-            Style::Transactional => self.client.transaction_coordinator(topic).await?,
-            _ => broker,
-        };
-        if self.identity.is_none() && matches!(self.style, Style::Idempotent | Style::Transactional)
-        {
-            let request = InitProducerIdRequest::default()
+        if self.style == Style::Transactional {
+            return self.transact(broker).await;
+        }
+        if self.style == Style::Idempotent {
+            self.identify(broker, None).await?;
+        }
+        let mut receipts = Vec::new();
+        let result = self.send(broker, None, &mut receipts).await;
+        self.acknowledge(receipts);
+        result
+    }
+
+    /// Commits two of three transactions, and aborts the others.
+    async fn transact(&mut self, broker: i32) -> Result<(), Error> {
+        let (TopicPartition { topic, index }, name) = (self.partition, self.partition.to_string());
+        let transaction = TransactionalId(string(&name));
+        let coordinator = self.client.transaction_coordinator(&name).await?;
+        let (producer, epoch) = self.identify(coordinator, Some(transaction.clone())).await?;
+        let added = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(transaction.clone())
+            .with_v3_and_below_producer_id(producer.into())
+            .with_v3_and_below_producer_epoch(epoch)
+            .with_v3_and_below_topics(vec![added.with_partitions(vec![index])]);
+        let it = self.client.call_in(coordinator, 3, &request).await?;
+        let code = it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
+        check(|| "transaction".to_owned(), code, None)?;
+        let mut receipts = Vec::new();
+        self.send(broker, Some(transaction.clone()), &mut receipts).await?;
+        let commits = !random_u64().is_multiple_of(3);
+        receipts.retain(|_| commits);
+        for (id, _) in &receipts {
+            self.run.ledger.borrow_mut().committing(*id);
+        }
+        let request = EndTxnRequest::default()
+            .with_transactional_id(transaction)
+            .with_producer_id(producer.into())
+            .with_producer_epoch(epoch)
+            .with_committed(commits);
+        let it = self.client.call_in(coordinator, 3, &request).await?;
+        check(|| "end of a transaction".to_owned(), it.error_code, None)?;
+        self.acknowledge(
+            receipts.into_iter().map(|(id, it)| (id, Receipt { at: now(), ..it })).collect(),
+        );
+        Ok(())
+    }
+
+    /// Its producer id and epoch. It asks a broker if it has none.
+    async fn identify(
+        &mut self,
+        broker: i32,
+        transaction: Option<TransactionalId>,
+    ) -> Result<(i64, i16), Error> {
+        if let Some((producer, epoch, _)) = self.identity {
+            return Ok((producer, epoch));
+        }
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(transaction)
+            .with_transaction_timeout_ms(3_000);
+        let it = self.client.call_in(broker, 1, &request).await?;
+        check(|| "producer id".to_owned(), it.error_code, None)?;
+        self.identity = Some((it.producer_id.0, it.producer_epoch, 0));
+        Ok((it.producer_id.0, it.producer_epoch))
+    }
+
+    /// Sends the unanswered records or new ones, all at once. Returns the first error.
+    async fn send(
+        &mut self,
+        broker: i32,
+        transaction: Option<TransactionalId>,
+        receipts: &mut Vec<(RecordId, Receipt)>,
+    ) -> Result<(), Error> {
+        let (TopicPartition { topic, index }, acks) = (self.partition, self.style.acks());
+        if self.unanswered.is_empty() {
+            let count =
+                if self.run.has("pipelining") { 1 + random_u64() % IN_FLIGHT_MAX } else { 1 };
+            self.unanswered = (0..count).map(|_| self.next_batch()).collect();
+        }
+        let request = |batch: &Bytes| {
+            produce_request(topic, index, batch.clone())
                 .with_transactional_id(transaction.clone())
-                .with_transaction_timeout_ms(3_000);
-            let it = self.client.call_in(coordinator, 1, &request).await?;
-            check(|| "producer id".to_owned(), it.error_code, None)?;
-            self.identity = Some((it.producer_id.0, it.producer_epoch, 0));
+                .with_timeout_ms(30_000)
+                .with_acks([0, 1, -1][acks as usize])
+        };
+        if acks == Acks::Zero {
+            for (id, batch) in std::mem::take(&mut self.unanswered) {
+                self.send_without_acks(broker, &request(&batch)).await?;
+                receipts.push((id, Receipt { at: now(), acks, broker, offset: None }));
+            }
+            return Ok(());
         }
-        let (producer, epoch, _) = self.identity.unwrap_or_default();
-        if let Some(id) = transaction.clone() {
-            let added = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
-            let request = AddPartitionsToTxnRequest::default()
-                .with_v3_and_below_transactional_id(id)
-                .with_v3_and_below_producer_id(producer.into())
-                .with_v3_and_below_producer_epoch(epoch)
-                .with_v3_and_below_topics(vec![added.with_partitions(vec![0])]);
-            let it = self.client.call_in(coordinator, 3, &request).await?;
-            let code =
-                it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
-            check(|| "transaction".to_owned(), code, None)?;
-        }
-        let (id, batch) = self.unanswered.clone().unwrap_or_else(|| self.next_batch());
-        self.unanswered = Some((id, batch.clone()));
-        let request = produce_request(topic, 0, batch)
-            .with_transactional_id(transaction.clone())
-            .with_timeout_ms(30_000)
-            .with_acks([0, 1, -1][acks as usize]);
-        let offset = if acks == Acks::Zero {
-            self.send_without_acks(broker, &request).await?;
-            None
-        } else {
-            let it = self.client.call_in(broker, 9, &request).await?;
+        let (connection, request) = (self.client.node(broker).await?, &request);
+        let calls = self.unanswered.iter().map(|(id, batch)| async move {
+            let it = connection.call_in(9, &request(batch)).await?;
             let it = &it.responses[0].partition_responses[0];
             check(|| "produce".to_owned(), it.error_code, None)?;
-            Some(it.base_offset)
-        };
-        self.unanswered = None;
-        self.identity = self.identity.map(|(id, epoch, sequence)| (id, epoch, sequence + 1));
-        if let Some(transaction) = transaction {
-            let commits = !random_u64().is_multiple_of(3);
-            if !commits {
-                run.ledger.borrow_mut().aborted(id);
-            }
-            let request = EndTxnRequest::default()
-                .with_transactional_id(transaction)
-                .with_producer_id(producer.into())
-                .with_producer_epoch(epoch)
-                .with_committed(commits);
-            let it = self.client.call_in(coordinator, 3, &request).await?;
-            check(|| "end of a transaction".to_owned(), it.error_code, None)?;
-            if !commits {
-                return Ok(());
+            Ok((*id, Receipt { at: now(), acks, broker, offset: Some(it.base_offset) }))
+        });
+        let results: Vec<Result<_, Error>> = join_all(calls, usize::MAX).await;
+        receipts.extend(results.iter().flatten());
+        self.unanswered.retain(|(id, _)| receipts.iter().all(|it| it.0 != *id));
+        results.into_iter().try_for_each(|it| it.map(drop))
+    }
+
+    fn acknowledge(&mut self, receipts: Vec<(RecordId, Receipt)>) {
+        let (run, partition) = (self.run, self.partition);
+        for (id, receipt) in receipts {
+            run.ledger.borrow_mut().acknowledged(id, receipt);
+            // A broker that has been replaced does not serve the partition, whatever it answers.
+            if run.site().leader(partition) != Some(receipt.broker) {
+                self.leader = None;
+            } else if receipt.offset.is_some() {
+                run.ledger.borrow_mut().served(Service::Write(partition, self.name));
+                run.kafka.borrow_mut().led_by(partition, receipt.broker);
             }
         }
-        run.ledger.borrow_mut().acknowledged(id, Receipt { at: now(), acks, broker, offset });
-        // A broker that has been replaced does not serve the partition, whatever it answers.
-        if run.site().leader(topic) != Some(broker) {
-            self.leader = None;
-        } else if offset.is_some() {
-            run.ledger.borrow_mut().served(Service::Write(topic, self.name));
-            run.kafka.borrow_mut().led_by(topic, broker);
-        }
-        Ok(())
     }
 
     /// As real clients do, it asks for metadata on the connection that it has, and does not wait with the next record.
@@ -267,9 +346,9 @@ impl<'a> Producer<'a> {
         if self.leader.is_some_and(|(_, at)| now().since(at) < METADATA_AGE_MAX) {
             return connection.send(9, request).await;
         }
-        let question = metadata(&[self.topic]);
+        let question = metadata(&[self.partition.topic]);
         let (told, sent) = zip(connection.call_in(9, &question), connection.send(9, request)).await;
-        self.leader = (leader_of(&told?) == broker).then(|| (broker, now()));
+        self.leader = (leader_of(&told?, self.partition.index) == broker).then(|| (broker, now()));
         sent
     }
 
@@ -277,9 +356,11 @@ impl<'a> Producer<'a> {
         if let Some((leader, _)) = self.leader {
             return Ok(leader);
         }
-        let response =
-            self.client.call_in(self.run.any_broker(), 9, &metadata(&[self.topic])).await?;
-        let leader = leader_of(&response);
+        let response = self
+            .client
+            .call_in(self.run.any_broker(), 9, &metadata(&[self.partition.topic]))
+            .await?;
+        let leader = leader_of(&response, self.partition.index);
         if leader < 0 {
             return Err(Error::Unreachable { address: "the leader".into(), cause: "none".into() });
         }
@@ -290,27 +371,36 @@ impl<'a> Producer<'a> {
         Ok(leader)
     }
 
-    /// The record's header has its id in the ledger.
-    fn next_batch(&self) -> (usize, Bytes) {
-        let key = (self.topic == "compacted")
+    fn next_batch(&mut self) -> (RecordId, Bytes) {
+        let (partition, mut ledger) = (self.partition, self.run.ledger.borrow_mut());
+        let id = ledger.next_id(self.number);
+        let key = (partition.topic == "compacted")
             .then(|| self.style as u32 * KEYS + random_u64() as u32 % KEYS);
         let is_tombstone = key.is_some() && random_u64().is_multiple_of(3);
-        let id = self.run.ledger.borrow_mut().sending(self.topic, key, is_tombstone);
+        let age = if self.run.has("old-records") && key.is_none() { MONTH_MS } else { 0 };
+        let sent = Sent {
+            partition,
+            is_idempotent: self.identity.is_some(),
+            is_transactional: self.style == Style::Transactional,
+            time: Timestamp(wall_clock().0 - age),
+            key: key.map(|it| it.to_be_bytes().to_vec().into()),
+            value: (!is_tombstone).then(|| id.value(VALUE_BYTES_MAX).into()),
+        };
         let mut batch = BatchBuilder::new(Offset::ZERO);
-        if let Some((producer, epoch, sequence)) = self.identity {
-            batch = batch.producer(ProducerId(producer), epoch, sequence);
+        if let Some((producer, epoch, sequence)) = &mut self.identity {
+            batch = batch.producer(ProducerId(*producer), *epoch, *sequence);
+            *sequence += 1;
         }
-        if self.style == Style::Transactional {
+        if sent.is_transactional {
             batch = batch.transactional();
         }
-        let age = if self.run.has("old-records") && key.is_none() { MONTH_MS } else { 0 };
-        let (key, value) = (key.map(u32::to_be_bytes), [id as u8; 100]);
         batch.push(
-            Timestamp(wall_clock().0 - age),
-            key.as_ref().map(|it| &it[..]),
-            (!is_tombstone).then_some(&value[..]),
-            &[("id", Some(&id.to_be_bytes()[..]))],
+            sent.time,
+            sent.key.as_deref(),
+            sent.value.as_deref(),
+            &[("id", Some(&id.value(0)))],
         );
+        ledger.sending(id, sent);
         (id, batch.build())
     }
 }
@@ -324,8 +414,12 @@ pub fn metadata(topics: &[&str]) -> MetadataRequest {
         .with_allow_auto_topic_creation(false)
 }
 
-fn leader_of(response: &MetadataResponse) -> i32 {
-    response.topics[0].partitions.first().map_or(-1, |it| it.leader_id.0)
+fn leader_of(response: &MetadataResponse, index: i32) -> i32 {
+    response.topics[0]
+        .partitions
+        .iter()
+        .find(|it| it.partition_index == index)
+        .map_or(-1, |it| it.leader_id.0)
 }
 
 /// Sends many small records and some large ones to each leader of [`BULK`], all at once. The ledger does not hear of them.

@@ -13,13 +13,17 @@ use flowstone_wire::messages::delete_records_request::{
 use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::{
-    AlterReplicaLogDirsRequest, DeleteRecordsRequest, DeleteTopicsRequest, ElectLeadersRequest,
+    AlterReplicaLogDirsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    ElectLeadersRequest,
 };
+use flowstone_wire::undelete::{BrokerLogs, Deleted, Undelete};
 use flowstone_wire::{ErrorCode, string, topic_name};
 
+use super::audit::audit;
+use super::consumers::EARLIEST;
 use super::copies;
 use super::history::Step;
-use super::ledger::Excuse;
+use super::ledger::{Acks, Excuse, Subject, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run};
 use super::site::SECOND_DISK;
@@ -40,6 +44,8 @@ pub async fn create_topics(run: &Run) {
         run.wait_again(began, why).await;
     }
     for topic in &run.topics {
+        let count = if run.has("two-partitions") { 2 } else { 1 };
+        run.partition_counts.borrow_mut().insert(topic, count);
         create(run, topic).await;
     }
     if run.has("little-memory") && !run.has("second-site") {
@@ -66,9 +72,9 @@ async fn create(run: &Run, name: &str) {
         .chain(for_mirror)
         .chain([("retention.ms", "-1")])
         .collect();
+    let partitions = run.partition_counts.borrow()[name];
     let (name, replication_factor) = (name.to_owned(), run.site().brokers().count() as i16);
-    create_as(run, NewTopic { name, partitions: 1, replication_factor, configs: configs(&all) })
-        .await;
+    create_as(run, NewTopic { name, partitions, replication_factor, configs: configs(&all) }).await;
 }
 
 async fn create_as(run: &Run, topic: NewTopic) {
@@ -78,51 +84,79 @@ async fn create_as(run: &Run, topic: NewTopic) {
     .await;
 }
 
+/// Gives a topic one more partition.
+pub async fn add_partition(run: &Run, step: Step) -> Option<()> {
+    let (topic, count) = (step.topic, run.partition_counts.borrow()[step.topic] + 1);
+    run.tell(format_args!("give {topic} {count} partitions"));
+    run.insist("CreatePartitions", async |client| {
+        let result = client.create_partitions(topic, count).await;
+        or_done(result, ErrorCode::InvalidPartitions)
+    })
+    .await;
+    run.partition_counts.borrow_mut().insert(topic, count);
+    run.until_calm().await;
+    copies::catch_up(run).await;
+    Some(())
+}
+
+/// Stops one node after the other in order, each once the cluster is calm. That may lose only records with `acks=0`.
+pub async fn roll(run: &Run, _: Step) -> Option<()> {
+    for member in &run.site().members {
+        run.until_calm().await;
+        run.tell(format_args!("restart node {}", member.id));
+        let excuse = Excuse::all("acks=0 to a broker that stops");
+        run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::Zero, ..excuse });
+        run.moves_leaders.set(true);
+        run.clients.hurry();
+        run.control.terminate(member.machine);
+        run.control.ended(member.machine).await;
+        run.disturbed_at.set(now());
+    }
+    Some(())
+}
+
 pub async fn move_leader(run: &Run, step: Step) -> Option<()> {
     run.tell(format_args!("move the leader of {}", step.topic));
-    rotate_leader(run, step.topic).await
+    rotate_leader(run, step.partition()).await
 }
 
 /// Makes the replica after the leader the preferred one, and asks once for its election.
-pub async fn rotate_leader(run: &Run, topic: &str) -> Option<()> {
-    let told = run.site().partition(topic).filter(|it| it.replicas.len() > 1)?;
+pub async fn rotate_leader(run: &Run, partition: TopicPartition) -> Option<()> {
+    let told = run.site().partition(partition).filter(|it| it.replicas.len() > 1)?;
     let mut replicas = raw(&told.replicas);
     replicas.rotate_left(told.replicas.iter().position(|id| *id == told.leader)? + 1);
-    assign(run, topic, replicas).await;
+    assign(run, partition, replicas).await;
     run.clients.hurry();
-    elect(run, topic, 0).await.ok()
-}
-
-/// Asks for an election of Kafka's type 0, which is preferred, or 1, which is unclean.
-pub async fn elect(run: &Run, topic: &str, kind: i8) -> Result<(), Error> {
-    let wanted = TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![0]);
-    let request = ElectLeadersRequest::default().with_topic_partitions(Some(vec![wanted]));
-    let request = request.with_election_type(kind).with_timeout_ms(TIMEOUT_MS);
-    run.client().call_any(|_| request).await.map(drop)
+    let wanted = TopicPartitions::default().with_topic(topic_name(partition.topic));
+    let wanted = vec![wanted.with_partitions(vec![partition.index])];
+    let request = ElectLeadersRequest::default().with_topic_partitions(Some(wanted));
+    run.client().call_any(|_| request.with_timeout_ms(TIMEOUT_MS)).await.ok().map(drop)
 }
 
 /// Takes a replica from its broker, and gives the broker a new one. That keeps two copies.
 pub async fn replace_replica(run: &Run, step: Step) -> Option<()> {
-    let (topic, broker) = (step.topic, run.site().find(step.target, step.topic)?.id);
-    let all = raw(&run.site().partition(topic)?.replicas);
+    let (partition, broker) = (step.partition(), run.site().find(step)?.id);
+    let all = raw(&run.site().partition(partition)?.replicas);
     let others: Vec<i32> = all.iter().copied().filter(|id| *id != broker).collect();
     if others.len() == all.len() || others.len() < 2 {
         return None;
     }
-    run.tell(format_args!("replace the replica of {topic} on node {broker}"));
-    assign(run, topic, others).await;
+    run.tell(format_args!("replace the replica of {partition} on node {broker}"));
+    assign(run, partition, others).await;
     let began = now();
-    while run.site().partition(topic)?.replicas.contains(&NodeId(broker)) {
-        run.wait_again(began, format!("a reassignment does not end: {topic}")).await;
+    while run.site().partition(partition)?.replicas.contains(&NodeId(broker)) {
+        run.wait_again(began, format!("a reassignment does not end: {partition}")).await;
     }
     reached(Irreversible::ReplicaRemoval);
-    assign(run, topic, all).await;
+    run.replica_replaced_at.set(Instant::NEVER);
+    assign(run, partition, all).await;
+    run.replica_replaced_at.set(now());
     Some(())
 }
 
 /// Drains a broker, and undoes that after the step's length.
 pub async fn drain(run: &Run, step: Step) -> Option<()> {
-    let broker = run.site().find(step.target, step.topic).filter(|it| it.is_broker())?.id;
+    let broker = run.site().find(step).filter(|it| it.is_broker())?.id;
     let name = broker.to_string();
     let set = async |value: Option<&str>| {
         let request = alteration((ResourceKind::Broker, &name), Image::DRAINED, value);
@@ -144,7 +178,7 @@ pub async fn drain(run: &Run, step: Step) -> Option<()> {
 
 /// Asks a broker once to move its replica to one of its disks.
 pub async fn change_disk(run: &Run, step: Step) -> Option<()> {
-    let broker = run.site().find(step.target, step.topic).filter(|it| it.is_broker())?.id;
+    let broker = run.site().find(step).filter(|it| it.is_broker())?.id;
     let path = [DATA, SECOND_DISK][random_u64() as usize % 2];
     run.tell(format_args!("move the replica of {} on node {broker} to {path}", step.topic));
     let topic = AlterReplicaLogDirTopic::default().with_name(topic_name(step.topic));
@@ -155,8 +189,8 @@ pub async fn change_disk(run: &Run, step: Step) -> Option<()> {
     (response.results[0].partitions[0].error_code == 0).then_some(())
 }
 
-async fn assign(run: &Run, topic: &str, replicas: Vec<i32>) {
-    let request = reassignment(topic, 0, Some(replicas)).with_timeout_ms(TIMEOUT_MS);
+async fn assign(run: &Run, TopicPartition { topic, index }: TopicPartition, replicas: Vec<i32>) {
+    let request = reassignment(topic, index, Some(replicas)).with_timeout_ms(TIMEOUT_MS);
     run.insist("a reassignment", async |client| {
         run.moves_leaders.set(true);
         let it = client.call_any(|_| request.clone()).await?;
@@ -166,14 +200,15 @@ async fn assign(run: &Run, topic: &str, replicas: Vec<i32>) {
     .await;
 }
 
-/// Deletes the older half of the records.
+/// Deletes the older half of the records of a partition.
 pub async fn trim(run: &Run, step: Step) -> Option<()> {
     let topic = Some(step.topic).filter(|it| *it != "compacted")?;
+    let partition = step.partition();
     copies::catch_up(run).await;
     let scope = run.insist("DeleteRecords", async |client| {
-        let start = client.offsets(topic, &[0], -2).await?[&0];
+        let start = client.offsets(topic, &[0], EARLIEST).await?[&0];
         let offset = start.midpoint(client.offsets(topic, &[0], -1).await?[&0]);
-        let scope = Excuse { offsets: 0..offset, ..Excuse::of(topic, "a trim") };
+        let scope = Excuse { offsets: 0..offset, ..Excuse::of(partition, "a trim") };
         run.excuse(scope.clone());
         let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
         let topics = vec![
@@ -186,11 +221,14 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
         check(|| topic.to_owned(), it.topics[0].partitions[0].error_code, None).map(|()| scope)
     });
     let scope = scope.await;
-    run.tell(format_args!("trim {topic} below {}", scope.offsets.end));
-    run.ledger.borrow_mut().removed(&scope);
+    run.tell(format_args!("trim {partition} below {}", scope.offsets.end));
+    run.ledger.borrow_mut().removed(&scope, now());
     // DeleteRecords does not wait for a fenced broker, and an eligible replica may lead before it has fetched again (KIP-966).
-    if run.site().partition(topic).is_some_and(|it| !it.eligible.is_empty()) {
-        run.ledger.borrow_mut().excuse_revival(topic, "an eligible replica has missed a trim");
+    if run.had_fault() && run.site().partition(partition).is_some_and(|it| !it.eligible.is_empty())
+    {
+        let (name, times) =
+            ("an eligible replica has missed a trim", run.replicated_until()..Instant::NEVER);
+        run.ledger.borrow_mut().excuse_revival(&Excuse { name, times, ..scope });
     }
     Some(())
 }
@@ -202,7 +240,7 @@ pub async fn shorten_retention(run: &Run, step: Step) -> Option<()> {
     // A broker with a fault may still send the first request to the controller.
     run.until_calm().await;
     configure(run, topic, &[("retention.ms", "-1")]).await;
-    run.excuse(Excuse::of(topic, "retention"));
+    run.partitions_of(topic).for_each(|it| run.excuse(Excuse::of(it, "retention")));
     Some(())
 }
 
@@ -210,16 +248,56 @@ pub async fn shorten_retention(run: &Run, step: Step) -> Option<()> {
 pub async fn create_again(run: &Run, step: Step) -> Option<()> {
     let (topic, id) = (step.topic, run.site().image().topics.named(step.topic)?.id);
     run.tell(format_args!("delete {topic}, and create it again"));
-    let scope =
-        Excuse { times: Instant(0)..now(), ..Excuse::of(topic, "the deletion of its topic") };
+    let times = Instant(0)..now();
     run.clients.hold().await;
     run.insist("DeleteTopics", async |client| delete_topic(client, topic, id).await).await;
     reached(Irreversible::TopicDeletion);
     create(run, topic).await;
-    run.excuse(Excuse::of(topic, scope.name));
-    run.ledger.borrow_mut().removed(&scope);
+    for partition in run.partitions_of(topic) {
+        let excuse = Excuse {
+            subject: Subject::Everything,
+            ..Excuse::of(partition, "the deletion of its topic")
+        };
+        run.ledger.borrow_mut().removed(&Excuse { times: times.clone(), ..excuse.clone() }, now());
+        run.excuse(excuse);
+    }
     run.kafka.take();
     run.clients.release();
+    Some(())
+}
+
+/// Deletes a topic in a calm cluster, and brings it back as `flowstone topics undelete` does. That may lose nothing.
+pub async fn undelete(run: &Run, step: Step) -> Option<()> {
+    let (topic, topic_id) = (step.topic, run.site().id(step.partition())?.topic);
+    run.clients.hold().await;
+    run.disturbed_at.set(now());
+    run.until_calm().await;
+    run.tell(format_args!("delete {topic}, and undelete it"));
+    run.insist("DeleteTopics", async |client| delete_topic(client, topic, topic_id).await).await;
+    run.insist("an undelete", async |client| {
+        let mut field = Undelete { topic_id, ..Undelete::default() };
+        for broker_id in run.site().brokers().map(|it| it.id) {
+            let response = client.call(broker_id, |_| Deleted::request(Some(topic))).await?;
+            let Deleted { broker_epoch, topics, .. } = Deleted::of(&response).unwrap_or_default();
+            let found = topics.into_iter().find(|it| it.topic_id == topic_id && !it.is_closing);
+            let found = found.ok_or_else(|| {
+                Error::Invalid(format!("broker {broker_id} has no logs of {topic}"))
+            })?;
+            field.deleted_ms = found.deleted_ms;
+            field.brokers.push(BrokerLogs {
+                broker_id,
+                broker_epoch,
+                logs: found.logs,
+                ..BrokerLogs::default()
+            });
+        }
+        let request = CreateTopicsRequest::default().with_topics(vec![field.to_topic(topic)]);
+        let it = client.call_any(|_| request.with_timeout_ms(TIMEOUT_MS)).await?.topics.remove(0);
+        check(|| topic.to_owned(), it.error_code, it.error_message.as_deref())
+    })
+    .await;
+    run.kafka.take();
+    audit(run).await;
     Some(())
 }
 
@@ -239,21 +317,32 @@ pub async fn switch_tiering(run: &Run, _: Step) -> Option<()> {
     run.untiered_leaders.borrow_mut().clear();
     configure(run, topic, &[("remote.storage.enable", if is_on { "false" } else { "true" })]).await;
     if is_on {
+        // A broker with a fault may hear of the change late.
+        if run.had_fault() {
+            run.until_calm().await;
+        }
+        let ends: Vec<_> =
+            run.partitions_of(topic).map(|it| (it, run.site().leading_replica(it))).collect();
         run.until_calm().await;
         sleep(super::UNDISTURBED).await;
-        let present = local_start(run, topic).await;
-        // A former leader may have raised its log start while the present one did not hear it.
-        let leaders = run.untiered_leaders.take();
-        let replicas = leaders.iter().filter_map(|id| run.site().replica(topic, *id));
-        let offsets = 0..replicas.map(|it| it.local_start.0).fold(present, i64::max);
-        run.excuse(Excuse { offsets, ..Excuse::of(topic, "the end of tiering") });
+        for (partition, before) in ends {
+            let present = local_start(run, partition).await;
+            // A former leader may have raised its log start while the present one did not hear it.
+            let leaders =
+                run.untiered_leaders.borrow().clone().into_iter().filter(|it| it.0 == partition);
+            let replicas = leaders.filter_map(|(_, id)| run.site().replica(partition, id));
+            let start = replicas.map(|it| it.local_start.0).fold(present, i64::max);
+            let offsets = 0..before.map_or(start, |it| start.min(it.high_watermark.0));
+            run.excuse(Excuse { offsets, ..Excuse::of(partition, "the end of tiering") });
+        }
         reached(Irreversible::EndOfTiering);
     }
     Some(())
 }
 
-pub async fn local_start(run: &Run, topic: &str) -> i64 {
-    run.insist("ListOffsets", async |it| it.offsets(topic, &[0], LOCAL_START).await).await[&0]
+pub async fn local_start(run: &Run, TopicPartition { topic, index }: TopicPartition) -> i64 {
+    run.insist("ListOffsets", async |it| it.offsets(topic, &[index], LOCAL_START).await).await
+        [&index]
 }
 
 pub async fn configure(run: &Run, topic: &str, pairs: &[(&str, &str)]) {

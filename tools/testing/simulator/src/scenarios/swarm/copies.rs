@@ -1,28 +1,29 @@
 //! A second copy of the topics: the mirror with its failovers and returns, and the backup with its restores.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_backup::{restore, run as backup};
 use flowstone_batch::Record;
-use flowstone_client::Error;
+use flowstone_client::{Error, IsolationLevel};
 use flowstone_mirror::verify::verify;
 use flowstone_mirror::{Flow, fork_topic, join_all};
-use flowstone_plan::{Difference, Effect, Subject};
+use flowstone_plan::{self as plan, Difference, Effect};
 use flowstone_protect::Comparison;
 use flowstone_runtime::sim::{MachineId, World};
 use flowstone_runtime::{deadline, now, random_u64, sleep};
 use flowstone_types::{Instant, Uuid};
 
-use super::audit::{audit, read_ids, records};
+use super::audit::{audit, read_log};
 use super::clients::metadata;
 use super::commands::delete_topic;
+use super::consumers::EARLIEST;
 use super::disasters::halt;
-use super::groups::{LOCAL_GROUP, TRAVELLING_GROUP};
+use super::groups::{self, LOCAL_GROUP, TRAVELLING_GROUP};
 use super::guests;
 use super::history::Step;
-use super::ledger::Excuse;
+use super::ledger::{Excuse, Subject, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run, TICK};
 use super::site::Site;
@@ -42,14 +43,16 @@ pub struct Copies {
     archive: Bucket,
     /// The backup has all that was acknowledged with `acks=all` before this time.
     backed_up_at: Cell<Instant>,
+    /// The partitions at that time.
+    backed_up: RefCell<Vec<TopicPartition>>,
     restores: Cell<u32>,
 }
 
 impl Copies {
     pub fn new(world: &World) -> Self {
-        let (is_split, archive, restores) = Default::default();
+        let (is_split, archive, backed_up, restores) = Default::default();
         let (machine, backed_up_at) = (world.machine("copies"), Cell::new(Instant(0)));
-        Self { machine, is_split, archive, backed_up_at, restores }
+        Self { machine, is_split, archive, backed_up_at, backed_up, restores }
     }
 
     pub fn start_mirror(&self, run: &Run) {
@@ -84,6 +87,7 @@ pub async fn fail_over(run: &Run, _: Step) -> Option<()> {
     reunite(run).await;
     run.clients.hold().await;
     run.until_calm().await;
+    excuse_records_of_copy(run).await;
     let flow = &both_flows(run)[run.active.get()];
     let result =
         Box::pin(promote(&run.control, flow, Some(PROMOTION_WAIT), &|plan| consent(run, plan)))
@@ -104,24 +108,12 @@ pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
     run.copies.stop_mirror(run);
     sleep(Duration::from_millis(random_u64() % 2 * 500)).await;
     halt(run).await;
-    if run.has("transactions") {
-        excuse_open_transactions(run).await;
-    }
+    excuse_what_copy_lacks(run).await;
     run.copies.start_mirror(run);
     let flow = &both_flows(run)[run.active.get()];
     repeat(run, "a forced promotion", async || promote(&run.control, flow, None, &|_| {}).await)
         .await;
     switch(run).await;
-    let name = "a forced promotion";
-    for &topic in &run.topics {
-        // The markers of aborted transactions and of the promotion have the last offsets.
-        let last = records(run, topic).await.last().map_or(0, |it| it.0);
-        run.excuse(Excuse { offsets: last + 1..i64::MAX, ..Excuse::of(topic, name) });
-        run.ledger.borrow_mut().excuse_revival(topic, name);
-        run.ledger.borrow_mut().excuse_reader(topic, guests::READER, name);
-    }
-    run.excuse(Excuse { group: Some(TRAVELLING_GROUP), ..Excuse::all(name) });
-
     audit(run).await;
     Some(())
 }
@@ -130,32 +122,86 @@ pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
 pub async fn rebuild_site(run: &Run, step: Step) -> Option<()> {
     lose_site(run, step).await?;
     run.tell("build the lost site again");
-    let lost = &run.sites[1 - run.active.get()];
+    let lost = run.other_site();
+    lost.witness().dismiss();
     for member in &lost.members {
         member.replace_disk(&run.control).await;
     }
     lost.forget_metadata();
     if run.active.get() == 1 {
-        run.excuse(Excuse { group: Some(LOCAL_GROUP), ..Excuse::all("the loss of all disks") });
+        run.excuse(Excuse {
+            subject: Subject::Commits(LOCAL_GROUP),
+            ..Excuse::all("the loss of all disks")
+        });
     }
     Some(())
 }
 
-/// A forced promotion announces that it aborts the transactions whose markers were not mirrored.
-async fn excuse_open_transactions(run: &Run) {
-    let addresses = run.sites[1 - run.active.get()].addresses();
-    for &topic in &run.topics {
-        let open = run.insist("ListOffsets of a copy", async |_| {
-            let mut client = mirrored::client(&addresses);
-            let layout = client.topic(topic).await?;
-            client.open_transactions(&layout).await
-        });
-        // Each transaction has one record.
-        for first in open.await.into_values() {
-            let excuse = Excuse::of(topic, "a forced promotion has aborted its transaction");
-            run.excuse(Excuse { offsets: first..first + 1, ..excuse });
+/// Looks at the copy before a forced promotion. The promotion must keep all that the copy has, but for its open transactions.
+async fn excuse_what_copy_lacks(run: &Run) {
+    let name = "a forced promotion";
+    let committed = ask_copy(run, "OffsetFetch", async |client| {
+        let coordinator = client.coordinator(TRAVELLING_GROUP).await?;
+        groups::offsets(run, client, coordinator, TRAVELLING_GROUP).await
+    });
+    let committed = if run.has("groups") { committed.await } else { groups::Offsets::new() };
+    for partition in run.partitions() {
+        let stable = offset_of_copy(run, partition, -1, IsolationLevel::ReadCommitted).await;
+        let end = offset_of_copy(run, partition, -1, IsolationLevel::ReadUncommitted).await;
+        let floors = [
+            (Subject::Records, end),
+            (Subject::Transactions, stable),
+            (Subject::Commits(TRAVELLING_GROUP), committed.get(&partition).copied().unwrap_or(0)),
+            // The return moves it back to the fork.
+            (Subject::Commits(LOCAL_GROUP), end),
+        ];
+        for (subject, floor) in floors {
+            let (offsets, times) = (floor..i64::MAX, Instant(0)..now());
+            run.excuse(Excuse { subject, offsets, times, ..Excuse::of(partition, name) });
         }
     }
+    excuse_records_of_copy(run).await;
+    let (site, broker) =
+        (run.other_site(), run.other_site().brokers().next().expect("it has one").id);
+    for &topic in run.topics.iter().filter(|_| run.has("guests")) {
+        if run
+            .insist("a login", async |_| {
+                guests::may_read(site, broker, guests::READER, topic).await
+            })
+            .await
+        {
+            run.ledger.borrow_mut().excuse_reader(topic, guests::READER, name);
+        }
+    }
+}
+
+/// Looks at the copy before a promotion. It keeps the records that DeleteRecords has removed from the original.
+async fn excuse_records_of_copy(run: &Run) {
+    for partition in run.partitions() {
+        let start = offset_of_copy(run, partition, EARLIEST, IsolationLevel::ReadUncommitted).await;
+        let excuse = Excuse::of(partition, "a copy has its own log start");
+        run.ledger.borrow_mut().excuse_revival(&Excuse { offsets: start..i64::MAX, ..excuse });
+    }
+}
+
+async fn offset_of_copy(
+    run: &Run,
+    TopicPartition { topic, index }: TopicPartition,
+    time: i64,
+    level: IsolationLevel,
+) -> i64 {
+    ask_copy(run, "ListOffsets", async |it| it.visible_offsets(topic, &[index], time, level).await)
+        .await[&index]
+}
+
+/// Repeats a call to the other site until it succeeds.
+async fn ask_copy<T>(
+    run: &Run,
+    what: &str,
+    call: impl AsyncFn(&mut Client) -> Result<T, Error>,
+) -> T {
+    let (addresses, what) = (run.other_site().addresses(), format!("{what} of the copy"));
+    run.insist(&what, async |_| call(&mut mirrored::client(&addresses)).await).await
 }
 
 /// At the end, the clients use the first site.
@@ -167,25 +213,23 @@ pub async fn come_home(run: &Run) {
     }
 }
 
-/// The operator agrees to each plan. That excuses only what the plan has asked about.
+/// The operator goes on after each plan. Each site has its own ACLs, so a reader whom the plan names beforehand may return.
 fn consent(run: &Run, plan: &[Difference]) {
-    let name = "consent to a plan";
-    for row in plan.iter().filter(|row| row.needs_consent) {
+    for row in plan.iter().filter(|row| row.effect != Effect::Changes) {
         run.tell(format_args!(
             "  the plan {} the {} of {}",
             row.effect.name(),
             row.subject,
             row.topic
         ));
-        let Some(&topic) = run.topics.iter().find(|it| **it == row.topic) else { continue };
-        match &row.subject {
-            Subject::LogStart(_) if row.effect == Effect::Revives => {
-                run.ledger.borrow_mut().excuse_revival(topic, name);
-            }
-            Subject::Acl(rule) if rule.to_string().contains(guests::READER) => {
-                run.ledger.borrow_mut().excuse_reader(topic, guests::READER, name);
-            }
-            _ => {}
+        if let Some(&topic) = run.topics.iter().find(|it| **it == row.topic)
+            && matches!(&row.subject, plan::Subject::Acl(rule) if rule.to_string().contains(guests::READER))
+        {
+            run.ledger.borrow_mut().excuse_reader(
+                topic,
+                guests::READER,
+                "the plan has named the ACL",
+            );
         }
     }
 }
@@ -216,7 +260,7 @@ async fn reunite(run: &Run) {
     }
     run.until_calm().await;
     run.tell("return: the other site becomes the copy");
-    let (other, began) = (&run.sites[1 - run.active.get()], now());
+    let (other, began) = (run.other_site(), now());
     run.copies.stop_mirror(run);
     other.start();
     sleep(Duration::from_secs(1)).await;
@@ -268,12 +312,13 @@ async fn return_once(
 
 /// Waits until the other site has what the active one has now.
 async fn until_copied(run: &Run) {
-    let other = run.sites[1 - run.active.get()].addresses();
-    for topic in &run.topics {
-        let end = run.insist("ListOffsets", async |it| it.offsets(topic, &[0], -1).await).await[&0];
-        run.insist("the mirror", async |_| {
-            let copied = mirrored::client(&other).offsets(topic, &[0], -1).await?[&0];
-            let lag = || Error::Invalid(format!("{topic} has {copied} of {end} records"));
+    for partition in run.partitions() {
+        let TopicPartition { topic, index } = partition;
+        let end = run.insist("ListOffsets", async |it| it.offsets(topic, &[index], -1).await).await
+            [&index];
+        ask_copy(run, "the mirroring", async |client| {
+            let copied = client.offsets(topic, &[index], -1).await?[&index];
+            let lag = || Error::Invalid(format!("{partition} has {copied} of {end} records"));
             (copied >= end).then_some(()).ok_or_else(lag)
         })
         .await;
@@ -287,12 +332,12 @@ pub async fn judge_mirror(run: &Run) {
     }
     let flow = &both_flows(run)[run.active.get()];
     run.insist("mirror status or verify", async |_| report_equal(flow).await).await;
-    let other = run.sites[1 - run.active.get()].addresses();
-    for topic in &run.topics {
-        let read = async |_: &mut Client| read_ids(&mut mirrored::client(&other), topic).await;
-        let records = run.insist("a read of the copy", read).await;
+    for partition in run.partitions() {
+        let log =
+            ask_copy(run, "a read", async |it| read_log(run, it, partition.topic, partition).await)
+                .await;
         let dishonest = |why| format!("Honest: the mirror reports an equal copy: {why}");
-        run.judge(|ledger| ledger.judge_kept(topic, &records, now()).map_err(dishonest));
+        run.judge(|ledger| ledger.judge_copy(partition, &log, Instant::NEVER).map_err(dishonest));
     }
 }
 
@@ -304,12 +349,14 @@ async fn report_equal(flow: &Flow<Simulated>) -> Result<(), Error> {
     if let Some(behind) = status.iter().flatten().find(|it| it.lag() > 0) {
         return Err(Error::Invalid(format!("{behind:?}")));
     }
-    for topic in &topics {
+    for (topic, index) in
+        topics.iter().flat_map(|it| it.source.indices().into_iter().map(move |index| (it, index)))
+    {
         let compare = |own: &Record, copy: Option<&Record>| {
             Ok(if copy == Some(own) { Comparison::Equal } else { Comparison::Different })
         };
         let found =
-            Box::pin(verify(&mut source, &mut target, (topic, 0), compare, |_, _| {})).await?;
+            Box::pin(verify(&mut source, &mut target, (topic, index), compare, |_, _| {})).await?;
         if let Some(difference) = found.difference {
             return Err(Error::Invalid(difference));
         }
@@ -330,6 +377,7 @@ async fn repeat(run: &Run, what: &str, command: impl AsyncFn() -> Result<(), Err
 pub async fn back_up(run: &Run) {
     run.until_calm().await;
     run.copies.backed_up_at.set(now().before(Duration::from_secs(1)));
+    run.copies.backed_up.replace(run.partitions());
     let options = backup::Options { once: true, ..backup::Options::default() };
     run.insist("a backup", async |_| perform(run, Command::Run(options.clone())).await).await;
 }
@@ -343,9 +391,12 @@ pub async fn restore_copy(run: &Run, step: Step) -> Option<()> {
     let options =
         restore::Options { topics, new_name, no_groups: true, ..restore::Options::default() };
     run.until_calm().await;
-    perform(run, Command::Restore(options)).await.map_err(|it| run.tell(it)).ok()?;
-    let records = records(run, &name).await;
-    run.judge(|ledger| ledger.judge_kept(topic, &records, run.copies.backed_up_at.get()));
+    run.insist("a restore", async |_| perform(run, Command::Restore(options.clone())).await).await;
+    let partitions = run.copies.backed_up.borrow().clone();
+    for partition in partitions.into_iter().filter(|it| it.topic == topic) {
+        let log = run.insist("a read", async |it| read_log(run, it, &name, partition).await).await;
+        run.judge(|ledger| ledger.judge_copy(partition, &log, run.copies.backed_up_at.get()));
+    }
     guests::judge(run, topic, &name).await;
     Some(())
 }

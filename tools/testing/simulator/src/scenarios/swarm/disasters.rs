@@ -6,7 +6,6 @@ use std::time::Duration;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_metadata::{Image, ResourceKind};
 use flowstone_repair::{Backup, Outcome, REPAIR_PENDING_KEY};
-use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{fs, now, random_u64, sleep};
 use flowstone_segments::{Part, names};
 use flowstone_types::{Instant, NodeId};
@@ -18,7 +17,7 @@ use flowstone_wire::topic_name;
 use super::commands::{configure, local_start};
 use super::faults::Harm;
 use super::history::Step;
-use super::ledger::{Acks, Excuse};
+use super::ledger::{Acks, Excuse, Subject};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
@@ -40,7 +39,7 @@ pub async fn halt(run: &Run) {
     site.is_supervised.set(false);
     run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("acks=1 to a broker that fails") });
     for member in &site.members {
-        run.control.crash(member.machine);
+        run.crash(member);
     }
     run.faults.end(run, |_| true);
     run.clients.hold().await;
@@ -83,12 +82,13 @@ pub async fn remove_directory(run: &Run, step: Step) -> Option<()> {
         return None;
     }
     run.until_calm().await;
-    let offsets = local_start(run, topic).await..i64::MAX;
+    let offsets = local_start(run, step.partition()).await..i64::MAX;
     let member = stop_calmly(run, step, Member::is_broker).await?;
     if is_alone {
-        run.excuse(Excuse { offsets, ..Excuse::of(topic, "the loss of the only disk") });
+        run.excuse(Excuse { offsets, ..Excuse::of(step.partition(), "the loss of the only disk") });
+        run.site().witness().dismiss();
     }
-    remove(run, member, Path::new(DATA).join(format!("{topic}-0"))).await;
+    remove(run, member, Path::new(DATA).join(step.partition().to_string())).await;
     resume(run).await;
     Some(())
 }
@@ -102,12 +102,13 @@ pub async fn unmount_disk(run: &Run, step: Step) -> Option<()> {
         fs::sync_dir(Path::new("/")).await
     };
     member.on_disk(&run.control, async move { rename(SECOND_DISK, AWAY).await }).await;
+    run.replica_replaced_at.set(now());
     run.faults.begin(run, step, Harm::MissingDisk, Some(member.id));
     run.site().start();
     run.clients.release();
     sleep(step.length).await;
     run.site().is_supervised.set(false);
-    run.control.crash(member.machine);
+    run.crash(member);
     member.on_disk(&run.control, async move { rename(AWAY, SECOND_DISK).await }).await;
     run.site().start();
     Some(())
@@ -159,35 +160,30 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
     run.tell("restore all disks");
     halt(run).await;
     run.excuse(Excuse { times, ..Excuse::all("an older copy of the disks") });
-    let last_epoch = site.partition("tiered").map(|it| it.leader_epoch.0);
+    let last_epoch = run
+        .partitions_of("tiered")
+        .filter_map(|it| site.partition(it))
+        .map(|it| it.leader_epoch.0)
+        .max();
+    site.witness().dismiss();
     for (member, copy) in site.members.iter().zip(&copies) {
         run.control.insert_disk(member.machine, copy);
-        run.control.set_disk_faults(member.machine, DiskFaults::default());
+        run.control.set_disk_faults(member.machine, site.healthy_disk.clone());
         run.control.set_capacity(member.machine, None);
     }
     site.forget_metadata();
     start_nodes(run).await;
-    let (released_at, epoch) = (now(), site.partition("tiered").map(|it| it.leader_epoch.0));
-    let excuse_refusals = || {
-        let (times, excuse) = (released_at..Instant::NEVER, Excuse::of("tiered", BEHIND_STORE));
-        run.excuse(Excuse { acks: Acks::Zero, times, ..excuse });
-    };
-    let mut has_diverged = false;
+    let started_at = now();
     if run.has("early-clients") {
         run.clients.release();
         sleep(UNDISTURBED).await;
-        // A leader whose epoch the store may have refuses records until it has a new epoch.
-        if epoch.is_some() && epoch <= last_epoch {
-            excuse_refusals();
-        }
-        has_diverged = epoch.is_some() && monitor::log_differs_from_store(run).await;
     }
     if let Some(last_epoch) = last_epoch {
         restore_tiered(run, last_epoch).await;
     }
-    // A leader with other records than the store refuses until its broker holds the store.
-    if has_diverged {
-        excuse_refusals();
+    for partition in run.partitions_of("tiered").filter(|_| run.has("early-clients")) {
+        let times = started_at..now();
+        run.excuse(Excuse { acks: Acks::Zero, times, ..Excuse::of(partition, BEHIND_STORE) });
     }
     run.clients.release();
     Some(())
@@ -197,8 +193,8 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
 async fn restore_tiered(run: &Run, last_epoch: i32) {
     let Some(topic_id) = run.site().image().topics.named("tiered").map(|it| it.id) else { return };
     run.tell("let the topic continue behind its store");
-    let leader_epoch = last_epoch + 1;
-    let field = RestoreTopic { topic_id, partitions: 1, leader_epoch, ..RestoreTopic::default() };
+    let (leader_epoch, partitions) = (last_epoch + 1, run.partition_counts.borrow()["tiered"]);
+    let field = RestoreTopic { topic_id, partitions, leader_epoch, ..RestoreTopic::default() };
     let topic = CreatableTopic::default().with_name(topic_name("tiered"));
     let topics = vec![field.add_to(topic.with_replication_factor(-1))];
     let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(1000);
@@ -241,13 +237,14 @@ pub async fn wipe_voters(run: &Run, _: Step) -> Option<()> {
     run.tell("start two voters with empty disks, and then the other nodes");
     halt(run).await;
     let known = site.image();
+    site.witness().dismiss();
     for voter in &wiped {
         voter.replace_disk(&run.control).await;
     }
     // The empty quorum has some elections.
     for _ in 0..=random_u64() % 8 {
         for voter in &wiped {
-            run.control.crash(voter.machine);
+            run.crash(voter);
             site.boot(voter);
         }
         sleep(START / 2).await;
@@ -276,17 +273,22 @@ pub async fn lose_all_disks(run: &Run, _: Step) -> Option<()> {
     let site = run.site();
     run.until_calm().await;
     let backup = back_up(&run.control, &site.voters().cloned().collect::<Vec<_>>()).await;
-    let offsets = local_start(run, "tiered").await..i64::MAX;
-    run.tell(format_args!("lose all disks, with the offsets from {}", offsets.start));
+    let (all, mut excuses) = (Excuse::all("the loss of all disks"), Vec::new());
+    for partition in run.partitions() {
+        let start = if partition.topic == "tiered" { local_start(run, partition).await } else { 0 };
+        excuses.push(Excuse { offsets: start..i64::MAX, ..Excuse::of(partition, all.name) });
+    }
+    excuses.extend(
+        groups::all(run)
+            .into_iter()
+            .map(|it| Excuse { subject: Subject::Commits(it), ..all.clone() }),
+    );
+    run.tell("lose all disks");
     halt(run).await;
-    let excuse = Excuse::all("the loss of all disks");
-    for &topic in &run.topics {
-        let offsets = if topic == "tiered" { offsets.clone() } else { excuse.offsets.clone() };
-        run.excuse(Excuse { topic: Some(topic), offsets, ..excuse.clone() });
+    for excuse in excuses {
+        run.excuse(excuse);
     }
-    for group in groups::all(run) {
-        run.excuse(Excuse { group: Some(group), ..excuse.clone() });
-    }
+    site.witness().dismiss();
     for member in &site.members {
         member.replace_disk(&run.control).await;
     }
@@ -324,12 +326,12 @@ async fn repair(run: &Run, backup: Option<&Backup>, known: &Image) {
 /// Waits for a calm cluster, and kills the step's node if it `fits`.
 async fn stop_calmly(run: &Run, step: Step, fits: impl Fn(&Member) -> bool) -> Option<&Member> {
     run.until_calm().await;
-    let member = run.site().find(step.target, step.topic).filter(|it| fits(it))?;
+    let member = run.site().find(step).filter(|it| fits(it))?;
     run.tell(format_args!("{} of node {}", step.row.name, member.id));
     run.site().is_supervised.set(false);
     let excuse = Excuse::all("acks=1 to a broker that fails");
     run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::One, ..excuse });
-    run.control.crash(member.machine);
+    run.crash(member);
     run.clients.hold().await;
     // The controller has replaced the broker by then.
     sleep(run.history.session() * u32::from(run.site().members.len() > 1)).await;

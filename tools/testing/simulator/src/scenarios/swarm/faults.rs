@@ -16,6 +16,7 @@ use super::ledger::{Acks, Excuse};
 use super::report::{Irreversible, reached};
 use super::run::Run;
 use super::site::SECOND_DISK;
+use crate::scenarios::cluster::Member;
 use crate::scenarios::cluster::stalls::ROOMS;
 
 /// A part of the `client.id` of those who fetch the metadata log.
@@ -146,18 +147,19 @@ impl Faults {
         self.last_at.set(now());
         self.all.replace(all.clone());
         for fault in ended {
-            match (fault.harm, fault.node.map(|id| (site.member(id).machine, site.runs(id)))) {
+            match (fault.harm, fault.node.map(|id| (site.member(id), site.runs(id)))) {
                 (
                     Harm::Down | Harm::HangingMetadataLog | Harm::HangingDisk | Harm::BrokenDisk,
-                    Some((machine, true)),
-                ) => control.crash(machine),
-                (Harm::StalledDisk, Some((it, _))) => {
-                    control.set_disk_faults(it, DiskFaults::default());
+                    Some((member, true)),
+                ) => run.crash(member),
+                (Harm::StalledDisk, Some((member, _))) => {
+                    control.set_disk_faults(member.machine, site.healthy_disk.clone());
                 }
-                (Harm::StaleMetadata, Some((machine, _))) => {
-                    site.voters().for_each(|it| control.release(it.machine, machine, RAFT_CLIENTS));
+                (Harm::StaleMetadata, Some((member, _))) => {
+                    site.voters()
+                        .for_each(|it| control.release(it.machine, member.machine, RAFT_CLIENTS));
                 }
-                (Harm::FullDisk, Some((machine, _))) => control.set_capacity(machine, None),
+                (Harm::FullDisk, Some((member, _))) => control.set_capacity(member.machine, None),
                 (Harm::StoppedMirror, _) => run.copies.start_mirror(run),
                 (Harm::Flood, _) => control.crash(self.flooder),
                 _ => {}
@@ -181,7 +183,7 @@ impl Faults {
                 // Each operation ends with the fault, as on a frozen file system.
                 (Harm::StalledDisk, Some(id)) => {
                     let stuck_for = fault.until.since(now());
-                    let faults = DiskFaults { stuck: 1.0, stuck_for, ..DiskFaults::default() };
+                    let faults = DiskFaults { stuck: 1.0, stuck_for, ..site.healthy_disk.clone() };
                     control.set_disk_faults(site.member(id).machine, faults);
                 }
                 _ => {}
@@ -210,8 +212,10 @@ impl Faults {
         if node.is_some() && !is_brief {
             let excuse = Excuse::all("acks=1 to a broker that fails");
             run.excuse_recent(Excuse { broker: node, acks: Acks::One, ..excuse });
-            for topic in run.topics.iter().filter(|it| run.site().leader(it) == node) {
-                run.kafka.borrow_mut().lose_leader(topic);
+            for partition in
+                run.partitions().into_iter().filter(|it| run.site().leader(*it) == node)
+            {
+                run.kafka.borrow_mut().lose_leader(partition);
             }
         }
         self.advance(run);
@@ -219,27 +223,27 @@ impl Faults {
     }
 }
 
-/// Begins a fault of the step's node, if that runs. Returns its machine.
-fn strike(run: &Run, step: Step, harm: Harm) -> Option<MachineId> {
+/// Begins a fault of the step's node, if that runs. Returns the node.
+fn strike(run: &Run, step: Step, harm: Harm) -> Option<&Member> {
     run.faults.advance(run); // A fault whose time is over may end the node's process.
-    let member = run.site().find(step.target, step.topic).filter(|it| run.site().runs(it.id))?;
-    run.faults.begin(run, step, harm, Some(member.id)).map(|()| member.machine)
+    let member = run.site().find(step).filter(|it| run.site().runs(it.id))?;
+    run.faults.begin(run, step, harm, Some(member.id)).map(|()| member)
 }
 
 pub fn kill(run: &Run, step: Step) -> Option<()> {
-    strike(run, step, Harm::Down).map(|machine| run.control.crash(machine))
+    strike(run, step, Harm::Down).map(|member| run.crash(member))
 }
 
 pub fn cut_power(run: &Run, step: Step) -> Option<()> {
-    strike(run, step, Harm::Down).map(|machine| run.control.power_loss(machine))
+    strike(run, step, Harm::Down).map(|member| run.cut_power(member))
 }
 
 pub fn stop(run: &Run, step: Step) -> Option<()> {
-    strike(run, step, Harm::Down).map(|machine| run.control.terminate(machine))
+    strike(run, step, Harm::Down).map(|it| run.control.terminate(it.machine))
 }
 
 pub fn pause(run: &Run, step: Step) -> Option<()> {
-    strike(run, step, Harm::Paused).map(|machine| run.control.pause(machine, step.length))
+    strike(run, step, Harm::Paused).map(|it| run.control.pause(it.machine, step.length))
 }
 
 /// Clients still reach the node, so that is no fault in a site of one node.
@@ -258,28 +262,28 @@ pub fn stall_disk(run: &Run, step: Step) -> Option<()> {
 
 pub fn hang_metadata_log(run: &Run, step: Step) -> Option<()> {
     strike(run, step, Harm::HangingMetadataLog)
-        .map(|machine| run.control.hang(machine, METADATA_LOG_DIR))
+        .map(|it| run.control.hang(it.machine, METADATA_LOG_DIR))
 }
 
 pub fn hang_disk(run: &Run, step: Step) -> Option<()> {
-    run.site().find(step.target, step.topic).filter(|it| it.is_broker())?;
-    strike(run, step, Harm::HangingDisk).map(|machine| run.control.hang(machine, SECOND_DISK))
+    run.site().find(step).filter(|it| it.is_broker())?;
+    strike(run, step, Harm::HangingDisk).map(|it| run.control.hang(it.machine, SECOND_DISK))
 }
 
 pub fn delay_metadata(run: &Run, step: Step) -> Option<()> {
-    let machine = strike(run, step, Harm::StaleMetadata)?;
+    let machine = strike(run, step, Harm::StaleMetadata)?.machine;
     run.site().voters().for_each(|it| run.control.delay(it.machine, machine, RAFT_CLIENTS));
     Some(())
 }
 
 pub fn fail_disk(run: &Run, step: Step) -> Option<()> {
-    let machine = strike(run, step, Harm::BrokenDisk)?;
+    let machine = strike(run, step, Harm::BrokenDisk)?.machine;
     run.control.fail_next(machine, DiskOperation::Write, "", 1);
     Some(())
 }
 
 pub fn fill_disk(run: &Run, step: Step) -> Option<()> {
-    let machine = strike(run, step, Harm::FullDisk)?;
+    let machine = strike(run, step, Harm::FullDisk)?.machine;
     run.control.set_capacity(machine, Some(run.control.disk_used(machine)));
     Some(())
 }

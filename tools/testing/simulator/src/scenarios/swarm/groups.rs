@@ -1,11 +1,11 @@
 //! Groups that commit offsets: without members, with members, and a share group, whose start offset counts as its commit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flowstone_client::{Committed, Error, check};
+use flowstone_client::{Committed, Error, check, is_retriable};
 use flowstone_runtime::{now, sleep};
-use flowstone_types::Uuid;
+use flowstone_types::{PartitionId, Uuid};
 use flowstone_wire::messages::consumer_group_heartbeat_request::TopicPartitions;
 use flowstone_wire::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -20,7 +20,9 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, string, topic_name};
 use futures_lite::future::zip;
 
-use super::ledger::{Acks, Receipt};
+use super::audit::audit;
+use super::history::Step;
+use super::ledger::{Acks, Receipt, TopicPartition};
 use super::run::{Client, Run};
 use crate::workload::pause;
 
@@ -36,6 +38,9 @@ const MEMBER_PAUSE_MS_MAX: u64 = 1_500;
 const REMOVED: [ErrorCode; 3] =
     [ErrorCode::UnknownMemberId, ErrorCode::FencedMemberEpoch, ErrorCode::GroupIdNotFound];
 
+/// The offsets of a group.
+pub type Offsets = BTreeMap<TopicPartition, i64>;
+
 /// The groups that use the active site.
 pub fn all(run: &Run) -> Vec<&'static str> {
     let with_members = [("members", CONSUMER_GROUP), ("share-group", SHARE_GROUP)];
@@ -47,32 +52,60 @@ fn without_members(run: &Run) -> &'static [&'static str] {
     &[TRAVELLING_GROUP, LOCAL_GROUP][..if run.active.get() == 0 { 2 } else { 1 }]
 }
 
-/// The committed offset of a group.
-pub async fn offset(client: &mut Client, group: &str, topic: &str) -> Result<Option<i64>, Error> {
-    let coordinator = client.coordinator(group).await?;
-    if group != SHARE_GROUP {
-        let offsets = client.group_offsets(coordinator, group).await?;
-        return Ok(offsets.get(&(topic.to_owned(), 0)).map(|it| it.offset));
+/// The committed offsets of a group, from its coordinator.
+pub async fn offsets(
+    run: &Run,
+    client: &mut Client,
+    coordinator: i32,
+    group: &str,
+) -> Result<Offsets, Error> {
+    let mut all = BTreeMap::new();
+    if group == SHARE_GROUP {
+        let groups = vec![AskedGroup { group_id: group.to_owned(), ..AskedGroup::default() }];
+        let request = DescribeShareGroupOffsetsRequest { groups, ..Default::default() };
+        let found = client.call(coordinator, |_| request).await?.groups.remove(0);
+        if found.error_code != ErrorCode::GroupIdNotFound as i16 {
+            check(|| group.to_owned(), found.error_code, None)?;
+        }
+        for topic in found.topics {
+            for it in topic.partitions {
+                check(|| topic.name.clone(), it.error_code, None)?;
+                all.insert((topic.name.clone(), it.index), it.start_offset);
+            }
+        }
+    } else {
+        let found = client.group_offsets(coordinator, group).await?;
+        all.extend(found.into_iter().map(|(key, it)| (key, it.offset)));
     }
-    let groups = vec![AskedGroup { group_id: group.to_owned(), ..AskedGroup::default() }];
-    let request = DescribeShareGroupOffsetsRequest { groups, ..Default::default() };
-    let found = client.call(coordinator, |_| request).await?.groups.remove(0);
-    if found.error_code == ErrorCode::GroupIdNotFound as i16 {
-        return Ok(None);
-    }
-    check(|| group.to_owned(), found.error_code, None)?;
-    let partition = found.topics.iter().find(|it| it.name == topic).map(|it| &it.partitions[0]);
-    let Some(partition) = partition else { return Ok(None) };
-    check(|| topic.to_owned(), partition.error_code, None)?;
-    Ok(Some(partition.start_offset).filter(|it| *it >= 0))
+    let offset = |it: TopicPartition| Some((it, *all.get(&(it.topic.to_owned(), it.index))?));
+    Ok(run.partitions().into_iter().filter_map(offset).filter(|it| it.1 >= 0).collect())
 }
 
-fn note(run: &Run, place: (&'static str, &'static str), offset: i64, by: Option<i32>) {
+/// Judges the offsets of a group in a calm cluster.
+pub async fn judge(run: &Run, group: &'static str) {
+    let found = run.insist("OffsetFetch", async |client| {
+        let coordinator = client.coordinator(group).await?;
+        offsets(run, client, coordinator, group).await
+    });
+    judge_offsets(run, group, &found.await);
+}
+
+fn judge_offsets(run: &Run, group: &'static str, found: &Offsets) {
+    for partition in run.partitions() {
+        let (place, found) = ((partition, group), found.get(&partition).copied());
+        // The broker also raises the start offset of a share group, past markers and deleted records.
+        let highest =
+            if group == SHARE_GROUP { run.ledger.borrow().last_commit(place) } else { found };
+        run.judge(|ledger| ledger.judge_offset(place, found.min(highest)));
+    }
+}
+
+fn note(run: &Run, place: (TopicPartition, &'static str), offset: i64, by: Option<i32>) {
     let receipt = |broker| Receipt { at: now(), acks: Acks::All, broker, offset: Some(offset) };
     run.ledger.borrow_mut().committed(place, offset, by.map(receipt));
 }
 
-/// Each group commits the offset of the newest record in each topic.
+/// Each group commits the offset of the newest record in each partition.
 pub async fn commit_offsets(run: &Run) {
     loop {
         pause(2_000).await;
@@ -82,13 +115,12 @@ pub async fn commit_offsets(run: &Run) {
         let commit = async {
             let mut client = run.client();
             for &group in without_members(run) {
-                let Ok(broker) = client.coordinator(group).await else { return };
-                for &topic in &run.topics {
-                    let Some(offset) = run.ledger.borrow().last_offset(topic) else { continue };
-                    let committed = Committed { offset, metadata: String::new() };
-                    let offsets = [((topic.to_owned(), 0), committed)].into();
-                    let result = client.commit_offsets(broker, group, &offsets).await;
-                    note(run, (topic, group), offset, result.ok().map(|()| broker));
+                let newest = |it| Some((it, run.ledger.borrow().last_offset(it)?));
+                let newest: Offsets = run.partitions().into_iter().filter_map(newest).collect();
+                if newest.is_empty()
+                    || replace_offsets(run, &mut client, group, &newest).await.is_err()
+                {
+                    return;
                 }
             }
         };
@@ -96,7 +128,44 @@ pub async fn commit_offsets(run: &Run) {
     }
 }
 
-/// Two members of a consumer group commit for the topics that they are given.
+/// Commits offsets, and judges those that they replace. Only its acknowledgement shows that a broker is still the coordinator.
+async fn replace_offsets(
+    run: &Run,
+    client: &mut Client,
+    group: &'static str,
+    new: &Offsets,
+) -> Result<(), Error> {
+    let broker = client.coordinator(group).await?;
+    let old = offsets(run, client, broker, group).await?;
+    let committed = |offset| Committed { offset, metadata: String::new() };
+    let request =
+        new.iter().map(|(it, offset)| ((it.topic.to_owned(), it.index), committed(*offset)));
+    let result = client.commit_offsets(broker, group, &request.collect()).await;
+    if result.is_ok() {
+        judge_offsets(run, group, &old);
+    }
+    for (partition, offset) in new {
+        note(run, (*partition, group), *offset, result.is_ok().then_some(broker));
+    }
+    result
+}
+
+/// Moves a group back to the middle of a topic, as `flowstone groups reset-offsets` does.
+pub async fn reset_offsets(run: &Run, step: Step) -> Option<()> {
+    let half = |it| Some((it, run.ledger.borrow().last_commit((it, TRAVELLING_GROUP))? / 2));
+    let new = Some(run.partitions_of(step.topic).filter_map(half).collect::<Offsets>())
+        .filter(|it| !it.is_empty())?;
+    run.tell(format_args!("reset the offsets in {}", step.topic));
+    run.clients.hold().await;
+    run.insist("a reset of offsets", async |it| {
+        replace_offsets(run, it, TRAVELLING_GROUP, &new).await
+    })
+    .await;
+    audit(run).await;
+    Some(())
+}
+
+/// Two members of a consumer group commit for the partitions that they are given.
 pub async fn consume(run: &Run) {
     let late = async {
         sleep(Duration::from_secs(4)).await;
@@ -114,7 +183,7 @@ struct Member<'a> {
     run: &'a Run,
     id: &'static str,
     epoch: i32,
-    assigned: BTreeSet<Uuid>,
+    assigned: BTreeSet<PartitionId>,
 }
 
 impl<'a> Member<'a> {
@@ -137,18 +206,26 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// The assigned topics that still exist.
-    fn topics(&self) -> Vec<(&'static str, Uuid)> {
-        let image = self.run.site().image();
-        let all = self.run.topics.iter().filter_map(|it| Some((*it, image.topics.named(it)?.id)));
+    /// The assigned partitions that still exist.
+    fn partitions(&self) -> Vec<(TopicPartition, PartitionId)> {
+        let all =
+            self.run.partitions().into_iter().filter_map(|it| Some((it, self.run.site().id(it)?)));
         all.filter(|(_, id)| self.assigned.contains(id)).collect()
+    }
+
+    fn assign<'b>(&mut self, topics: impl Iterator<Item = (Uuid, &'b [i32])>) {
+        let of_topic = |(topic, all): (Uuid, &'b [i32])| {
+            all.iter().map(move |&index| PartitionId { topic, index })
+        };
+        self.assigned = topics.flat_map(of_topic).collect();
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
         let (run, mut client) = (self.run, self.run.client());
         let coordinator = client.coordinator(CONSUMER_GROUP).await?;
-        let owned =
-            |id: &Uuid| TopicPartitions::default().with_topic_id(*id).with_partitions(vec![0]);
+        let owned = |id: &PartitionId| {
+            TopicPartitions::default().with_topic_id(id.topic).with_partitions(vec![id.index])
+        };
         let request = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(GroupId(string(CONSUMER_GROUP)))
             .with_member_id(string(self.id))
@@ -160,21 +237,33 @@ impl<'a> Member<'a> {
         check(|| "heartbeat".to_owned(), response.error_code, None)?;
         self.epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
-            self.assigned = assignment.topic_partitions.iter().map(|it| it.topic_id).collect();
+            self.assign(
+                assignment.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions[..])),
+            );
         }
-        for (topic, _) in self.topics() {
-            let Some(offset) = run.ledger.borrow().last_offset(topic) else { continue };
-            let partitions =
-                vec![OffsetCommitRequestPartition::default().with_committed_offset(offset)];
-            let committed = OffsetCommitRequestTopic::default().with_name(topic_name(topic));
+        for (partition, _) in self.partitions() {
+            let Some(offset) = run.ledger.borrow().last_offset(partition) else { continue };
+            let asked =
+                OffsetCommitRequestPartition::default().with_partition_index(partition.index);
+            let partitions = vec![asked.with_committed_offset(offset)];
+            let committed =
+                OffsetCommitRequestTopic::default().with_name(topic_name(partition.topic));
             let request = OffsetCommitRequest::default()
                 .with_group_id(GroupId(string(CONSUMER_GROUP)))
                 .with_member_id(string(self.id))
                 .with_generation_id_or_member_epoch(self.epoch)
                 .with_topics(vec![committed.with_partitions(partitions)]);
             let response = client.call_in(coordinator, 9, &request).await;
-            let is_done = response.is_ok_and(|it| it.topics[0].partitions[0].error_code == 0);
-            note(run, (topic, CONSUMER_GROUP), offset, is_done.then_some(coordinator));
+            let code = response.ok().map(|it| it.topics[0].partitions[0].error_code);
+            // Any other error says that nothing was written.
+            if code.is_none_or(|code| code == 0 || is_retriable(code)) {
+                note(
+                    run,
+                    (partition, CONSUMER_GROUP),
+                    offset,
+                    (code == Some(0)).then_some(coordinator),
+                );
+            }
         }
         Ok(())
     }
@@ -193,14 +282,16 @@ impl<'a> Member<'a> {
         check(|| "heartbeat".to_owned(), response.error_code, None)?;
         self.epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
-            self.assigned = assignment.topic_partitions.iter().map(|it| it.topic_id).collect();
+            self.assign(
+                assignment.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions[..])),
+            );
         }
-        for (topic, id) in self.topics() {
-            let Some(leader) = run.site().leader(topic) else { continue };
+        for (partition, id) in self.partitions() {
+            let Some(leader) = run.site().leader(partition) else { continue };
             self.share_session(&mut client, leader, id).await?;
-            if let Some(start) = offset(&mut client, SHARE_GROUP, topic).await? {
-                note(run, (topic, SHARE_GROUP), start, Some(coordinator));
-            }
+        }
+        for (partition, start) in offsets(run, &mut client, coordinator, SHARE_GROUP).await? {
+            note(run, (partition, SHARE_GROUP), start, Some(coordinator));
         }
         Ok(())
     }
@@ -210,11 +301,11 @@ impl<'a> Member<'a> {
         &self,
         client: &mut Client,
         leader: i32,
-        topic_id: Uuid,
+        PartitionId { topic: topic_id, index }: PartitionId,
     ) -> Result<(), Error> {
         const ACCEPT: i8 = 1;
         let topics = |batches| {
-            let partitions = vec![AcknowledgedPartition { batches, ..Default::default() }];
+            let partitions = vec![AcknowledgedPartition { index, batches, ..Default::default() }];
             vec![AcknowledgedTopic { topic_id, partitions, ..Default::default() }]
         };
         let request = ShareFetchRequest {

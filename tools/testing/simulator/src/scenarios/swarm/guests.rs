@@ -10,6 +10,7 @@ use flowstone_wire::{ErrorCode, string};
 
 use super::history::Step;
 use super::run::Run;
+use super::site::Site;
 use crate::client::fetch_request;
 use crate::network::Simulated;
 use crate::scenarios::cluster::Member;
@@ -81,14 +82,18 @@ pub async fn revoke(run: &Run, step: Step) -> Option<()> {
 /// Lets each user try to read a topic, or a copy of it.
 pub async fn judge(run: &Run, topic: &'static str, copy: &str) {
     for user in [READER, OUTSIDER].into_iter().filter(|_| run.has("guests")) {
-        if run.insist("a login", async |_| may_read(run, user, copy).await).await {
+        if run
+            .insist("a login", async |_| may_read(run.site(), run.any_broker(), user, copy).await)
+            .await
+        {
             run.judge(|ledger| ledger.judge_reader(topic, user, copy));
         }
     }
 }
 
-async fn may_read(run: &Run, user: &str, topic: &str) -> Result<bool, Error> {
-    let host = run.control.address(run.site().member(run.any_broker()).machine);
+/// Whether a broker lets a user read a topic.
+pub async fn may_read(site: &Site, broker: i32, user: &str, topic: &str) -> Result<bool, Error> {
+    let host = site.address(broker).ip();
     let connection = Simulated.connect(&format!("{host}:{PORT}"), Duration::from_secs(2)).await?;
     let password = format!("\0{user}\0secret").into_bytes();
     let login = connection.authenticate("PLAIN", password, async |_| Ok(None)).await;

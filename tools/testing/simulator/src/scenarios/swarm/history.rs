@@ -13,6 +13,7 @@ use std::time::Duration;
 use flowstone_runtime::sim::World;
 
 use super::draw;
+use super::ledger::TopicPartition;
 use super::table::{Kind, Row};
 
 /// The rows and the steps of a run.
@@ -34,6 +35,11 @@ pub struct Step {
 }
 
 impl Step {
+    /// The partition that gives the nodes their roles.
+    pub const fn partition(&self) -> TopicPartition {
+        TopicPartition::first(self.topic)
+    }
+
     pub const fn is_fault(&self) -> bool {
         matches!(self.row.kind, Kind::Fault(_))
     }

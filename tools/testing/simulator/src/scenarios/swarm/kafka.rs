@@ -11,7 +11,7 @@ use flowstone_runtime::now;
 use flowstone_types::{Instant, NodeId};
 
 use super::faults::Harm;
-use super::ledger::Acks;
+use super::ledger::{Acks, TopicPartition};
 use super::run::{Run, TICK};
 use crate::scenarios::cluster::stalls::ROOMS;
 
@@ -22,7 +22,7 @@ const WITNESS: i32 = 3;
 
 #[derive(Default)]
 pub struct Kafka {
-    partitions: BTreeMap<&'static str, Partition>,
+    partitions: BTreeMap<TopicPartition, Partition>,
     /// When each node last had a fault that Kafka notices.
     harmed_at: BTreeMap<i32, Instant>,
     /// The last time at which there was a fault other than a brief silence.
@@ -68,9 +68,9 @@ impl Kafka {
             self.harmed_at.get(node).is_none_or(|at| now().since(*at) > run.history.session())
         };
         let is_cut = are_rooms_cut(run);
-        for topic in &run.topics {
+        for partition in run.partitions() {
             let (it, Some(told)) =
-                (self.partitions.entry(topic).or_default(), site.partition(topic))
+                (self.partitions.entry(partition).or_default(), site.partition(partition))
             else {
                 continue;
             };
@@ -94,13 +94,13 @@ impl Kafka {
     }
 
     /// A broker has acknowledged a record as the leader.
-    pub fn led_by(&mut self, topic: &'static str, broker: i32) {
-        self.partitions.entry(topic).or_default().leader = Some(broker);
+    pub fn led_by(&mut self, partition: TopicPartition, broker: i32) {
+        self.partitions.entry(partition).or_default().leader = Some(broker);
     }
 
     /// A broker is fenced, or gets a fault that Kafka notices. Kafka might have chosen it as the leader too.
-    pub fn lose_leader(&mut self, topic: &'static str) {
-        self.partitions.entry(topic).or_default().leader = None;
+    pub fn lose_leader(&mut self, partition: TopicPartition) {
+        self.partitions.entry(partition).or_default().leader = None;
     }
 
     /// The active controller gets a fault that Kafka notices. Its successor gives each broker a new session, so a failover begins again.
@@ -109,8 +109,8 @@ impl Kafka {
     }
 
     /// Whether it would acknowledge a record now, or after a failover.
-    pub fn serves(&self, run: &Run, topic: &str, acks: Acks) -> bool {
-        let Some(it) = self.partitions.get(topic) else { return false };
+    pub fn serves(&self, run: &Run, partition: TopicPartition, acks: Acks) -> bool {
+        let Some(it) = self.partitions.get(&partition) else { return false };
         if acks < Acks::All && it.leader.is_some_and(|id| run.faults.spare(id)) {
             return true;
         }
@@ -136,15 +136,15 @@ impl Kafka {
             && !partition.isr.iter().any(|id| room.contains(id) && run.faults.spare(*id))
     }
 
-    /// The leader of a topic, if it has no fault, but hears neither the quorum nor an in-sync follower. With racks, only the
+    /// The leader of a partition, if it has no fault, but hears neither the quorum nor an in-sync follower. With racks, only the
     /// followers of the other rack count.
-    pub fn lone_leader(run: &Run, topic: &str) -> Option<i32> {
-        let (told, image) = (run.site().partition(topic)?, run.site().image());
-        let leader = run.site().leader(topic).filter(|id| run.faults.spare(*id))?;
+    pub fn lone_leader(run: &Run, partition: TopicPartition) -> Option<i32> {
+        let (told, image) = (run.site().partition(partition)?, run.site().image());
+        let leader = run.site().leader(partition).filter(|id| run.faults.spare(*id))?;
         let is_heard = |id: &NodeId| {
             let is_beside = image.rack(*id).is_some() && image.rack(*id) == image.rack(told.leader);
             // A broker that has started without the quorum has no replicas yet.
-            let fetches = run.faults.spare(id.0) && run.site().replica(topic, id.0).is_some();
+            let fetches = run.faults.spare(id.0) && run.site().replica(partition, id.0).is_some();
             *id != told.leader && fetches && !is_beside
         };
         let is_alone = told.isr.len() > 1 && !told.isr.iter().any(is_heard);
@@ -152,12 +152,12 @@ impl Kafka {
     }
 
     /// The replicas that it would have in the ISR, and that are not there. All faults since the cluster was calm have been brief.
-    pub fn missed_in_isr(&self, run: &Run, topic: &str) -> Vec<i32> {
+    pub fn missed_in_isr(&self, run: &Run, partition: TopicPartition) -> Vec<i32> {
         let is_certain = self.troubled_at < run.calm_at.get()
             && run.faults.all().is_empty()
             && run.site().controller().is_some();
-        let partition = self.partitions.get(topic).filter(|_| is_certain);
-        partition.iter().flat_map(|it| it.caught_up.difference(&it.isr)).copied().collect()
+        let known = self.partitions.get(&partition).filter(|_| is_certain);
+        known.iter().flat_map(|it| it.caught_up.difference(&it.isr)).copied().collect()
     }
 
     /// Whether a majority of the voters works, and no node is half dead.

@@ -1,22 +1,42 @@
 //! Judges a run by what its clients and its operator were told. It knows no feature, and reads no clock.
 //!
-//! - **Kept:** an acknowledged record stays at its offset, and a committed offset stays. A loss needs an [`Excuse`].
-//! - **Gone:** a removed record, a deleted key and a refused reader do not come back, in no copy.
+//! - **Kept:** a record that was acknowledged or read stays at its offset, once and unchanged. A committed offset stays.
+//! - **Gone:** an aborted or removed record, a deleted key and a refused reader do not come back.
 //! - **Live:** while Apache Kafka would give a service, the cluster gives it within a bound.
 //! - **Honest:** while the cluster reports that it gives a service, it does so within that bound.
+//!
+//! The ledger decides which promises an [`Excuse`] has voided. [`flowstone_history`] judges all others, as in each scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use flowstone_types::Instant;
+use bytes::Bytes;
+use flowstone_history::{Commits, Made, PartitionHistory, RecordId};
+use flowstone_types::{Instant, Timestamp};
 
 /// A replica that has caught up needs no failover to join the ISR.
 const JOINS_WITHIN: Duration = Duration::from_secs(2);
 
 /// A broken rule. The text begins with the rule and the kind of the fault, and has the details after a second colon.
 pub type Verdict = Result<(), String>;
+
+/// A partition of a topic.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TopicPartition {
+    /// The topic's name.
+    pub topic: &'static str,
+    /// The partition's index.
+    pub index: i32,
+}
+
+impl TopicPartition {
+    /// Partition 0 of a topic.
+    pub const fn first(topic: &'static str) -> Self {
+        Self { topic, index: 0 }
+    }
+}
 
 /// What a producer has waited for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,7 +49,7 @@ pub enum Acks {
     All,
 }
 
-/// The acknowledgement of a record or of a commit.
+/// The acknowledgement of a record or of a commit, or the delivery of a record. A delivery promises as much as `acks=all`.
 #[derive(Clone, Copy, Debug)]
 pub struct Receipt {
     /// When it arrived.
@@ -42,40 +62,59 @@ pub struct Receipt {
     pub offset: Option<i64>,
 }
 
-/// A reason for which some acknowledged records and commits may be missing.
+/// A reason for which some records and commits may be missing. It never covers a record that is moved or doubled.
+///
+/// It must follow from the faults and the commands that were played, and from what was seen before them. What the product
+/// reports afterwards may only narrow it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Excuse {
-    /// A fault by which Apache Kafka loses them too, or a command that has announced the loss.
+    /// A fault by which Apache Kafka loses them too, or a command that asks for the loss.
     pub name: &'static str,
-    /// Only those of this topic.
-    pub topic: Option<&'static str>,
-    /// Only the commits of this group.
-    pub group: Option<&'static str>,
+    /// Only those of this partition.
+    pub partition: Option<TopicPartition>,
+    /// Only those of this kind.
+    pub subject: Subject,
     /// Only those that this broker has acknowledged.
     pub broker: Option<i32>,
     /// Only those with at most this promise.
     pub acks: Acks,
-    /// Only those at these offsets.
+    /// Only the records at these offsets. A group may go back only to one of them.
     pub offsets: Range<i64>,
-    /// Only those that were acknowledged in this time. An open end lasts until [`Ledger::close_excuses`].
+    /// Only those that were promised in this time. An open end lasts until [`Ledger::close_excuses`].
     pub times: Range<Instant>,
+}
+
+/// What may be missing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Subject {
+    /// Records and commits.
+    Everything,
+    /// All kinds of records.
+    Records,
+    /// The records of transactions.
+    Transactions,
+    /// The commits of this group.
+    Commits(&'static str),
 }
 
 impl Excuse {
     /// An open excuse for everything.
     pub const fn all(name: &'static str) -> Self {
-        let (offsets, times) = (0..i64::MAX, Instant(0)..Instant::NEVER);
-        Self { name, topic: None, group: None, broker: None, acks: Acks::All, offsets, times }
+        let (offsets, times, subject) =
+            (0..i64::MAX, Instant(0)..Instant::NEVER, Subject::Everything);
+        Self { name, partition: None, subject, broker: None, acks: Acks::All, offsets, times }
     }
 
-    /// An open excuse for everything of one topic.
-    pub fn of(topic: &'static str, name: &'static str) -> Self {
-        Self { topic: Some(topic), ..Self::all(name) }
+    /// An open excuse for the records of one partition.
+    pub fn of(partition: TopicPartition, name: &'static str) -> Self {
+        Self { partition: Some(partition), subject: Subject::Records, ..Self::all(name) }
     }
 
-    fn covers(&self, topic: &str, group: Option<&str>, receipt: Receipt) -> bool {
-        self.topic.is_none_or(|it| it == topic)
-            && (self.group.is_none() || self.group == group)
+    fn covers(&self, partition: TopicPartition, subject: Subject, receipt: Receipt) -> bool {
+        let is_record = !matches!(subject, Subject::Commits(_));
+        self.partition.is_none_or(|it| it == partition)
+            && ([subject, Subject::Everything].contains(&self.subject)
+                || (is_record && self.subject == Subject::Records))
             && self.broker.is_none_or(|it| it == receipt.broker)
             && receipt.acks <= self.acks
             && receipt.offset.is_none_or(|offset| self.offsets.contains(&offset))
@@ -83,17 +122,39 @@ impl Excuse {
     }
 }
 
+/// A record as its producer has made it.
+#[derive(Clone, Debug)]
+pub struct Sent {
+    /// Where it goes.
+    pub partition: TopicPartition,
+    /// Whether the broker must keep the order of its producer.
+    pub is_idempotent: bool,
+    /// Whether it is part of a transaction.
+    pub is_transactional: bool,
+    /// Its timestamp.
+    pub time: Timestamp,
+    /// Only in a topic that keeps the last record of each key.
+    pub key: Option<Bytes>,
+    /// `None` for a tombstone.
+    pub value: Option<Bytes>,
+}
+
+/// The committed records of a partition or of its copy, with their offsets.
+pub type Log = [(i64, RecordId)];
+
 /// What a client waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Service {
-    /// A write to a topic, by the producer with this name.
-    Write(&'static str, &'static str),
+    /// A write to a partition, by the producer with this name.
+    Write(TopicPartition, &'static str),
+    /// The new records of a partition, for the consumer with this isolation level.
+    Read(TopicPartition, &'static str),
     /// A change of the metadata.
     Change,
     /// Free space on the full disk of this node, which has segments that it may delete.
     Space(i32),
-    /// A further copy of a topic: the replica on this broker is in the ISR.
-    InSync(&'static str, i32),
+    /// A further copy of a partition: the replica on this broker is in the ISR.
+    InSync(TopicPartition, i32),
     /// The part that this node has in the cluster.
     Node(i32),
     /// An answer of the tiered store.
@@ -113,29 +174,47 @@ pub enum Expected {
 #[derive(Clone, Copy, Debug)]
 struct Ban {
     why: &'static str,
+    since: Instant,
     excuse: Option<&'static str>,
 }
 
 #[derive(Debug)]
 struct Record {
-    topic: &'static str,
-    /// Only in a topic that keeps the last record of each key.
-    key: Option<u32>,
-    is_tombstone: bool,
+    id: RecordId,
+    sent: Sent,
+    /// Whether no `read_committed` consumer may get it: its producer has not asked to commit its transaction.
+    is_void: bool,
     receipt: Option<Receipt>,
-    ban: Option<Ban>,
+    /// Its first and its last delivery at each offset.
+    deliveries: Vec<Receipt>,
+    removal: Option<Ban>,
+}
+
+impl Record {
+    fn promises(&self) -> impl Iterator<Item = Receipt> {
+        self.receipt.iter().chain(&self.deliveries).copied()
+    }
+
+    fn offset(&self) -> Option<i64> {
+        self.promises().find_map(|it| it.offset)
+    }
+
+    const fn subject(&self) -> Subject {
+        if self.sent.is_transactional { Subject::Transactions } else { Subject::Records }
+    }
 }
 
 /// All that was promised in a run.
 #[derive(Default)]
 pub struct Ledger {
-    /// A record's id is its index.
+    /// The number in a record's id is its index.
     records: Vec<Record>,
-    /// The offsets that were sent for each topic and group, in order.
-    commits: BTreeMap<(&'static str, &'static str), Vec<Commit>>,
+    /// The offsets that were sent for each partition and group, in order.
+    commits: BTreeMap<(TopicPartition, &'static str), Vec<Commit>>,
     /// By topic and user.
     refused: BTreeMap<(&'static str, &'static str), Ban>,
-    excuses: Vec<Excuse>,
+    /// With the time at which each was given.
+    excuses: Vec<(Excuse, Instant)>,
     used: BTreeSet<&'static str>,
     waiting_since: BTreeMap<(Service, Expected), Instant>,
 }
@@ -147,77 +226,132 @@ struct Commit {
 }
 
 impl Ledger {
-    /// A record is about to be sent. Returns its id.
-    pub fn sending(&mut self, topic: &'static str, key: Option<u32>, is_tombstone: bool) -> usize {
-        self.records.push(Record { topic, key, is_tombstone, receipt: None, ban: None });
-        self.records.len() - 1
+    /// The id for the next record of a producer.
+    pub const fn next_id(&self, producer: u32) -> RecordId {
+        RecordId { producer, number: self.records.len() as u32 }
+    }
+
+    /// The record with that id is about to be sent. Its only header must have the id, from [`RecordId::value`].
+    pub fn sending(&mut self, id: RecordId, sent: Sent) {
+        assert_eq!(id, self.next_id(id.producer));
+        let (is_void, deliveries) = (sent.is_transactional, Vec::new());
+        self.records.push(Record { id, sent, is_void, receipt: None, deliveries, removal: None });
+    }
+
+    /// The producer of a record is about to commit its transaction.
+    pub fn committing(&mut self, id: RecordId) {
+        self.records[id.number as usize].is_void = false;
     }
 
     /// A record is acknowledged.
-    pub fn acknowledged(&mut self, id: usize, receipt: Receipt) {
-        self.records[id].receipt = Some(receipt);
+    pub fn acknowledged(&mut self, id: RecordId, receipt: Receipt) {
+        self.records[id.number as usize].receipt = Some(receipt);
     }
 
-    /// A group has sent a commit, with or without success.
+    /// Compares a record of a partition or of its copy with what was sent, and returns its id.
+    pub fn identify(
+        &self,
+        partition: TopicPartition,
+        found: &flowstone_batch::Record,
+        is_committed: bool,
+    ) -> Result<RecordId, String> {
+        let id = found.headers.iter().next().and_then(|(_, value)| RecordId::of(value?));
+        let record =
+            id.and_then(|id| self.records.get(id.number as usize).filter(|it| it.id == id));
+        let Some(Record { id, sent, is_void, .. }) =
+            record.filter(|it| it.sent.partition == partition)
+        else {
+            return Err(format!("Kept: nobody has sent a record: {partition} has {found:?}"));
+        };
+        if (sent.time, &sent.key, &sent.value) != (found.timestamp, &found.key, &found.value) {
+            return Err(format!("Kept: a record has changed: {sent:?} is {found:?}"));
+        }
+        if *is_void && is_committed {
+            let offset = found.offset;
+            return Err(format!(
+                "Gone: a consumer gets a record that is not committed: {partition} at {offset}"
+            ));
+        }
+        Ok(*id)
+    }
+
+    /// A consumer has got a record. A transaction may still be aborted unless the consumer is `read_committed`.
+    pub fn delivered(&mut self, id: RecordId, receipt: Receipt, is_committed: bool) {
+        let Record { sent, deliveries, .. } = &mut self.records[id.number as usize];
+        if sent.is_transactional && !is_committed {
+            return;
+        }
+        match deliveries.iter_mut().filter(|it| it.offset == receipt.offset).nth(1) {
+            Some(last) => *last = receipt,
+            None => deliveries.push(receipt),
+        }
+    }
+
+    /// A group has sent a commit. Without a receipt, its result is not known.
     pub fn committed(
         &mut self,
-        (topic, group): (&'static str, &'static str),
+        place: (TopicPartition, &'static str),
         offset: i64,
         receipt: Option<Receipt>,
     ) {
-        self.commits.entry((topic, group)).or_default().push(Commit { offset, receipt });
+        self.commits.entry(place).or_default().push(Commit { offset, receipt });
     }
 
     /// The offset of the record that was last acknowledged with `acks=1` or more.
-    pub fn last_offset(&self, topic: &str) -> Option<i64> {
-        self.records.iter().rev().filter(|it| it.topic == topic).find_map(|it| it.receipt?.offset)
+    pub fn last_offset(&self, partition: TopicPartition) -> Option<i64> {
+        self.records_of(partition).rev().find_map(|it| it.receipt?.offset)
     }
 
     /// The offset of the commit that was last acknowledged.
-    pub fn last_commit(&self, place: (&'static str, &'static str)) -> Option<i64> {
+    pub fn last_commit(&self, place: (TopicPartition, &'static str)) -> Option<i64> {
         self.commits.get(&place)?.iter().rev().find_map(|it| it.receipt?.offset)
     }
 
     /// Allows a loss.
-    pub fn excuse(&mut self, excuse: Excuse) {
-        if !self.excuses.contains(&excuse) {
-            self.excuses.push(excuse);
+    pub fn excuse(&mut self, excuse: Excuse, now: Instant) {
+        if self.excuses.iter().all(|it| it.0 != excuse) {
+            self.excuses.push((excuse, now));
         }
     }
 
-    /// No excuse so far covers what is acknowledged from now on.
+    /// No excuse so far covers what is promised from now on.
     pub fn close_excuses(&mut self, now: Instant) {
-        self.excuses.iter_mut().for_each(|it| it.times.end = it.times.end.min(now));
+        self.excuses.iter_mut().for_each(|(it, _)| it.times.end = it.times.end.min(now));
     }
 
     /// A command has removed the records that this excuse covers. They must not come back.
-    pub fn removed(&mut self, scope: &Excuse) {
+    pub fn removed(&mut self, scope: &Excuse, now: Instant) {
         for record in &mut self.records {
             let has_offset = |it: Receipt| it.offset.is_some() || scope.offsets.end == i64::MAX;
-            if record
-                .receipt
-                .is_some_and(|it| has_offset(it) && scope.covers(record.topic, None, it))
-            {
-                record.ban = Some(Ban { why: scope.name, excuse: None });
+            let is_covered = |it: Receipt| {
+                has_offset(it) && scope.covers(record.sent.partition, record.subject(), it)
+            };
+            // A record that was lost and sent again has a new offset.
+            let latest = record.promises().max_by_key(|it| (it.offset.is_some(), it.at));
+            if latest.is_some_and(is_covered) {
+                let since = record.removal.map_or(now, |it| it.since);
+                record.removal = Some(Ban { why: scope.name, since, excuse: None });
             }
         }
     }
 
-    /// The transaction of a record is aborted.
-    pub fn aborted(&mut self, id: usize) {
-        self.records[id].ban = Some(Ban { why: "abort", excuse: None });
-    }
-
     /// From now on, a user must read neither the topic nor a copy of it.
     pub fn refuse(&mut self, topic: &'static str, user: &'static str, why: &'static str) {
-        self.refused.insert((topic, user), Ban { why, excuse: None });
+        self.refused.insert((topic, user), Ban { why, since: Instant(0), excuse: None });
     }
 
-    /// The records of a topic that were removed so far may come back.
-    pub fn excuse_revival(&mut self, topic: &str, name: &'static str) {
-        let records = self.records.iter_mut().filter(|it| it.topic == topic);
-        let bans = records.filter_map(|it| it.ban.as_mut()).filter(|it| it.why != "abort");
-        bans.for_each(|ban| ban.excuse = Some(name));
+    /// The records of this partition and these offsets may come back, if they were removed in this time.
+    pub fn excuse_revival(&mut self, scope: &Excuse) {
+        for record in
+            self.records.iter_mut().filter(|it| scope.partition == Some(it.sent.partition))
+        {
+            let is_covered = record.offset().is_none_or(|it| scope.offsets.contains(&it));
+            if let Some(ban) =
+                record.removal.as_mut().filter(|it| is_covered && scope.times.contains(&it.since))
+            {
+                ban.excuse = Some(scope.name);
+            }
+        }
     }
 
     /// A user whom a topic has refused so far may read it again.
@@ -225,85 +359,121 @@ impl Ledger {
         self.refused.entry((topic, user)).and_modify(|ban| ban.excuse = Some(name));
     }
 
-    /// Judges all committed records of a topic, as offsets and ids.
-    pub fn judge_records(&mut self, topic: &str, read: &[(i64, usize)]) -> Verdict {
-        for &(offset, id) in read {
-            let record = &self.records[id];
-            assert_eq!(record.topic, topic, "Kept: a record is in another topic");
-            match record.ban {
+    /// Judges a partition at rest.
+    pub fn judge_records(&mut self, partition: TopicPartition, log: &Log) -> Verdict {
+        for &(offset, id) in log {
+            match self.records[id.number as usize].removal {
                 Some(Ban { excuse: Some(name), .. }) => drop(self.used.insert(name)),
                 Some(Ban { why, .. }) => {
-                    return Err(format!("Gone: a record is back after {why}: {topic} at {offset}"));
+                    return Err(format!(
+                        "Gone: a record is back after {why}: {partition} at {offset}"
+                    ));
                 }
                 None => {}
             }
         }
-        self.judge_kept(topic, read, Instant::NEVER)?;
-        let last: BTreeMap<_, _> =
-            read.iter().filter_map(|&(offset, id)| Some((self.records[id].key?, offset))).collect();
-        for record in self.records.iter().filter(|it| it.topic == topic && it.is_tombstone) {
-            let (Some(receipt), Some(&found)) =
-                (record.receipt, record.key.and_then(|it| last.get(&it)))
-            else {
-                continue;
-            };
-            if receipt.offset.is_some_and(|offset| found < offset) {
-                let Some(name) = self.excuse_for(topic, None, receipt) else {
-                    return Err(format!(
-                        "Gone: a deleted key is back: {topic} at {found}, {record:?}"
-                    ));
-                };
-                self.used.insert(name);
-            }
-        }
-        Ok(())
+        self.judge_copy(partition, log, Instant::NEVER)
     }
 
-    /// Judges whether a topic, or a copy of it, has what was acknowledged before a time.
-    pub fn judge_kept(&mut self, topic: &str, read: &[(i64, usize)], before: Instant) -> Verdict {
-        let mut found = BTreeMap::<usize, Vec<i64>>::new();
-        for &(offset, id) in read {
+    /// Judges a copy of what a partition had at the time `at`. It may keep records that were removed from the partition.
+    pub fn judge_copy(&mut self, partition: TopicPartition, log: &Log, at: Instant) -> Verdict {
+        let mut found = BTreeMap::<RecordId, Vec<i64>>::new();
+        let mut last_of_key = BTreeMap::new();
+        for &(offset, id) in log {
             found.entry(id).or_default().push(offset);
+            last_of_key.extend(
+                self.records[id.number as usize].sent.key.as_ref().map(|key| (key, offset)),
+            );
         }
-        let mut lost = Vec::new();
-        for (id, record) in self.records.iter().enumerate().filter(|it| it.1.topic == topic) {
-            let Some(receipt) = record.receipt.filter(|it| it.at < before) else { continue };
-            let offsets = found.remove(&id).unwrap_or_default();
-            if matches!(offsets[..], [at] if receipt.offset.is_none_or(|offset| offset == at)) {
+        let (mut history, mut lost, mut used) =
+            (PartitionHistory::default(), Vec::new(), Vec::new());
+        let broken =
+            |violation| format!("Kept: a record is moved or doubled: {violation}, in {partition}");
+        for record in self.records_of(partition) {
+            let (Record { id, sent, .. }, offsets) =
+                (record, found.remove(&record.id).unwrap_or_default());
+            history.sending(*id, sent.is_idempotent, Made::of_batch(sent.time.0, 0, 1));
+            if offsets.is_empty() && record.removal.is_some_and(|it| it.since < at) {
                 continue;
             }
-            let is_compacted = offsets.is_empty() && self.is_replaced(id);
-            match is_compacted.then_some("compaction").or(self.excuse_for(topic, None, receipt)) {
-                Some(name) => drop(self.used.insert(name)),
-                None => lost.push((receipt, offsets)),
+            let last_of_key = sent.key.as_ref().and_then(|key| last_of_key.get(key)).copied();
+            for (place, promise) in record.promises().enumerate().filter(|it| it.1.at < at) {
+                let is_delivery = place > 0 || record.receipt.is_none();
+                // An idempotent producer sends a record again whose acknowledgement it has missed.
+                let is_missing = offsets.is_empty()
+                    || (is_delivery && !offsets.iter().any(|it| Some(*it) == promise.offset));
+                let revives_key =
+                    sent.value.is_none() && last_of_key.is_some() && last_of_key < promise.offset;
+                if offsets.is_empty() && !revives_key && self.is_replaced(record) {
+                    used.push("compaction");
+                } else if is_missing
+                    && let Some(name) = self.excuse_for(partition, record.subject(), promise, at)
+                {
+                    used.push(name);
+                } else if revives_key {
+                    return Err(format!(
+                        "Gone: a deleted key is back: {partition} at {last_of_key:?}, {record:?}"
+                    ));
+                } else if offsets.is_empty() {
+                    lost.push((is_delivery, promise));
+                    break;
+                } else if let Some(offset) = promise.offset {
+                    let told = if is_delivery {
+                        history.read(offset, &id.value(0)).map(drop)
+                    } else {
+                        history.acknowledged(*id, offset)
+                    };
+                    told.map_err(broken)?;
+                }
             }
         }
-        let Some((first, offsets)) = lost.first() else { return Ok(()) };
-        let (what, count) =
-            (if offsets.is_empty() { "lost" } else { "moved or doubled" }, lost.len());
-        Err(format!(
-            "Kept: a record with acks={:?} is {what}: {count} of {topic}, the first with {first}, found at {offsets:?}",
-            first.acks
-        ))
+        self.used.extend(used);
+        if let Some((is_delivery, first)) = lost.first() {
+            let which = if *is_delivery {
+                "that was read".to_owned()
+            } else {
+                format!("with acks={:?}", first.acks)
+            };
+            return Err(format!(
+                "Kept: a record {which} is lost: {} of {partition}, the first with {first}",
+                lost.len()
+            ));
+        }
+        history.is_all_with_gaps(log).map_err(broken)
     }
 
     /// Judges the offset that a group has now.
     pub fn judge_offset(
         &mut self,
-        (topic, group): (&'static str, &'static str),
+        (partition, group): (TopicPartition, &'static str),
         found: Option<i64>,
     ) -> Verdict {
-        let commits = self.commits.get(&(topic, group)).map_or(&[][..], Vec::as_slice);
-        let unanswered = commits.iter().filter(|it| it.receipt.is_none());
-        let mut lowest = unanswered.map(|it| it.offset).min().unwrap_or(i64::MAX);
-        for receipt in commits.iter().rev().filter_map(|it| it.receipt) {
-            lowest = lowest.min(receipt.offset.unwrap_or(0));
-            if found >= Some(lowest) {
-                break;
-            }
-            let Some(name) = self.excuse_for(topic, Some(group), receipt) else {
+        let commits = self.commits.get(&(partition, group)).map_or(&[][..], Vec::as_slice);
+        let (floor, found) =
+            (self.last_commit((partition, group)).unwrap_or(0), found.unwrap_or(0));
+        let mut history = Commits::default();
+        history.committing(floor);
+        for commit in commits.iter().filter(|it| it.receipt.is_none()) {
+            history.committing(commit.offset);
+            history.unanswered(commit.offset);
+        }
+        let Err(violation) = history.is(floor, found) else { return Ok(()) };
+        if commits.iter().all(|it| it.offset < found) {
+            return Err(format!(
+                "Kept: a committed offset skips records: {group} in {partition}: {violation}"
+            ));
+        }
+        // The last commit is undone, and so is each earlier one above the offset.
+        let mut receipts = commits.iter().rev().filter_map(|it| it.receipt);
+        for receipt in
+            receipts.next().into_iter().chain(receipts.take_while(|it| it.offset > Some(found)))
+        {
+            let undone = Receipt { offset: Some(found), ..receipt };
+            let Some(name) =
+                self.excuse_for(partition, Subject::Commits(group), undone, Instant::NEVER)
+            else {
                 return Err(format!(
-                    "Kept: a committed offset is lost: {group} has {found:?} in {topic}, after {receipt}"
+                    "Kept: a committed offset is lost: {group} has {found} in {partition}, after {receipt}"
                 ));
             };
             self.used.insert(name);
@@ -369,20 +539,39 @@ impl Ledger {
         &self.used
     }
 
-    fn excuse_for(&self, topic: &str, group: Option<&str>, it: Receipt) -> Option<&'static str> {
-        self.excuses.iter().find(|excuse| excuse.covers(topic, group, it)).map(|excuse| excuse.name)
+    fn records_of(&self, partition: TopicPartition) -> impl DoubleEndedIterator<Item = &Record> {
+        self.records.iter().filter(move |it| it.sent.partition == partition)
+    }
+
+    /// The first excuse that covers a promise, of those that were given `before` a time.
+    fn excuse_for(
+        &self,
+        partition: TopicPartition,
+        subject: Subject,
+        promise: Receipt,
+        before: Instant,
+    ) -> Option<&'static str> {
+        let mut given = self.excuses.iter().filter(|(_, at)| *at < before);
+        given.find(|(it, _)| it.covers(partition, subject, promise)).map(|(it, _)| it.name)
     }
 
     /// Whether a record is a tombstone, or another record of its key may be behind it.
-    fn is_replaced(&self, id: usize) -> bool {
-        let record = &self.records[id];
-        let offset = |it: &Record| it.receipt.and_then(|it| it.offset);
-        let is_behind = |(other_id, other): (usize, &Record)| {
-            let may_be_late = offset(other).is_none() || offset(other) > offset(record);
-            other_id != id && other.key == record.key && (other_id > id || may_be_late)
+    fn is_replaced(&self, record: &Record) -> bool {
+        let Sent { partition, key, value, .. } = &record.sent;
+        let is_behind = |other: &Record| {
+            let may_be_late = other.offset().is_none() || other.offset() > record.offset();
+            other.id != record.id
+                && !other.is_void
+                && other.sent.key == *key
+                && (other.id.number > record.id.number || may_be_late)
         };
-        let mut others = self.records.iter().enumerate().filter(|it| it.1.topic == record.topic);
-        record.is_tombstone || (record.key.is_some() && others.any(is_behind))
+        value.is_none() || (key.is_some() && self.records_of(*partition).any(is_behind))
+    }
+}
+
+impl fmt::Display for TopicPartition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.topic, self.index)
     }
 }
 

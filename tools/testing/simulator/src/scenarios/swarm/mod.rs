@@ -6,9 +6,9 @@
 //! | `draw.rs`, `history.rs` | how a seed chooses, and what it has chosen, also as text |
 //! | `ledger.rs` | the rules Kept, Gone, Live and Honest. It knows no feature |
 //! | `kafka.rs` | when Apache Kafka would serve a partition |
-//! | `run.rs`, `site.rs` | the state of a run, and its clusters |
+//! | `run.rs`, `site.rs` | the state of a run, and its clusters, each with a witness of all its steps |
 //! | `watch.rs` | restarts nodes, and tells the ledger what happens to the cluster |
-//! | `clients.rs`, `groups.rs`, `guests.rs` | the work |
+//! | `clients.rs`, `consumers.rs`, `groups.rs`, `guests.rs` | the work |
 //! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
 //! | `faults.rs` | faults, which overlap |
 //! | `commands.rs`, `disasters.rs`, `copies.rs` | the operator: changes, lost and restored disks, the mirror and the backup |
@@ -17,6 +17,7 @@
 mod audit;
 mod clients;
 mod commands;
+mod consumers;
 mod copies;
 mod disasters;
 mod draw;
@@ -72,13 +73,9 @@ fn play_history(world: &World, given: Option<&History>) -> Stats {
         spawn(watch::watch(Rc::clone(&run)));
         commands::create_topics(&run).await;
         for row in &run.history.rows {
-            match row.kind {
-                Kind::Producer(style) => clients::start_producers(&run, row.name, style),
-                Kind::Work(work) => {
-                    let own = Rc::clone(&run);
-                    run.control.spawn_on(run.desk, async move { work(&own).await });
-                }
-                _ => {}
+            if let Kind::Work(work) = row.kind {
+                let own = Rc::clone(&run);
+                run.control.spawn_on(run.desk, async move { work(&own).await });
             }
         }
         sleep(UNDISTURBED).await;
@@ -108,6 +105,6 @@ fn play_history(world: &World, given: Option<&History>) -> Stats {
         audit::finish(&run).await;
         let (sent, acknowledged) = run.ledger.borrow().counts();
         report::end(seed, run.ledger.borrow().used_excuses());
-        Stats { sent, acknowledged, ..Stats::default() }
+        Stats { sent, acknowledged, ..run.stats.get() }
     })
 }

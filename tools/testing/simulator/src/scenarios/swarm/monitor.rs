@@ -102,12 +102,6 @@ pub async fn brokers_hold_store(run: &Run) -> bool {
     facts.unanswered.is_empty() && !facts.tiered.values().any(TieredStatus::lacks_store)
 }
 
-/// Whether a leader reports that. It happens if the log was truncated after its disk was copied.
-pub async fn log_differs_from_store(run: &Run) -> bool {
-    let facts = run.insist("the status of the brokers", ask).await;
-    facts.tiered.values().flat_map(|it| &it.partitions).any(|it| it.has_diverged)
-}
-
 /// Fails if the brokers or the topics cannot be listed.
 async fn ask(client: &mut Client) -> Result<ClusterFacts, Error> {
     client.refresh(None).await?;

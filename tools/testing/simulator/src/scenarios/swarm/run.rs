@@ -1,7 +1,7 @@
 //! What all tasks of a run share.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -18,10 +18,12 @@ use super::copies::Copies;
 use super::faults::Faults;
 use super::history::History;
 use super::kafka::Kafka;
-use super::ledger::{Excuse, Ledger, Verdict};
+use super::ledger::{Excuse, Ledger, TopicPartition};
 use super::report;
 use super::site::Site;
 use crate::network::Simulated;
+use crate::scenarios::cluster::Member;
+use crate::seeds::Stats;
 
 /// How often conditions are looked at.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -38,6 +40,8 @@ pub struct Run {
     pub control: Control,
     pub history: History,
     pub topics: Vec<&'static str>,
+    /// The number of partitions of each topic that was created.
+    pub partition_counts: RefCell<BTreeMap<&'static str, i32>>,
     pub sites: Vec<Site>,
     /// The index of the site that clients use.
     pub active: Cell<usize>,
@@ -54,10 +58,14 @@ pub struct Run {
     pub calm_at: Cell<Instant>,
     /// The last time at which it was not.
     pub disturbed_at: Cell<Instant>,
+    /// When a step has last given a broker an empty replica.
+    pub replica_replaced_at: Cell<Instant>,
     /// Whether the operator has asked for other leaders since the cluster was calm.
     pub moves_leaders: Cell<bool>,
-    /// The brokers that have led the tiered topic since its tiering was turned off.
-    pub untiered_leaders: RefCell<BTreeSet<i32>>,
+    /// The brokers that have led a partition of the tiered topic since its tiering was turned off.
+    pub untiered_leaders: RefCell<BTreeSet<(TopicPartition, i32)>>,
+    /// The crashes and the power losses of nodes.
+    pub stats: Cell<Stats>,
 }
 
 impl Run {
@@ -84,14 +92,52 @@ impl Run {
             copies: Copies::new(world),
             calm_at: Cell::new(Instant(0)),
             disturbed_at: Cell::new(Instant(0)),
+            replica_replaced_at: Cell::new(Instant(0)),
             moves_leaders: Cell::new(false),
             untiered_leaders: RefCell::default(),
+            partition_counts: RefCell::default(),
+            stats: Cell::default(),
             history,
         })
     }
 
     pub fn has(&self, row: &str) -> bool {
         self.history.has(row)
+    }
+
+    /// The partitions of all topics.
+    pub fn partitions(&self) -> Vec<TopicPartition> {
+        self.topics.iter().flat_map(|topic| self.partitions_of(topic)).collect()
+    }
+
+    pub fn partitions_of(
+        &self,
+        topic: &'static str,
+    ) -> impl Iterator<Item = TopicPartition> + use<> {
+        let count = self.partition_counts.borrow().get(topic).copied().unwrap_or(0);
+        (0..count).map(move |index| TopicPartition { topic, index })
+    }
+
+    /// Kills the process of a node.
+    pub fn crash(&self, member: &Member) {
+        let crashes = u64::from(self.control.is_running(member.machine));
+        self.stats.update(|it| Stats { crashes: it.crashes + crashes, ..it });
+        self.control.crash(member.machine);
+    }
+
+    pub fn cut_power(&self, member: &Member) {
+        self.stats.update(|it| Stats { power_losses: it.power_losses + 1, ..it });
+        self.control.power_loss(member.machine);
+    }
+
+    /// Whether a fault was played since the cluster was calm.
+    pub fn had_fault(&self) -> bool {
+        self.faults.last_at() > self.calm_at.get()
+    }
+
+    /// The site that is not active.
+    pub fn other_site(&self) -> &Site {
+        &self.sites[1 - self.active.get()]
     }
 
     /// The site that clients use.
@@ -106,21 +152,25 @@ impl Run {
     }
 
     /// Asks the ledger. A broken rule ends the run.
-    pub fn judge(&self, rule: impl FnOnce(&mut Ledger) -> Verdict) {
+    pub fn judge<T>(&self, rule: impl FnOnce(&mut Ledger) -> Result<T, String>) -> T {
         let verdict = rule(&mut self.ledger.borrow_mut());
-        verdict.unwrap_or_else(|broken| panic!("{broken}"));
+        verdict.unwrap_or_else(|broken| panic!("{broken}"))
     }
 
     /// Allows a loss, also of what is acknowledged until the cluster is calm again.
     pub fn excuse(&self, excuse: Excuse) {
         self.disturbed_at.set(now());
-        self.ledger.borrow_mut().excuse(excuse);
+        self.ledger.borrow_mut().excuse(excuse, now());
     }
 
     /// The same, but not for what was replicated when the cluster was last calm.
     pub fn excuse_recent(&self, excuse: Excuse) {
-        let times = self.calm_at.get().before(REPLICATED_WITHIN)..Instant::NEVER;
-        self.excuse(Excuse { times, ..excuse });
+        self.excuse(Excuse { times: self.replicated_until()..Instant::NEVER, ..excuse });
+    }
+
+    /// All replicas have got what was acknowledged before this time.
+    pub fn replicated_until(&self) -> Instant {
+        self.calm_at.get().before(REPLICATED_WITHIN)
     }
 
     /// An active broker without a fault, if there is one. A real client would try one after the other.
@@ -135,7 +185,7 @@ impl Run {
 
     /// A new client of the active site. It knows all brokers.
     pub fn client(&self) -> Client {
-        let address = |id| self.site().member(id).address(&self.control).to_string();
+        let address = |id| self.site().address(id).to_string();
         let mut client = Cluster::new(Simulated, &address(self.any_broker()), TIMEOUT)
             .expect("it is an address");
         let broker = |id| (id, Broker { id, address: address(id), rack: None });
@@ -163,7 +213,7 @@ impl Run {
     pub async fn until_calm(&self) {
         let began = now();
         while self.calm_at.get() <= began {
-            let why = self.site().check_settled(&self.topics).err();
+            let why = self.site().check_settled(&self.partitions()).err();
             self.wait_again(began, why.unwrap_or_else(|| "leaders keep changing".to_owned())).await;
         }
     }

@@ -5,20 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_broker::{Probe, ReplicaState};
 use flowstone_log::{MetaProperties, names};
-use flowstone_metadata::{ConfigResource, Image, Partition};
+use flowstone_metadata::{ConfigResource, Delta, Image, Partition};
 use flowstone_runtime::fs;
-use flowstone_runtime::sim::{Control, World};
-use flowstone_types::{NodeId, Offset, Uuid};
+use flowstone_runtime::sim::{Control, DiskFaults, World};
+use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 
 use super::guests;
-use super::history::{History, Target};
+use super::history::{History, Step, Target};
+use super::ledger::TopicPartition;
 use super::table::Kind;
 use crate::scenarios::cluster::stalls::at_its_site;
+use crate::scenarios::cluster::witness::Witness;
 use crate::scenarios::cluster::{CLUSTER_ID, DATA, Layout, Member};
 use crate::workload::pause;
 
@@ -55,6 +58,8 @@ pub struct Site {
     pub members: Vec<Member>,
     memory_bytes: u64,
     has_two_disks: bool,
+    /// What its disks are like without a fault.
+    pub healthy_disk: DiskFaults,
     /// Whether nodes that do not run are started.
     pub is_supervised: Cell<bool>,
     seen: Rc<Seen>,
@@ -65,7 +70,17 @@ struct Seen {
     newest: RefCell<(Arc<Image>, Offset)>,
     changes: RefCell<Vec<Change>>,
     /// The shards of each node's latest process.
-    probes: RefCell<BTreeMap<i32, Vec<Probe>>>,
+    probes: RefCell<BTreeMap<i32, Vec<Weak<Probe>>>>,
+}
+
+impl Seen {
+    fn published(&self, image: &Arc<Image>, offset: Offset, delta: Option<&Delta>) {
+        if offset > self.newest.borrow().1 {
+            let (before, _) = self.newest.replace((Arc::clone(image), offset));
+            let brokers = delta.map(|it| it.brokers.clone()).unwrap_or_default();
+            self.changes.borrow_mut().push(Change { before, after: Arc::clone(image), brokers });
+        }
+    }
 }
 
 impl Site {
@@ -106,9 +121,23 @@ impl Site {
             if history.has("guests") { guests::admitting(world, &member) } else { member }
         });
         let mib = if history.has("sixteen-shards") { 128 } else { 16 };
+        let mut healthy_disk = DiskFaults::default();
+        if history.has("slow-drives") {
+            healthy_disk.latency = (Duration::from_micros(500), Duration::from_millis(2));
+            healthy_disk.sync_latency = (Duration::from_millis(2), Duration::from_millis(10));
+        }
+        let members: Vec<_> = members.collect();
+        for topic in history.topics().into_iter().filter(|_| history.has("unclean-elections")) {
+            members[0].allow_loss(topic);
+        }
+        // The witness looks at each partition after each step.
+        if history.has("many-partitions") {
+            members[0].witness().dismiss();
+        }
         Self {
             control: world.control(),
-            members: members.collect(),
+            members,
+            healthy_disk,
             memory_bytes: if history.has("little-memory") { 4 << 20 } else { mib << 20 },
             has_two_disks,
             is_supervised: Cell::new(false),
@@ -119,6 +148,7 @@ impl Site {
     /// Formats the nodes, and starts them. The first voters wait a while for the others.
     pub async fn install(&self) {
         for member in &self.members {
+            self.control.set_disk_faults(member.machine, self.healthy_disk.clone());
             member.format(&self.control).await;
             if self.has_two_disks && member.is_broker() {
                 member.on_disk(&self.control, format_second_disk(member.id)).await;
@@ -138,24 +168,21 @@ impl Site {
     }
 
     pub fn boot(&self, member: &Member) {
-        let (seen, id) = (Rc::clone(&self.seen), member.id);
+        let (seen, id, control) = (Rc::clone(&self.seen), member.id, self.control.clone());
+        let witness = Rc::clone(member.witness());
         seen.probes.borrow_mut().remove(&id);
         let started = move |probe: Probe| {
-            let watcher = Rc::clone(&seen);
-            probe.watch_images(move |image, offset, delta| {
-                if offset > watcher.newest.borrow().1 {
-                    let (before, _) = watcher.newest.replace((Arc::clone(image), offset));
-                    let brokers = delta.map(|it| it.brokers.clone()).unwrap_or_default();
-                    watcher.changes.borrow_mut().push(Change {
-                        before,
-                        after: Arc::clone(image),
-                        brokers,
-                    });
-                }
+            let (probe, seen) = (Rc::new(probe), Rc::clone(&seen));
+            seen.probes.borrow_mut().entry(id).or_default().push(Rc::downgrade(&probe));
+            witness.watch(&control, NodeId(id), probe, move |image, offset, delta| {
+                seen.published(image, offset, delta);
             });
-            seen.probes.borrow_mut().entry(id).or_default().push(probe);
         };
         member.boot_probed(&self.control, self.memory_bytes, Rc::new(started));
+    }
+
+    pub fn witness(&self) -> &Witness {
+        self.members[0].witness()
     }
 
     pub fn member(&self, id: i32) -> &Member {
@@ -172,6 +199,10 @@ impl Site {
 
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_controller())
+    }
+
+    pub fn address(&self, broker: i32) -> SocketAddr {
+        self.member(broker).address(&self.control)
     }
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
@@ -192,42 +223,52 @@ impl Site {
         self.seen.changes.take()
     }
 
-    /// The only partition of a topic.
-    pub fn partition(&self, topic: &str) -> Option<Partition> {
-        Some(Partition::clone(self.image().topics.named(topic)?.partition(0)?))
+    pub fn id(&self, TopicPartition { topic, index }: TopicPartition) -> Option<PartitionId> {
+        Some(PartitionId { topic: self.image().topics.named(topic)?.id, index })
+    }
+
+    pub fn partition(&self, partition: TopicPartition) -> Option<Partition> {
+        Some(Partition::clone(self.image().topics.partition(self.id(partition)?)?))
     }
 
     pub fn is_tiered(&self, topic: &str) -> bool {
         is_tiered_in(&self.image(), topic)
     }
 
-    pub fn leader(&self, topic: &str) -> Option<i32> {
-        self.partition(topic).map(|it| it.leader.0).filter(|id| *id >= 0)
+    pub fn leader(&self, partition: TopicPartition) -> Option<i32> {
+        self.partition(partition).map(|it| it.leader.0).filter(|id| *id >= 0)
     }
 
-    /// The state of a topic's replica on a running node.
-    pub fn replica(&self, topic: &str, node: i32) -> Option<ReplicaState> {
-        let (id, mut found) = (self.image().topics.named(topic)?.id, None);
-        for probe in self.seen.probes.borrow().get(&node).filter(|_| self.runs(node))? {
-            probe.replicas(|it| found = found.or(it.state().filter(|it| it.id.topic == id)));
+    /// The state of a replica on a running node.
+    pub fn replica(&self, partition: TopicPartition, node: i32) -> Option<ReplicaState> {
+        let (id, mut found) = (self.id(partition)?, None);
+        let probes = self.seen.probes.borrow();
+        for probe in probes.get(&node).filter(|_| self.runs(node))?.iter().filter_map(Weak::upgrade)
+        {
+            probe.replicas(|it| found = found.or(it.state().filter(|it| it.id == id)));
         }
         found
+    }
+
+    /// The same of the leader.
+    pub fn leading_replica(&self, partition: TopicPartition) -> Option<ReplicaState> {
+        self.replica(partition, self.leader(partition)?)
     }
 
     /// The running node that leads the quorum in the highest epoch.
     pub fn controller(&self) -> Option<i32> {
         let probes = self.seen.probes.borrow();
         let running = probes.iter().filter(|(id, _)| self.runs(**id));
-        let epochs = running
-            .filter_map(|(id, all)| Some((all.iter().find_map(Probe::leads_quorum_in)?, *id)));
+        let epoch = |probe: &Weak<Probe>| probe.upgrade()?.leads_quorum_in();
+        let epochs = running.filter_map(|(id, all)| Some((all.iter().find_map(epoch)?, *id)));
         epochs.max().map(|(_, id)| id)
     }
 
-    /// The node with this role now.
-    pub fn find(&self, target: Target, topic: &str) -> Option<&Member> {
-        let partition = self.partition(topic)?;
+    /// The node that has the role of a step now.
+    pub fn find(&self, step: Step) -> Option<&Member> {
+        let partition = self.partition(step.partition())?;
         let mut followers = partition.replicas.iter().filter(|id| **id != partition.leader);
-        let id = match target {
+        let id = match step.target {
             Target::Leader => None,
             Target::Follower => followers.next().map(|id| id.0),
             Target::LastFollower => followers.next_back().map(|id| id.0),
@@ -236,11 +277,11 @@ impl Site {
                 self.voters().map(|it| it.id).find(|id| Some(*id) != self.controller())
             }
         };
-        id.or_else(|| self.leader(topic)).map(|id| self.member(id))
+        id.or_else(|| self.leader(step.partition())).map(|id| self.member(id))
     }
 
     /// Says what keeps the cluster from being settled.
-    pub fn check_settled(&self, topics: &[&str]) -> Result<(), String> {
+    pub fn check_settled(&self, partitions: &[TopicPartition]) -> Result<(), String> {
         let image = self.image();
         if let Some(member) = self.members.iter().find(|it| !self.runs(it.id)) {
             return Err(format!("a node does not run: {}", member.id));
@@ -250,15 +291,19 @@ impl Site {
         }
         self.controller().ok_or("there is no active controller")?;
         let internal = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
-        for topic in topics.iter().chain(internal.iter().filter(|it| self.partition(it).is_some()))
+        let internal = internal.map(TopicPartition::first);
+        for &partition in
+            partitions.iter().chain(internal.iter().filter(|it| self.id(**it).is_some()))
         {
-            let it = self.partition(topic).ok_or_else(|| format!("a topic is missing: {topic}"))?;
-            let leads = self.replica(topic, it.leader.0).and_then(|it| it.leads_in);
+            let it = self
+                .partition(partition)
+                .ok_or_else(|| format!("a topic is missing: {partition}"))?;
+            let leads = self.replica(partition, it.leader.0).and_then(|it| it.leads_in);
             if leads != Some(it.leader_epoch) {
-                return Err(format!("a partition has no leader: {topic} is {it:?}"));
+                return Err(format!("a partition has no leader: {partition} is {it:?}"));
             }
             if it.isr.len() < it.replicas.len() || !it.removing.is_empty() {
-                return Err(format!("a replica is out of sync: {topic} is {it:?}"));
+                return Err(format!("a replica is out of sync: {partition} is {it:?}"));
             }
         }
         Ok(())

@@ -31,9 +31,9 @@ pub enum Kind {
     Properties(&'static str),
     /// Other rows ask for it by its name.
     Choice,
-    /// A topic with this name, one partition, and these configs. A run has at least one.
+    /// A topic with this name and these configs. A run has at least one.
     Topic(&'static [(&'static str, &'static str)]),
-    /// A producer for each topic. A run has at least one.
+    /// A producer for each partition. A run has at least one.
     Producer(Style),
     /// A client that runs from the start.
     Work(for<'a> fn(&'a Run) -> Task<'a, ()>),
@@ -83,13 +83,13 @@ const SEVERAL: &[&str] = &["!one-node"];
 /// All rows.
 #[rustfmt::skip]
 pub static ROWS: &[Row] = &[
-    row("one-node", 70, &[], Kind::Cluster(1, true)),
-    row("three-nodes", 21, &[], Kind::Cluster(3, true)),
+    row("one-node", 40, &[], Kind::Cluster(1, true)),
+    row("three-nodes", 25, &[], Kind::Cluster(3, true)),
     row("one-controller", 25, &[], Kind::Cluster(1, false)),
     row("six-nodes", 2, &[], Kind::Cluster(3, false)),
     row("two-rooms", 17, &[], Kind::Cluster(3, false)),
 
-    row("short-timeouts", 90, &[], Kind::Properties(SHORT_TIMEOUTS)),
+    row("short-timeouts", 67, &[], Kind::Properties(SHORT_TIMEOUTS)),
     row("min-isr-1", 30, SEVERAL, Kind::Properties("min.insync.replicas=1\n")),
     row("eager-balance", 15, SEVERAL, Kind::Properties("leader.imbalance.check.interval.seconds=2\n")),
     row("rare-checkpoints", 70, &[], Kind::Properties("replica.high.watermark.checkpoint.interval.ms=60000\n")),
@@ -98,6 +98,8 @@ pub static ROWS: &[Row] = &[
     row("sixteen-shards", 5, &["one-node", "!two-shards"], Kind::Properties("flowstone.shards=16\n")),
     row("little-memory", 20, &["!sixteen-shards"], Kind::Choice),
     row("slow-network", 50, &[], Kind::Choice),
+    row("slow-drives", 25, &[], Kind::Choice),
+    row("soft-deletes", 15, &[], Kind::Properties("flowstone.undelete.ms=600000\n")),
     row("unclean-elections", 10, SEVERAL, Kind::Choice),
     row("second-site", 35, &["!two-rooms", "!six-nodes", "!unclean-elections"], work!(Preparation, copies::start_mirror)),
     row("two-disks", 30, &["!second-site"], Kind::Choice),
@@ -107,6 +109,7 @@ pub static ROWS: &[Row] = &[
     row("tiered", 40, &["!second-site"], Kind::Topic(&TIERED)),
     row("compacted", 25, &[], Kind::Topic(&COMPACTED)),
     row("plain", 25, &[], Kind::Topic(&[])),
+    row("two-partitions", 40, &[], Kind::Choice),
     row("copy-last-tiered", 50, &["tiered"], Kind::Properties("follower.fetch.last.tiered.offset.enable=true\n")),
     row("many-partitions", 4, &["little-memory", "!one-node", "!second-site"], Kind::Choice),
 
@@ -115,6 +118,7 @@ pub static ROWS: &[Row] = &[
     row("idempotent", 25, &[], Kind::Producer(Style::Idempotent)),
     row("transactions", 15, &["!unclean-elections"], Kind::Producer(Style::Transactional)),
     row("acks-all", 30, &[], Kind::Producer(Style::AcksAll)),
+    row("pipelining", 50, &[], Kind::Choice),
     row("quiet", 8, &[], Kind::Choice),
     row("groups", 40, &[], work!(Work, groups::commit_offsets)),
     row("members", 15, &["!second-site"], work!(Work, groups::consume)),
@@ -140,6 +144,10 @@ pub static ROWS: &[Row] = &[
     row("flood", 40, &["little-memory", "!second-site"], Kind::Fault(faults::flood)),
 
     row("move-leader", 24, SEVERAL, command!(commands::move_leader)),
+    row("roll", 8, &[], command!(commands::roll)),
+    row("add-partition", 6, &[], command!(commands::add_partition)),
+    row("reset-offsets", 10, &["groups"], command!(groups::reset_offsets)),
+    row("undelete", 40, &["soft-deletes", "!second-site"], command!(commands::undelete)),
     row("drain", 6, SEVERAL, command!(commands::drain)),
     row("replace-replica", 8, SEVERAL, command!(commands::replace_replica)),
     row("change-disk", 25, &["two-disks"], command!(commands::change_disk)),

@@ -1,20 +1,22 @@
-//! Looks at the active site ten times a second. It ends faults, starts nodes as systemd does, and tells the ledger what
-//! Apache Kafka would lose and serve.
+//! Looks at the active site ten times a second. It ends faults, starts nodes as systemd does, starts the clients of new
+//! partitions, and tells the ledger what Apache Kafka would lose and serve.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_runtime::{now, sleep};
 use flowstone_segments::{Part, names};
-use flowstone_types::NodeId;
+use flowstone_types::{Instant, NodeId};
 
 use super::faults::{Fault, Harm};
 use super::kafka::Kafka;
-use super::ledger::{Acks, Excuse, Expected, Service};
+use super::ledger::{Acks, Excuse, Expected, Service, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::{Change, is_tiered_in};
 use super::table::Kind;
+use super::{clients, consumers};
 
 /// A cluster is calm once it has been settled for this long.
 const CALM_AFTER: Duration = Duration::from_secs(1);
@@ -25,6 +27,7 @@ const FAILOVER: Duration = Duration::from_secs(8);
 const LONE_LEADER: &str = "a leader that hears no other node refuses acks=1";
 
 pub async fn watch(run: Rc<Run>) {
+    let mut has_clients = BTreeSet::new();
     loop {
         sleep(TICK).await;
         run.faults.advance(&run);
@@ -41,13 +44,18 @@ pub async fn watch(run: Rc<Run>) {
             follow(&run, &change);
         }
         let has_fault = !run.faults.all().is_empty();
-        if has_fault || !site.is_supervised.get() || site.check_settled(&run.topics).is_err() {
+        if has_fault || !site.is_supervised.get() || site.check_settled(&run.partitions()).is_err()
+        {
             run.disturbed_at.set(now());
         } else if now().since(run.disturbed_at.get()) > CALM_AFTER {
             run.calm_at.set(now());
             run.moves_leaders.set(false);
             run.ledger.borrow_mut().close_excuses(now());
             note_deletions(&run);
+            for partition in run.partitions().into_iter().filter(|it| has_clients.insert(*it)) {
+                clients::start_producers(&run, partition);
+                consumers::start(&run, partition);
+            }
         }
         run.kafka.borrow_mut().follow(&run);
         let (expected, bound) = (expected(&run), run.history.session() + FAILOVER);
@@ -55,24 +63,25 @@ pub async fn watch(run: Rc<Run>) {
     }
 }
 
-/// Excuses what Apache Kafka loses by a change of the metadata.
+/// Excuses what Apache Kafka loses by a change of the metadata, if a fault or a command accounts for that change.
 fn follow(run: &Run, change: &Change) {
     let Change { before, after, .. } = change;
     let weak = |name| Excuse { acks: Acks::One, ..Excuse::all(name) };
-    for id in run.site().brokers().map(|it| NodeId(it.id)) {
-        if change.fences(id) {
-            reached(Irreversible::Fencing);
+    for id in run.site().brokers().map(|it| NodeId(it.id)).filter(|id| change.fences(*id)) {
+        reached(Irreversible::Fencing);
+        if run.had_fault() {
             run.excuse_recent(Excuse { broker: Some(id.0), ..weak("acks=1 to a fenced broker") });
         }
     }
-    for topic in &run.topics {
+    for partition in run.partitions() {
+        let TopicPartition { topic, index } = partition;
         let [Some(old), Some(new)] =
-            [before, after].map(|it| it.topics.named(topic).and_then(|it| it.partition(0)))
+            [before, after].map(|it| it.topics.named(topic).and_then(|it| it.partition(index)))
         else {
             continue;
         };
-        if *topic == "tiered" && !is_tiered_in(after, topic) {
-            run.untiered_leaders.borrow_mut().insert(new.leader.0);
+        if topic == "tiered" && !is_tiered_in(after, topic) {
+            run.untiered_leaders.borrow_mut().insert((partition, new.leader.0));
         }
         if new.isr.len() < old.isr.len() {
             reached(Irreversible::IsrShrink);
@@ -80,33 +89,49 @@ fn follow(run: &Run, change: &Change) {
         if old.leader == new.leader {
             continue;
         }
-        run.tell(format_args!("  {topic} has the leader {} and the ISR {:?}", new.leader, new.isr));
+        run.tell(format_args!(
+            "  {partition} has the leader {} and the ISR {:?}",
+            new.leader, new.isr
+        ));
         reached(Irreversible::Election);
-        run.excuse_recent(Excuse {
-            acks: Acks::Zero,
-            ..Excuse::of(topic, "acks=0 to a former leader")
-        });
         if change.fences(old.leader) || !after.is_active(old.leader) {
-            run.kafka.borrow_mut().lose_leader(topic);
+            run.kafka.borrow_mut().lose_leader(partition);
         }
         let is_asked = run.moves_leaders.get() || run.has("eager-balance");
-        if is_asked && run.faults.last_at() > run.calm_at.get() {
+        // Kafka elects the preferred replica every five minutes.
+        if is_asked || run.had_fault() || new.leader == new.replicas[0] {
             run.excuse_recent(Excuse {
-                topic: Some(topic),
+                acks: Acks::Zero,
+                ..Excuse::of(partition, "acks=0 to a former leader")
+            });
+        }
+        if is_asked && run.had_fault() {
+            run.excuse_recent(Excuse {
+                partition: Some(partition),
                 ..weak("acks=1 and a move during a fault")
             });
         }
         if new.recovering {
             reached(Irreversible::UncleanElection);
-            run.excuse(Excuse::of(topic, "unclean election"));
-            run.ledger.borrow_mut().excuse_revival(topic, "unclean election");
+            if run.has("unclean-elections") && run.had_fault() {
+                excuse_unclean_election(run, partition);
+            }
         }
     }
 }
 
+/// Each replica has what the cluster had when it was calm, unless a step has replaced the replica since.
+fn excuse_unclean_election(run: &Run, partition: TopicPartition) {
+    let is_complete = run.replica_replaced_at.get() < run.calm_at.get();
+    let since = if is_complete { run.replicated_until() } else { Instant(0) };
+    let excuse =
+        Excuse { times: since..Instant::NEVER, ..Excuse::of(partition, "unclean election") };
+    run.ledger.borrow_mut().excuse_revival(&excuse);
+    run.excuse(excuse);
+}
+
 fn note_deletions(run: &Run) {
-    let site = run.site();
-    for state in run.topics.iter().filter_map(|it| site.replica(it, site.leader(it)?)) {
+    for state in run.partitions().into_iter().filter_map(|it| run.site().leading_replica(it)) {
         if state.start.0 > 0 {
             reached(Irreversible::LogStartRaised);
         }
@@ -116,17 +141,17 @@ fn note_deletions(run: &Run) {
     }
 }
 
-/// Whether a node leads a topic with local retention, and the store has a copy of its first local segment.
-fn may_delete(run: &Run, node: i32) -> bool {
-    let (site, topic) = (run.site(), "tiered");
-    let Some(state) = site.replica(topic, node).filter(|it| it.leads_in.is_some()) else {
+/// Whether a node leads a partition with local retention, and the store has a copy of its first local segment.
+fn may_delete(run: &Run, partition: TopicPartition, node: i32) -> bool {
+    let (site, topic) = (run.site(), partition.topic);
+    let Some(state) = site.replica(partition, node).filter(|it| it.leads_in.is_some()) else {
         return false;
     };
     let first = format!("{}{:020}-", names::partition_prefix(topic, state.id), state.local_start.0);
     let is_manifest =
         |key: &String| key.starts_with(&first) && key.ends_with(Part::Manifest.suffix());
     // A node whose metadata log is full does not learn of its successor.
-    site.leader(topic) == Some(node)
+    site.leader(partition) == Some(node)
         && site.is_tiered(topic)
         && run.bucket.objects.borrow().keys().any(is_manifest)
 }
@@ -134,17 +159,17 @@ fn may_delete(run: &Run, node: i32) -> bool {
 /// The services for which a client waits, and which it must get.
 fn expected(run: &Run) -> Vec<(Service, Expected)> {
     let mut all = Vec::new();
-    let claims = run.clients.claims.get();
+    let (claims, partitions) = (run.clients.claims.get(), run.partitions());
     if run.clients.is_held() {
         return all;
     }
     for row in run.history.rows.iter().filter(|_| !run.clients.is_quiet.get()) {
         let Kind::Producer(style) = row.kind else { continue };
         let Some(acks) = style.awaited_acks() else { continue };
-        for topic in &run.topics {
-            let service = Service::Write(topic, row.name);
-            let mut is_due = run.kafka.borrow().serves(run, topic, acks);
-            if is_due && Kafka::lone_leader(run, topic).is_some() {
+        for &partition in &partitions {
+            let service = Service::Write(partition, row.name);
+            let mut is_due = run.kafka.borrow().serves(run, partition, acks);
+            if is_due && Kafka::lone_leader(run, partition).is_some() {
                 run.ledger.borrow_mut().waive(LONE_LEADER);
                 is_due = false;
             }
@@ -153,16 +178,24 @@ fn expected(run: &Run) -> Vec<(Service, Expected)> {
         }
     }
     if let [Fault { harm: Harm::FullDisk, node: Some(node), .. }] = run.faults.all()[..] {
-        all.extend(may_delete(run, node).then_some((Service::Space(node), Expected::Live)));
+        let is_due = run.partitions_of("tiered").any(|it| may_delete(run, it, node));
+        all.extend(is_due.then_some((Service::Space(node), Expected::Live)));
     }
-    for topic in &run.topics {
-        let missed = run.kafka.borrow().missed_in_isr(run, topic);
-        all.extend(missed.into_iter().map(|id| (Service::InSync(topic, id), Expected::Live)));
+    let store_fails = run.faults.all().iter().any(|it| it.harm == Harm::FailingStore);
+    for &partition in &partitions {
+        let kafka = run.kafka.borrow();
+        let missed = kafka.missed_in_isr(run, partition);
+        all.extend(missed.into_iter().map(|id| (Service::InSync(partition, id), Expected::Live)));
+        let may_rest = run.clients.is_quiet.get() || (store_fails && partition.topic == "tiered");
+        if !may_rest && kafka.serves(run, partition, Acks::All) {
+            all.extend(
+                consumers::LEVELS.map(|(_, name)| (Service::Read(partition, name), Expected::Live)),
+            );
+        }
     }
     // A leader with new records has something to upload.
     if claims.has_store && !run.clients.is_quiet.get() && run.site().is_tiered("tiered") {
-        let fails = run.faults.all().iter().any(|it| it.harm == Harm::FailingStore);
-        all.extend(fails.then_some((Service::Store, Expected::Honest)));
+        all.extend(store_fails.then_some((Service::Store, Expected::Honest)));
     }
     if claims.nodes_work {
         let stopped = run.faults.all().into_iter().filter(|it| it.harm.stops_node());

@@ -53,6 +53,7 @@ struct Seen {
     may_lose: BTreeSet<&'static str>,
     /// The rules of a single scenario.
     more_rules: Option<Box<ReplicaRules>>,
+    is_dismissed: bool,
 }
 
 type ReplicaRules = dyn Fn(NodeId, ReplicaState, &Log);
@@ -71,18 +72,39 @@ struct Before {
 }
 
 impl Witness {
-    /// Watches the shard whose code runs now.
-    pub fn watch(self: &Rc<Self>, control: &Control, node: NodeId, probe: Probe) {
+    /// Watches the shard whose code runs now. A node has one watcher of its images, so `on_image` gets them too.
+    pub fn watch(
+        self: &Rc<Self>,
+        control: &Control,
+        node: NodeId,
+        probe: Rc<Probe>,
+        on_image: impl Fn(&Arc<Image>, Offset, Option<&Delta>) + 'static,
+    ) {
         let (witness, last) = (Rc::clone(self), RefCell::new(None));
         probe.watch_images(move |image, offset, delta| {
+            on_image(image, offset, delta);
             let before = last.replace(Some(Arc::clone(image)));
-            witness.0.borrow_mut().published(image, offset, before.as_deref().zip(delta));
+            if witness.is_watching() {
+                witness.0.borrow_mut().published(image, offset, before.as_deref().zip(delta));
+            }
         });
-        let (witness, probe, before) = (Rc::clone(self), Rc::new(probe), RefCell::default());
+        let (witness, before) = (Rc::clone(self), RefCell::default());
         self.0.borrow_mut().sessions.started(node, &probe);
         control.after_each_step(move || {
-            witness.0.borrow_mut().step(node, &probe, &mut before.borrow_mut());
+            if witness.is_watching() {
+                witness.0.borrow_mut().step(node, &probe, &mut before.borrow_mut());
+            }
         });
+    }
+
+    /// Ends all checks. They do not hold in a cluster whose committed metadata or records have gone back in time.
+    pub fn dismiss(&self) {
+        self.0.borrow_mut().is_dismissed = true;
+    }
+
+    /// Whether it has seen all steps of the cluster.
+    pub fn is_watching(&self) -> bool {
+        !self.0.borrow().is_dismissed
     }
 
     /// Lets the consumers of a workload know the newest leader epochs.
