@@ -251,6 +251,8 @@ histories! {
         "one-node short-timeouts tiered acks-all; +3000 switch-tiering leader tiered 1; +2000 lose-all-disks leader tiered 1; +2000 switch-tiering leader tiered 1; +6000 lose-all-disks leader tiered 1",
     a_lost_heartbeat_does_not_cost_the_session:
         "one-controller short-timeouts min-isr-1 plain acks-1; +0 cut-power leader plain 1940; +300 cut-power controller plain 881; +1457 cut-power controller plain 881; +3340 cut-power leader plain 14778",
+    two_partitions_outlive_a_roll_a_reset_of_offsets_and_an_undelete:
+        "one-node short-timeouts slow-drives soft-deletes plain idempotent transactions pipelining groups; +0 add-partition leader plain 1; +0 roll leader plain 1; +0 reset-offsets leader plain 1; +0 undelete leader plain 1",
     a_site_of_one_node_cannot_be_isolated:
         "three-nodes short-timeouts second-site plain acks-all monitoring; +0 fail-over leader plain 1; +0 isolate leader plain 15000",
     followers_that_start_without_the_quorum_are_not_heard:

@@ -15,7 +15,11 @@ use flowstone_metadata::format::{Format, InitialControllers};
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{fs, sleep, wall_clock};
 use flowstone_types::{NodeId, Uuid};
+use flowstone_wire::messages::add_raft_voter_request::Listener;
+use flowstone_wire::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
+use flowstone_wire::string;
 
+use super::operator::TIMEOUT_MS;
 use super::witness::Witness;
 use crate::scenarios::broker::{drawn_placement, run_probed};
 
@@ -85,6 +89,26 @@ impl Member {
     /// What clients connect to.
     pub fn address(&self, control: &Control) -> SocketAddr {
         SocketAddr::new(control.address(self.machine), PORT)
+    }
+
+    /// The request that makes it a voter.
+    pub fn addition_as_voter(&self, control: &Control) -> AddRaftVoterRequest {
+        let listener = Listener::default()
+            .with_name(string(CONTROLLER_LISTENER))
+            .with_host(string(control.address(self.machine).to_string()))
+            .with_port(CONTROLLER_PORT);
+        AddRaftVoterRequest::default()
+            .with_cluster_id(None)
+            .with_timeout_ms(TIMEOUT_MS)
+            .with_voter_id(self.id)
+            .with_voter_directory_id(self.directory)
+            .with_listeners(vec![listener])
+    }
+
+    /// The request that makes it an observer.
+    pub fn removal_as_voter(&self) -> RemoveRaftVoterRequest {
+        let request = RemoveRaftVoterRequest::default().with_cluster_id(None);
+        request.with_voter_id(self.id).with_voter_directory_id(self.directory)
     }
 
     /// What watches all nodes of its cluster.

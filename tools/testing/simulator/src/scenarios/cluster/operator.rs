@@ -9,17 +9,15 @@ use flowstone_runtime::random_u64;
 use flowstone_runtime::sim::Control;
 use flowstone_types::NodeId;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::add_raft_voter_request::Listener;
 use flowstone_wire::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use flowstone_wire::messages::{
-    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest,
-    RemoveRaftVoterRequest, UnregisterBrokerRequest,
+    AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest, UnregisterBrokerRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, topic_name};
 
-use super::member::{CONTROLLER_LISTENER, CONTROLLER_PORT, Member};
+use super::member::Member;
 use crate::link::Link;
 use crate::workload::{code, pause};
 
@@ -28,7 +26,7 @@ const PAUSE_MS_MAX: u64 = 1_500;
 /// The pause before a request is sent again, at most.
 const RETRY_MS_MAX: u64 = 400;
 /// The time limit in requests.
-const TIMEOUT_MS: i32 = 2_000;
+pub(super) const TIMEOUT_MS: i32 = 2_000;
 /// Brokers and voters are removed only while there are more than these.
 const NODES_MIN: usize = 3;
 
@@ -212,16 +210,7 @@ impl Operator {
             return;
         };
         self.control.note(format_args!("adds voter {}", voter.id));
-        let listener = Listener::default()
-            .with_name(string(CONTROLLER_LISTENER))
-            .with_host(string(self.control.address(voter.machine).to_string()))
-            .with_port(CONTROLLER_PORT);
-        let request = AddRaftVoterRequest::default()
-            .with_cluster_id(None)
-            .with_timeout_ms(TIMEOUT_MS)
-            .with_voter_id(voter.id)
-            .with_voter_directory_id(voter.directory)
-            .with_listeners(vec![listener]);
+        let request = voter.addition_as_voter(&self.control);
         until_done(link, &request, |it| it.error_code, ErrorCode::DuplicateVoter).await;
         self.voters.borrow_mut().insert(voter.id);
     }
@@ -233,10 +222,7 @@ impl Operator {
         let may_go = voters.len() >= NODES_MIN;
         let Some(voter) = any(voters).filter(|_| may_go) else { return };
         self.control.note(format_args!("removes voter {}", voter.id));
-        let request = RemoveRaftVoterRequest::default()
-            .with_cluster_id(None)
-            .with_voter_id(voter.id)
-            .with_voter_directory_id(voter.directory);
+        let request = voter.removal_as_voter();
         until_done(link, &request, |it| it.error_code, ErrorCode::VoterNotFound).await;
         self.voters.borrow_mut().remove(&voter.id);
     }

@@ -23,7 +23,7 @@ use super::audit::audit;
 use super::consumers::EARLIEST;
 use super::copies;
 use super::history::Step;
-use super::ledger::{Acks, Excuse, Subject, TopicPartition};
+use super::ledger::{Excuse, Subject, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run};
 use super::site::SECOND_DISK;
@@ -99,22 +99,6 @@ pub async fn add_partition(run: &Run, step: Step) -> Option<()> {
     Some(())
 }
 
-/// Stops one node after the other in order, each once the cluster is calm. That may lose only records with `acks=0`.
-pub async fn roll(run: &Run, _: Step) -> Option<()> {
-    for member in &run.site().members {
-        run.until_calm().await;
-        run.tell(format_args!("restart node {}", member.id));
-        let excuse = Excuse::all("acks=0 to a broker that stops");
-        run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::Zero, ..excuse });
-        run.moves_leaders.set(true);
-        run.clients.hurry();
-        run.control.terminate(member.machine);
-        run.control.ended(member.machine).await;
-        run.disturbed_at.set(now());
-    }
-    Some(())
-}
-
 pub async fn move_leader(run: &Run, step: Step) -> Option<()> {
     run.tell(format_args!("move the leader of {}", step.topic));
     rotate_leader(run, step.partition()).await
@@ -125,7 +109,7 @@ pub async fn rotate_leader(run: &Run, partition: TopicPartition) -> Option<()> {
     let told = run.site().partition(partition).filter(|it| it.replicas.len() > 1)?;
     let mut replicas = raw(&told.replicas);
     replicas.rotate_left(told.replicas.iter().position(|id| *id == told.leader)? + 1);
-    assign(run, partition, replicas).await;
+    assign(run, (partition.topic, partition.index), replicas).await;
     run.clients.hurry();
     let wanted = TopicPartitions::default().with_topic(topic_name(partition.topic));
     let wanted = vec![wanted.with_partitions(vec![partition.index])];
@@ -142,14 +126,14 @@ pub async fn replace_replica(run: &Run, step: Step) -> Option<()> {
         return None;
     }
     run.tell(format_args!("replace the replica of {partition} on node {broker}"));
-    assign(run, partition, others).await;
+    assign(run, (partition.topic, partition.index), others).await;
     let began = now();
     while run.site().partition(partition)?.replicas.contains(&NodeId(broker)) {
         run.wait_again(began, format!("a reassignment does not end: {partition}")).await;
     }
     reached(Irreversible::ReplicaRemoval);
     run.replica_replaced_at.set(Instant::NEVER);
-    assign(run, partition, all).await;
+    assign(run, (partition.topic, partition.index), all).await;
     run.replica_replaced_at.set(now());
     Some(())
 }
@@ -189,7 +173,7 @@ pub async fn change_disk(run: &Run, step: Step) -> Option<()> {
     (response.results[0].partitions[0].error_code == 0).then_some(())
 }
 
-async fn assign(run: &Run, TopicPartition { topic, index }: TopicPartition, replicas: Vec<i32>) {
+pub async fn assign(run: &Run, (topic, index): (&str, i32), replicas: Vec<i32>) {
     let request = reassignment(topic, index, Some(replicas)).with_timeout_ms(TIMEOUT_MS);
     run.insist("a reassignment", async |client| {
         run.moves_leaders.set(true);
@@ -358,6 +342,6 @@ fn configs(pairs: &[(&str, &str)]) -> Configs {
 }
 
 /// The error `done` shows that an earlier attempt has succeeded.
-fn or_done(result: Result<(), Error>, done: ErrorCode) -> Result<(), Error> {
+pub fn or_done(result: Result<(), Error>, done: ErrorCode) -> Result<(), Error> {
     result.or_else(|error| if error.is(done) { Ok(()) } else { Err(error) })
 }

@@ -34,8 +34,9 @@ pub fn admitting(control: &Control, member: &Member) -> Member {
     if !member.is_broker() {
         return member;
     }
-    let controller = if member.is_controller() { ",CONTROLLER://0.0.0.0:9093" } else { "" };
     let address = member.address(control);
+    let controller = member.is_controller().then(|| format!(",CONTROLLER://{}:9093", address.ip()));
+    let controller = controller.unwrap_or_default();
     member.configured(&format!(
         "listeners=PLAINTEXT://{address},GUESTS://{}:{PORT}{controller}\n\
          listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,GUESTS:SASL_PLAINTEXT\n\

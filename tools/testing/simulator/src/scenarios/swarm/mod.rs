@@ -11,7 +11,7 @@
 //! | `clients.rs`, `consumers.rs`, `groups.rs`, `guests.rs` | the work |
 //! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
 //! | `faults.rs` | faults, which overlap |
-//! | `commands.rs`, `disasters.rs`, `copies.rs` | the operator: changes, lost and restored disks, the mirror and the backup |
+//! | `commands.rs`, `nodes.rs`, `disasters.rs`, `copies.rs` | the operator: changes of topics and nodes, lost and restored disks, the mirror and the backup |
 //! | `shrink.rs`, `report.rs` | the shortest history that still fails, and what the seeds have not reached |
 
 mod audit;
@@ -28,6 +28,7 @@ mod history;
 mod kafka;
 pub mod ledger;
 mod monitor;
+mod nodes;
 pub mod report;
 mod run;
 mod shrink;

@@ -107,7 +107,8 @@ impl Site {
             .expect("a string takes everything");
         }
         let ((controllers, combined), has_rooms) = (shape, history.has("two-rooms"));
-        let layout = Layout { controllers, combined, dynamic: false, has_spares: has_rooms };
+        let dynamic = history.has("dynamic-quorum") && !is_second;
+        let layout = Layout { controllers, combined, dynamic, has_spares: has_rooms };
         let has_two_disks = history.has("two-disks");
         let two_disks = format!("log.dirs={SECOND_DISK},{DATA}\nmetadata.log.dir={DATA}\n");
         let members = layout.members(world, &properties, || 1).into_iter().map(|member| {

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use super::clients::Style;
 use super::history::Step;
 use super::run::Run;
-use super::{commands, copies, disasters, faults, groups, guests, monitor};
+use super::{commands, copies, disasters, faults, groups, guests, monitor, nodes};
 
 /// The future of a row.
 pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -103,6 +103,7 @@ pub static ROWS: &[Row] = &[
     row("unclean-elections", 10, SEVERAL, Kind::Choice),
     row("second-site", 35, &["!two-rooms", "!six-nodes", "!unclean-elections"], work!(Preparation, copies::start_mirror)),
     row("two-disks", 30, &["!second-site"], Kind::Choice),
+    row("dynamic-quorum", 30, &["!one-node", "!one-controller", "!two-rooms", "!second-site"], Kind::Choice),
     row("old-records", 60, &["second-site"], Kind::Choice),
     row("early-clients", 60, &[], Kind::Choice),
 
@@ -144,7 +145,9 @@ pub static ROWS: &[Row] = &[
     row("flood", 40, &["little-memory", "!second-site"], Kind::Fault(faults::flood)),
 
     row("move-leader", 24, SEVERAL, command!(commands::move_leader)),
-    row("roll", 8, &[], command!(commands::roll)),
+    row("roll", 8, &[], command!(nodes::roll)),
+    row("replace-broker", 10, &["!one-node", "!three-nodes", "!two-disks", "!many-partitions"], command!(nodes::replace_broker)),
+    row("replace-voter", 40, &["dynamic-quorum"], command!(nodes::replace_voter)),
     row("add-partition", 6, &[], command!(commands::add_partition)),
     row("reset-offsets", 10, &["groups"], command!(groups::reset_offsets)),
     row("undelete", 40, &["soft-deletes", "!second-site"], command!(commands::undelete)),
@@ -156,15 +159,15 @@ pub static ROWS: &[Row] = &[
     row("create-again", 4, &["!second-site"], command!(commands::create_again)),
     row("switch-tiering", 30, &["tiered"], command!(commands::switch_tiering)),
     row("revoke", 50, &["guests"], command!(guests::revoke)),
-    row("wipe-broker", 6, SEVERAL, command!(disasters::wipe_broker)),
+    row("wipe-broker", 6, &["!one-node", "!dynamic-quorum"], command!(disasters::wipe_broker)),
     row("unmount-disk", 80, &["two-disks"], command!(disasters::unmount_disk)),
     row("damage-object", 20, &["tiered"], command!(disasters::damage_object)),
     row("remove-directory", 6, &["!second-site", "!two-disks", "!share-group"], command!(disasters::remove_directory)),
     row("restore-disks", 16, &["!second-site"], command!(disasters::restore_disks)),
     row("restore-snapshots", 5, &["!second-site"], command!(disasters::restore_snapshots)),
     row("lose-quorum", 8, SEVERAL, command!(disasters::lose_quorum)),
-    row("wipe-voters", 24, &["!one-node", "!one-controller"], command!(disasters::wipe_voters)),
-    row("lose-all-disks", 16, &["tiered", "!two-disks"], command!(disasters::lose_all_disks)),
+    row("wipe-voters", 24, &["!one-node", "!one-controller", "!dynamic-quorum"], command!(disasters::wipe_voters)),
+    row("lose-all-disks", 16, &["tiered", "!two-disks", "!dynamic-quorum"], command!(disasters::lose_all_disks)),
     row("restore-copy", 110, &["backup"], command!(copies::restore_copy)),
     row("fail-over", 40, &["second-site"], command!(copies::fail_over)),
     row("lose-site", 60, &["second-site"], command!(copies::lose_site)),
