@@ -1,16 +1,16 @@
 //! What is played: one file a scenario.
 //!
-//! A new feature gets rows in `swarm`, and no scenario. Its ledger sees only what clients and the operator are told. Each other
-//! scenario stays because it judges something that this ledger cannot:
+//! A new feature gets rows in `swarm`, and no scenario. Its ledger sees what clients and the operator are told, and the witness
+//! sees each step of a node. Each other scenario stays because it judges something more:
 //!
 //! | scenario | only it judges |
 //! | --- | --- |
 //! | `storage`, `follower`, `broker`, `crash-points` | files, indexes and memory, after torn writes and at each moment of a power loss |
-//! | `cluster`, `sessions`, `races` | the state of each replica and of the metadata, after each step of a node |
+//! | `cluster`, `sessions`, `races` | aimed races, changes of nodes during faults, and the equality of the replicas' files |
 //! | `stalls`, `loss` | waits far below Kafka's timeouts, the floor of the ISR, and that no living broker is replaced |
 //! | `moves` | that no record is stored whose producer gets an error |
 //! | `tiered` | each answer against an untiered log, and each object in the store |
-//! | `recover`, `restore` | that no epoch and no producer id is used twice, also with absent brokers |
+//! | `recover`, `restore` | that no producer id is used twice, and repairs with absent brokers or an old backup |
 //! | `repair-changes` | the configs, users and ACLs that a plan must name |
 //! | `transactions`, `share-group`, `groups` | transactions over several partitions, delivery counts, and the owners of partitions |
 //! | `mirror`, `failover` | two mirror processes, `mode = copy`, fork topics, and the configs of each site |
