@@ -2,10 +2,11 @@
 //!
 //! Invariants:
 //!
-//! - A copy refuses each reader whom its source denies.
-//! - If its source refuses any reader, a copy never lacks an ACL in a cluster that would then open it to all.
+//! - A copy refuses each reader whom its source denies. In [`Scope::Changes`], that holds for the DENYs since the promotion.
+//! - If its source refuses any reader, a copy never loses its last ACL in a cluster that would then open it to all.
 //! - Nobody gets the right to write to a copy, unless everybody had that right.
 //! - The mirror removes only a DENY that it has created, and only if the source allows what it denies.
+//! - An ALLOW counts as revoked only if this source has had it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +15,15 @@ use flowstone_plan::{Access, Rule};
 use flowstone_tls::{hex, sha256};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 
-/// The most ACLs that a mark lists as revoked. With more, it has only [`ALL_REVOKED`], and no ALLOW is copied.
-const REVOKED_MAX: usize = 200;
-const ALL_REVOKED: &str = "*";
+use crate::copied_acls::CopiedAcls;
+
+/// The most ACLs that a mark lists. Each takes 20 bytes.
+const MARKED_MAX: usize = 500;
 /// In the list of a copy's ACLs, these precede the digest of a DENY, and that of the mirror's ALLOW for itself.
 const DENY: &str = "-";
 const OWN: &str = "=";
+/// In that list, this precedes the id of the source's topic.
+const SOURCE: &str = "@";
 
 /// What a cluster tells about the ACLs of its topics.
 #[derive(Debug)]
@@ -56,11 +60,6 @@ impl ClusterAcls {
         self.literal.get(topic).into_iter().flat_map(|it| &it.0)
     }
 
-    /// Whether any ACL is for a prefix or for `*`.
-    pub fn has_patterns(&self) -> bool {
-        !self.patterns.is_empty()
-    }
-
     /// All rules that apply to it.
     pub fn access(&self, topic: &str) -> Access {
         self.literal(topic).cloned().chain(Access::of(&self.patterns, topic).0).collect()
@@ -70,22 +69,44 @@ impl ClusterAcls {
     pub fn refuses_readers(&self, topic: &str) -> bool {
         self.access(topic).in_cluster(self.is_open != Some(false)).refuses_readers()
     }
+
+    /// The value of [`Copying::at_promotion`] for a topic that is promoted now. `None` if it does not fit into a mark.
+    pub fn digests(&self, topic: &str) -> Option<BTreeSet<String>> {
+        let rules = self.granted(topic).0;
+        (rules.len() <= MARKED_MAX).then(|| rules.iter().map(|it| entry(&reading(it))).collect())
+    }
+
+    /// The rules that apply to it, with an ALLOW for everybody if it is known to be open to all.
+    fn granted(&self, topic: &str) -> Access {
+        self.access(topic).in_cluster(self.is_open == Some(true))
+    }
+}
+
+/// Which ACLs of its source a copy gets. In each scope, it loses the ALLOWs that the source has revoked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Scope {
+    #[default]
+    All,
+    /// Those that the source has got since its promotion. The others are meant for the source's cluster.
+    Changes,
+    /// No ALLOW, because the source's readers may not be those of the copy's records.
+    Narrowing,
 }
 
 /// A topic and its copy.
-pub(crate) struct Copying<'a> {
-    pub source: &'a str,
-    pub copy: &'a str,
-    /// Otherwise the copy only gets the rules that refuse readers.
-    pub gets_allows: bool,
-    /// The copy gets no new reader, because the source's name may no longer stand for its records.
-    pub only_narrows: bool,
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Copying {
+    pub source: String,
+    /// Empty if the source's topic is deleted.
+    pub source_id: String,
+    pub copy: String,
+    pub scope: Scope,
     /// A field rule is there to give the copy other readers.
     pub is_protected: bool,
-    /// The digests of the ALLOWs that the copy must not get again.
-    pub revoked: &'a [String],
-    /// The digests of the ACLs that the mirror has given it.
-    pub copied: Option<&'a BTreeSet<String>>,
+    /// If the source was promoted in place of the copy: the digests of its ACLs at that time.
+    pub at_promotion: Option<BTreeSet<String>>,
+    /// The digests of the ACLs that the mirror has given the copy.
+    pub copied: BTreeSet<String>,
 }
 
 /// The changes of a copy's literal ACLs. All creations come before the removals, which are in their order.
@@ -111,88 +132,128 @@ impl AclSteps {
     }
 
     /// Lets the mirror keep the rights that everybody has on a copy which the steps close.
-    pub fn keep_access(&mut self, principal: &str) {
+    pub fn keep_access(&mut self, principals: &[String]) {
         assert!(self.closes, "nobody gets a new right");
-        let (own, placeholder) = (Rule::all_for(principal), Rule::placeholder());
-        self.create.retain(|it| *it != own && *it != placeholder);
-        self.copied.remove(&entry(&placeholder));
-        self.copied.insert(own_entry(&own));
-        self.create.insert(0, own);
+        for own in principals.iter().map(|it| Rule::all_for(it)) {
+            self.create.retain(|it| *it != own && *it != Rule::placeholder());
+            self.copied.remove(&entry(&Rule::placeholder()));
+            self.copied.insert(own_entry(&own));
+            self.create.insert(0, own);
+        }
     }
 }
 
-impl Copying<'_> {
+impl Copying {
+    /// The same with its list from the target. A topic that has replaced the listed source, as in a rebuilt site, has never had
+    /// the listed ACLs.
+    pub fn with_list(mut self, stored: &CopiedAcls) -> Self {
+        self.copied = stored.get(&self.copy).cloned().unwrap_or_default();
+        let mut sources = self.copied.iter().filter_map(|it| it.strip_prefix(SOURCE));
+        if self.at_promotion.is_some() && sources.any(|id| id != self.source_id) {
+            self.copied.retain(|it| it.starts_with(OWN));
+        }
+        self
+    }
+
     /// Whether there can be any step, whatever the target has.
-    pub fn may_have_steps(&self, source: &ClusterAcls) -> bool {
-        self.copied.is_some_and(|it| !it.is_empty())
-            || source.literal(self.source).next().is_some()
+    pub(crate) fn may_have_steps(&self, source: &ClusterAcls) -> bool {
+        !self.copied.is_empty()
+            || source.literal(&self.source).next().is_some()
             || self.must_refuse(source)
     }
 
-    pub fn steps(&self, source: &ClusterAcls, target: &ClusterAcls) -> AclSteps {
-        let present = target.access(self.copy);
-        let (mut wanted, mut remove) = (BTreeSet::new(), Vec::new());
-        if self.gets_allows {
-            wanted = self.copied_rules(source, target);
-            wanted.retain(|it| !self.only_narrows || !it.allows() || present.0.contains(it));
-            let is_revoked = |it: &&Rule| {
-                self.has_copied(it)
-                    && !self.is_own(it)
-                    && !wanted.contains(*it)
-                    && (it.allows() || (!self.only_narrows && self.is_lifted(it, source)))
-            };
-            remove = target.literal(self.copy).filter(is_revoked).cloned().collect();
-            remove.reverse(); // No ALLOW is in force without its DENY.
+    pub(crate) fn steps(&self, source: &ClusterAcls, target: &ClusterAcls) -> AclSteps {
+        let present = target.access(&self.copy);
+        let is_open = present.0.is_empty() && target.is_open != Some(false);
+        if is_open && self.scope == Scope::Changes {
+            // The first ACL refuses all other clients of the copy, so a mere new reader gets none.
+            let all =
+                self.was_restricted(source).then(|| Self { scope: Scope::All, ..self.clone() });
+            return all.map(|it| it.steps(source, target)).unwrap_or_default();
         }
-        let kept = target.literal(self.copy).filter(|it| !remove.contains(it)).cloned();
-        let of_patterns = Access::of(&target.patterns, self.copy).0;
+        let literal: BTreeSet<&Rule> = target.literal(&self.copy).collect();
+        let mut wanted = self.copied_rules(source, target);
+        let added: Access = wanted.iter().filter(|it| self.takes(it, &present)).cloned().collect();
+        let is_due = |it: &Rule| {
+            literal.contains(it)
+                || self.takes(it, &present)
+                || (!it.allows() && added.is_limited_by(it))
+        };
+        wanted.retain(is_due);
+        // No ALLOW is in force without its DENY.
+        let unwanted = literal.iter().rev().filter(|it| !wanted.contains(**it));
+        let mut remove: Vec<Rule> =
+            unwanted.filter(|it| self.is_revoked(it, source)).map(|it| (*it).clone()).collect();
+        let kept = target.literal(&self.copy).filter(|it| !remove.contains(it)).cloned();
+        let of_patterns = Access::of(&target.patterns, &self.copy).0;
         let mut after: Access = kept.chain(of_patterns).chain(wanted.iter().cloned()).collect();
-        if self.must_refuse(source) || (self.only_narrows && !remove.is_empty()) {
+        let only_narrows = self.scope == Scope::Narrowing;
+        if self.must_refuse(source) || (only_narrows && !remove.is_empty()) {
             let mut denies = if self.is_protected { Vec::new() } else { self.denies(source) };
             // The ALLOWs that are removed are in force until then.
-            denies.retain(|it| after.is_limited_by(it) || present.is_limited_by(it));
-            let is_open = after.0.is_empty() && denies.is_empty() && target.is_open != Some(false);
-            denies.extend(is_open.then(Rule::placeholder));
+            denies
+                .retain(|it| is_due(it) && (after.is_limited_by(it) || present.is_limited_by(it)));
+            let opens = after.0.is_empty() && denies.is_empty() && target.is_open != Some(false);
+            denies.extend(opens.then(Rule::placeholder));
             after.0.extend(denies.iter().cloned());
             wanted.extend(denies);
-        } else if self.gets_allows
-            && !self.only_narrows
+        } else if !only_narrows
             && target.is_open == Some(true)
             && after.0.iter().all(|it| self.is_own(it) && !wanted.contains(it))
         {
             // Without the mirror's own ACL, the copy is open again.
             remove.extend(std::mem::take(&mut after.0));
         }
-        let mut copied = BTreeSet::new();
-        let mut create = wanted.clone();
-        for rule in target.literal(self.copy) {
-            create.remove(rule);
-            if !remove.contains(rule) {
-                copied.extend(self.is_own(rule).then(|| own_entry(rule)));
-                copied.extend((!rule.allows() && self.has_copied(rule)).then(|| entry(rule)));
-            }
+        let create: Vec<Rule> = wanted.iter().filter(|it| !literal.contains(it)).cloned().collect();
+        let mut copied: BTreeSet<String> =
+            wanted.iter().filter(|it| it.allows()).chain(&create).map(entry).collect();
+        for rule in literal.into_iter().filter(|it| !remove.contains(it)) {
+            copied.extend(self.is_own(rule).then(|| own_entry(rule)));
+            copied.extend((!rule.allows() && self.has_copied(rule)).then(|| entry(rule)));
         }
-        let is_listed = |it: &&Rule| self.gets_allows && (it.allows() || create.contains(*it));
-        copied.extend(wanted.iter().filter(is_listed).map(entry));
-        let may_be_open = target.has_authorizer && target.is_open != Some(false);
-        let closes = may_be_open && present.0.is_empty() && !create.is_empty();
-        AclSteps { create: create.into_iter().collect(), remove, copied, after, closes }
+        if !(copied.is_empty() || self.source_id.is_empty()) {
+            copied.insert([SOURCE, &self.source_id].concat());
+        }
+        let closes = is_open && target.has_authorizer && !create.is_empty();
+        AclSteps { create, remove, copied, after, closes }
     }
 
-    /// The source's ALLOWs that the mirror gives the copy, and that the copy lacks. One of a pattern counts if the copy has had it.
-    pub fn lost_allows(&self, source: &ClusterAcls, target: &ClusterAcls) -> Vec<Rule> {
-        let present = target.access(self.copy);
-        let mut given = Access::of(&source.patterns, self.source).0;
-        given.retain(|it| self.has_copied(it) || self.is_revoked(it));
-        given.extend(source.literal(self.source).cloned());
-        let is_lost =
-            |rule: &Rule| rule.allows() && as_copied(rule).is_some_and(|it| !present.includes(&it));
-        given.into_iter().filter(is_lost).collect()
+    /// Whether the scope has this rule of the source, for a copy with the `present` rules.
+    fn takes(&self, rule: &Rule, present: &Access) -> bool {
+        match self.scope {
+            Scope::All => true,
+            Scope::Changes => self.is_new(rule) && !present.includes(rule),
+            Scope::Narrowing => !rule.allows(),
+        }
     }
 
-    /// Whether the source has a literal ACL that MirrorMaker 2 copies too.
-    pub fn has_literal_acls(&self, source: &ClusterAcls) -> bool {
-        source.literal(self.source).any(|it| as_copied(it).is_some())
+    /// Whether the source has got this rule since its promotion. If that is not recorded, only a DENY counts as new.
+    fn is_new(&self, rule: &Rule) -> bool {
+        !self.had(rule).unwrap_or(rule.allows() || *rule == Rule::placeholder())
+    }
+
+    /// Whether the source had this rule at its promotion.
+    fn had(&self, rule: &Rule) -> Option<bool> {
+        Some(self.at_promotion.as_ref()?.contains(&entry(&reading(rule))))
+    }
+
+    /// Whether the source has been closed since its promotion, or has denied another reader.
+    fn was_restricted(&self, source: &ClusterAcls) -> bool {
+        (self.had(&Rule::all_for("User:*")) == Some(true) && source.refuses_readers(&self.source))
+            || self.denies(source).iter().any(|it| self.is_new(it))
+    }
+
+    /// Whether the copy loses this literal rule, which the source does not give it.
+    fn is_revoked(&self, rule: &Rule, source: &ClusterAcls) -> bool {
+        let is_copied = self.has_copied(rule);
+        if !rule.allows() {
+            return is_copied && self.scope != Scope::Narrowing && self.is_lifted(rule, source);
+        }
+        let was_reader = rule.is_about_reading() && self.had(rule) == Some(true);
+        let is_refused = || !source.granted(&self.source).includes(&reading(rule));
+        !self.is_own(rule)
+            && ((is_copied && self.scope != Scope::Changes)
+                || ((is_copied || was_reader) && is_refused()))
     }
 
     /// Whether the source allows what this DENY of the copy refuses.
@@ -200,48 +261,38 @@ impl Copying<'_> {
         if *deny == Rule::placeholder() {
             return !self.must_refuse(source);
         }
-        let access = source.access(self.source).in_cluster(source.is_open == Some(true));
-        let operation =
-            if deny.is_about_reading() { AclOperation::Read.number() } else { deny.operation };
-        let deny = Rule { operation, ..deny.clone() };
+        let (access, deny) = (source.granted(&self.source), reading(deny));
         !access.includes(&deny)
             && access.includes(&Rule { permission: AclPermission::Allow.number(), ..deny })
     }
 
     fn must_refuse(&self, source: &ClusterAcls) -> bool {
-        !self.is_protected && source.refuses_readers(self.source)
+        !self.is_protected && source.refuses_readers(&self.source)
     }
 
     fn has_copied(&self, rule: &Rule) -> bool {
-        self.copied.is_some_and(|it| it.contains(&entry(rule)))
-    }
-
-    fn is_revoked(&self, rule: &Rule) -> bool {
-        rule.allows() && self.revoked.iter().any(|it| it == ALL_REVOKED || *it == digest(rule))
+        self.copied.contains(&entry(rule))
     }
 
     /// Whether it is the ALLOW that the mirror has given itself.
-    pub fn is_own(&self, rule: &Rule) -> bool {
-        rule.allows() && self.copied.is_some_and(|it| it.contains(&own_entry(rule)))
+    fn is_own(&self, rule: &Rule) -> bool {
+        rule.allows() && self.copied.contains(&own_entry(rule))
     }
 
     /// The literal ACLs, as in MirrorMaker 2, and each DENY of a prefix or of `*` that limits one of them.
     /// A copy that would be open to all gets the ALLOWs of these patterns too, so that the source's clients keep their access.
     fn copied_rules(&self, source: &ClusterAcls, target: &ClusterAcls) -> BTreeSet<Rule> {
-        let literal = source.literal(self.source).filter(|it| !self.is_revoked(it));
         let mut rules: BTreeSet<Rule> =
-            literal.filter_map(as_copied).filter(|it| !self.is_revoked(it)).collect();
-        let in_target = target.access(self.copy).0;
+            source.literal(&self.source).filter_map(as_copied).collect();
+        let in_target = target.access(&self.copy).0;
         let of_others = in_target.iter().filter(|it| !self.has_copied(it) && !self.is_own(it));
         let would_be_open = target.is_open == Some(true)
             && self.must_refuse(source)
             && !rules.iter().chain(of_others).any(Rule::allows);
         let (allows, denies): (Vec<_>, Vec<_>) =
-            Access::of(&source.patterns, self.source).0.into_iter().partition(Rule::allows);
+            Access::of(&source.patterns, &self.source).0.into_iter().partition(Rule::allows);
         let stays = |it: &Rule| !self.is_protected && self.has_copied(it);
-        rules.extend(
-            allows.into_iter().filter(|it| (would_be_open || stays(it)) && !self.is_revoked(it)),
-        );
+        rules.extend(allows.into_iter().filter(|it| would_be_open || stays(it)));
         let all = AclOperation::All.number();
         let implied =
             [all, AclOperation::Describe.number(), AclOperation::DescribeConfigs.number()];
@@ -262,31 +313,24 @@ impl Copying<'_> {
     fn denies(&self, source: &ClusterAcls) -> Vec<Rule> {
         let denies_reading = |it: &Rule| !it.allows() && it.is_about_reading();
         let of_patterns =
-            Access::of(&source.patterns, self.source).0.into_iter().filter(denies_reading);
-        let literal = source.literal(self.source).filter(|it| denies_reading(it)).cloned();
-        literal
-            .chain(of_patterns.map(|it| Rule { operation: AclOperation::Read.number(), ..it }))
-            .collect()
+            Access::of(&source.patterns, &self.source).0.into_iter().filter(denies_reading);
+        let literal = source.literal(&self.source).filter(|it| denies_reading(it)).cloned();
+        literal.chain(of_patterns.map(|it| reading(&it))).collect()
     }
 }
 
 /// What a copy gets of a literal ACL.
 fn as_copied(rule: &Rule) -> Option<Rule> {
-    match AclOperation::from_number(rule.operation).filter(|_| rule.allows()) {
-        Some(AclOperation::Write) => None,
-        Some(AclOperation::All) => {
-            Some(Rule { operation: AclOperation::Read.number(), ..rule.clone() })
-        }
-        _ => Some(rule.clone()),
+    if !rule.allows() {
+        return Some(rule.clone());
     }
+    (rule.operation != AclOperation::Write.number()).then(|| reading(rule))
 }
 
-/// The short form in which a mark lists revoked ACLs.
-pub(crate) fn digests(revoked: &[Rule]) -> Vec<String> {
-    if revoked.len() > REVOKED_MAX {
-        return vec![ALL_REVOKED.to_owned()];
-    }
-    revoked.iter().map(digest).collect()
+/// The same rule with Read in place of All.
+fn reading(rule: &Rule) -> Rule {
+    let read = AclOperation::Read.number();
+    Rule { operation: if rule.is_about_reading() { read } else { rule.operation }, ..rule.clone() }
 }
 
 /// How the list of a copy's ACLs names a rule.
@@ -309,15 +353,9 @@ mod tests {
 
     const CLOSED: &str = "-flowstone-nobody:read";
 
-    const PAY: Copying<'static> = Copying {
-        source: "pay",
-        copy: "pay",
-        gets_allows: true,
-        only_narrows: false,
-        is_protected: false,
-        revoked: &[],
-        copied: None,
-    };
+    fn pay(scope: Scope, copied: BTreeSet<String>) -> Copying {
+        Copying { source: "pay".into(), copy: "pay".into(), scope, copied, ..Copying::default() }
+    }
 
     /// ACLs of the topic `pay`, such as `+anna:read -@guests:all*`. The last one is for a group, and for a prefix.
     fn acls(text: &str) -> BTreeSet<Acl> {
@@ -346,12 +384,12 @@ mod tests {
         source: &str,
         (target, is_open): (&str, Option<bool>),
         copied: &str,
-        gets_allows: bool,
+        scope: Scope,
     ) -> AclSteps {
         let listed =
             |it: &Rule| if it.principal == "User:mirror" { own_entry(it) } else { entry(it) };
         let copied = rules(copied).iter().map(listed).collect();
-        let copying = Copying { gets_allows, copied: Some(&copied), ..PAY };
+        let copying = pay(scope, copied);
         let source = ClusterAcls::new(Some(acls(source)), Some(true));
         let steps = copying.steps(&source, &ClusterAcls::new(Some(acls(target)), is_open));
         assert!(
@@ -375,7 +413,7 @@ mod tests {
             ("+bob:read*", "+anna:read", "+anna:read", "+bob:read", "+anna:read"),
             ("", "+anna:read", "+anna:read", "", "+anna:read"),
         ] {
-            let it = steps(source, (target, Some(true)), copied, true);
+            let it = steps(source, (target, Some(true)), copied, Scope::All);
             assert_eq!(
                 (it.create, it.remove),
                 (rules(create), rules(remove)),
@@ -399,7 +437,7 @@ mod tests {
             ("+*:read", "+*:read -bob:read", "", ""),
         ] {
             let copied = rules(target).iter().map(entry).collect();
-            let copying = Copying { only_narrows: true, copied: Some(&copied), ..PAY };
+            let copying = pay(Scope::Narrowing, copied);
             let it = copying.steps(&open_cluster(source), &open_cluster(target));
             assert_eq!(
                 (it.create, it.remove),
@@ -410,37 +448,76 @@ mod tests {
     }
 
     #[test]
-    fn an_allow_that_a_promoted_copy_has_lost_is_found_and_not_copied_again() {
-        for (original, copied, lost) in [
-            ("+anna:read", "", "+anna:read"),
-            ("+anna:all", "", "+anna:all"),
-            ("+anna:read*", "+anna:read", "+anna:read"),
-            ("+anna:read*", "", ""),
+    fn a_topic_that_has_returned_gets_what_was_changed_since_the_promotion() {
+        for (promoted, source, target, create, remove) in [
+            // Each cluster keeps the ACLs that only it had.
+            ("+ops:read -bob:read", "+ops:read -bob:read", "+*:read", "", ""),
+            ("", "", "+late:read", "", ""),
+            ("+anna:read*", "+anna:read* +anna:read", "+anna:read*", "", ""),
+            ("", "+new:all +shop:write", "+ops:read", "+new:read", ""),
+            ("+*:read", "+*:read -bob:all*", "+*:read", "-bob:all", ""),
+            ("-bob:read", "+*:read -bob:read", "+ops:read", "+*:read -bob:read", ""),
+            ("+anna:read", "", "+anna:read +ops:read", "", "+anna:read"),
+            ("+anna:read", "", "+anna:all", "", "+anna:all"),
+            ("+anna:read*", "", "+anna:read", "", "+anna:read"),
+            ("+anna:read", "+anna:all*", "+anna:read", "", ""),
+            ("+shop:write", "", "+shop:write", "", ""),
         ] {
-            let (original, copy) = (open_cluster(original), open_cluster("+shop:all"));
-            let copied = rules(copied).iter().map(entry).collect();
-            let copying = Copying { copied: Some(&copied), ..PAY };
-            let found = copying.lost_allows(&original, &copy);
-            assert_eq!(found, rules(lost));
-            let revoked = digests(&found);
-            assert_eq!(Copying { revoked: &revoked, ..PAY }.lost_allows(&original, &copy), found);
-            let again = Copying { revoked: &revoked, ..copying }.steps(&original, &copy);
-            assert_eq!(again.create, rules(""), "{lost}");
+            let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+            let at_promotion = closed(promoted).digests("pay");
+            let copying = Copying { at_promotion, ..pay(Scope::Changes, BTreeSet::new()) };
+            let it = copying.steps(&closed(source), &closed(target));
+            assert_eq!(
+                (it.create, it.remove),
+                (rules(create), rules(remove)),
+                "{source} / {target}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_new_restriction_closes_an_open_topic_that_has_returned() {
+        for (promoted, source, create) in [
+            (Some("+anna:read"), "+anna:read +bob:read", ""),
+            (Some(""), "+anna:read", "+anna:read"),
+            (Some("+anna:read"), "+anna:read -bob:read", "+anna:read -bob:read"),
+            (None, "+anna:read", ""),
+            (None, "+*:read -bob:read", "+*:read -bob:read"),
+        ] {
+            let at_promotion = promoted.and_then(|it| open_cluster(it).digests("pay"));
+            let copying = Copying { at_promotion, ..pay(Scope::Changes, BTreeSet::new()) };
+            let it = copying.steps(&open_cluster(source), &open_cluster(""));
+            assert_eq!(it.create, rules(create), "{promoted:?} / {source}");
+        }
+    }
+
+    #[test]
+    fn a_rebuilt_source_has_revoked_no_reader_of_the_lost_one() {
+        let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+        let from = |id: &str| Copying { source_id: id.into(), ..pay(Scope::All, BTreeSet::new()) };
+        let list = from("lost").steps(&closed("+anna:read"), &closed("")).copied;
+        let stored = CopiedAcls::from([("pay".to_owned(), list)]);
+        for (id, remove) in [("rebuilt", ""), ("lost", "+anna:read")] {
+            let copying = Copying { at_promotion: closed("").digests("pay"), ..from(id) };
+            let it = copying.with_list(&stored).steps(&closed(""), &closed("+anna:read"));
+            assert_eq!(it.remove, rules(remove), "{id}");
         }
     }
 
     #[test]
     fn an_allow_that_both_clusters_have_follows_the_source() {
-        let it = steps("+anna:read", ("+anna:read +ops:read", Some(false)), "", true);
+        let it = steps("+anna:read", ("+anna:read +ops:read", Some(false)), "", Scope::All);
         assert_eq!(it.copied, rules("+anna:read").iter().map(entry).collect::<BTreeSet<_>>());
     }
 
     #[test]
     fn only_a_cluster_that_is_known_to_be_closed_needs_no_acl() {
-        for (is_open, gets_allows, create) in
-            [(Some(false), true, ""), (None, true, CLOSED), (Some(true), false, CLOSED)]
-        {
-            assert_eq!(steps("+anna:read*", ("", is_open), "", gets_allows).create, rules(create));
+        for (is_open, scope, create) in [
+            (Some(false), Scope::All, ""),
+            (None, Scope::All, CLOSED),
+            (Some(true), Scope::Narrowing, CLOSED),
+        ] {
+            assert_eq!(steps("+anna:read*", ("", is_open), "", scope).create, rules(create));
         }
     }
 
@@ -452,7 +529,7 @@ mod tests {
             ("-bob:all*", "+@staff:read*", "-bob:read"),
         ] {
             assert_eq!(
-                steps(source, (target, Some(false)), "", true).create,
+                steps(source, (target, Some(false)), "", Scope::All).create,
                 rules(create),
                 "{source}"
             );
@@ -471,10 +548,10 @@ mod tests {
             ("+anna:read", "+ops:all*", Some(true), None),
             ("+*:all*", "", Some(true), None),
         ] {
-            let mut it = steps(source, (target, is_open), "", true);
+            let mut it = steps(source, (target, is_open), "", Scope::All);
             assert_eq!(it.closes, create.is_some(), "{source} / {target}");
             if let Some(create) = create {
-                it.keep_access("User:mirror");
+                it.keep_access(&["User:mirror".to_owned()]);
                 assert_eq!(it.create, [rules("+mirror:all"), rules(create)].concat(), "{source}");
             }
         }
@@ -483,7 +560,7 @@ mod tests {
     #[test]
     fn an_acl_is_listed_from_before_its_creation_until_after_its_removal() {
         let list = |text| rules(text).iter().map(entry).collect::<BTreeSet<_>>();
-        let it = steps("+bob:read", ("+anna:read", Some(false)), "+anna:read", true);
+        let it = steps("+bob:read", ("+anna:read", Some(false)), "+anna:read", Scope::All);
         let lists = [list("+anna:read +bob:read"), list("+bob:read")];
         assert_eq!(it.lists(&list("+anna:read")), lists.map(Some));
         assert_eq!(it.lists(&list("+bob:read")), [None, None]);
@@ -505,7 +582,7 @@ mod tests {
             ("", "+mirror:all +ops:read", "+mirror:all", "", ""),
             ("+anna:read*", "+mirror:all", "+mirror:all", "+anna:read", ""),
         ] {
-            let it = steps(source, (target, Some(true)), copied, true);
+            let it = steps(source, (target, Some(true)), copied, Scope::All);
             assert_eq!(
                 (it.create, it.remove),
                 (rules(create), rules(remove)),

@@ -17,14 +17,7 @@ pub(crate) type CopiedAcls = BTreeMap<String, BTreeSet<String>>;
 impl<N: Network + Clone> Flow<N> {
     /// What the target has stored. Without the permission for that topic, it is what this process has copied.
     pub(crate) async fn copied_acls(&self, target: &mut Cluster<N>) -> Result<CopiedAcls, Error> {
-        let mut copied = self.stored_acls(target).await?;
-        copied.extend(self.unstored_acls.borrow().clone());
-        Ok(copied)
-    }
-
-    /// The list of one cluster. That of the source is written by the opposite flow.
-    pub(crate) async fn stored_acls(&self, cluster: &mut Cluster<N>) -> Result<CopiedAcls, Error> {
-        let stored = match read_internal(cluster, &self.config.policy.copied_acls()).await {
+        let stored = match read_internal(target, &self.config.policy.copied_acls()).await {
             Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) || !error.may_pass() => {
                 BTreeMap::new()
             }
@@ -33,7 +26,7 @@ impl<N: Network + Clone> Flow<N> {
         let stored = stored.into_iter().filter_map(|(topic, value)| {
             Some((String::from_utf8(topic.into()).ok()?, serde_json::from_slice(&value).ok()?))
         });
-        Ok(stored.collect())
+        Ok(stored.chain(self.unstored_acls.borrow().clone()).collect())
     }
 
     pub(crate) async fn store_copied_acls(

@@ -3,15 +3,14 @@
 //! The two topics share their records up to the offsets that the promotion has recorded, unless a comparison finds an
 //! earlier difference. `fork.rs` moves the records beyond that. A topic that only has the original's name shares none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::{Cluster, Error, Network, Topic};
-use flowstone_plan::{Difference, TopicState, differences};
+use flowstone_wire::ErrorCode;
 
 use crate::compare::Pair;
-use crate::flow::Flow;
-use crate::fork::fork_state;
-use crate::fork_access::fork_access;
+use crate::flow::{Clients, Flow};
+use crate::fork::{fork_rules, fork_state};
 use crate::gaps::lacks_offsets;
 use crate::groups::{groups_in, has_members};
 use crate::lane::resume::{EARLIEST, LATEST};
@@ -33,19 +32,14 @@ pub struct ReturnPlan {
     pub has_begun: bool,
     /// The records that the promoted topic lacks.
     pub forks: Forks,
-    /// The topic has keys that the promoted topic has deleted. It is filled again without them.
-    pub has_deleted_keys: bool,
-    /// Producers have written clear keys to a copy whose keys are tokens. No later tombstone would delete them, so the topic
-    /// is filled again with their tokens.
-    pub has_clear_keys: bool,
-    /// Records beyond the fork may have replaced values, and a field rule keeps the promoted topic from giving them back.
-    pub may_lack_keys: bool,
+    /// The topic is filled again, because it has keys that no later tombstone would delete.
+    pub refills: bool,
     /// Names a key of each partition that keeps a value which the promoted topic has changed or deleted.
     pub stale_keys: Vec<String>,
     /// Why the mirror will stop partitions after the return.
     pub gaps: Vec<String>,
-    /// All that the return changes, and all that the promoted topic's clients would find different.
-    pub differences: Vec<Difference>,
+    /// What else the operator must know.
+    pub notes: BTreeSet<String>,
     /// Why the topic cannot return now.
     pub obstacles: Vec<String>,
 }
@@ -53,7 +47,7 @@ pub struct ReturnPlan {
 impl ReturnPlan {
     /// Whether the topic must be deleted and created again.
     pub fn recreates(&self) -> bool {
-        self.has_begun || self.has_deleted_keys || self.has_clear_keys || !self.forks.is_empty()
+        self.has_begun || self.refills || !self.forks.is_empty()
     }
 }
 
@@ -91,6 +85,24 @@ impl Surveyed {
         }
     }
 
+    /// The offset of the promoted topic's first record after the `shared` ones.
+    fn next_record(&self, index: i32, shared: i64) -> i64 {
+        let recorded = self.source_mark.offsets.get(index as usize);
+        recorded.filter(|it| it.0 == shared).map_or(shared, |it| it.1)
+    }
+
+    /// Names the offsets after the `shared` ones that a partition of the promoted topic with this start has deleted.
+    fn gap(&self, (index, start): (i32, i64), shared: i64) -> Option<String> {
+        let (promoted, name, next) =
+            (&self.source.name, &self.name, self.next_record(index, shared));
+        (shared > 0 && next < start).then(|| {
+            format!(
+                "{promoted}-{index} has deleted offsets {next} to {}, which {name} lacks",
+                start - 1
+            )
+        })
+    }
+
     /// Whether the promoted topic's records below `end` can complete those of a compacted original: no rule has changed them.
     pub(crate) async fn can_refill(
         &self,
@@ -103,65 +115,47 @@ impl Surveyed {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// Compares the target's topic with the promoted topic. Nothing is changed. If an earlier attempt has deleted the original,
-    /// the plan has the warnings which that attempt has stored.
-    pub async fn plan_return(&self, topic: &Surveyed) -> Result<ReturnPlan, Error> {
-        let (mut source, mut target) = self.clients();
-        let name = &topic.name;
-        let mut fork = (ForkTopic::Absent, None);
-        if topic.is_half_returned() || Mark::was_saved(&topic.target_configs.own) {
-            target.refresh(None).await?;
-            fork = fork_state(&mut target, &fork_topic(name)).await?;
-        }
-        let acls = self.both_acls(Some(topic)).await?;
-        if let Err(error) = acls.both() {
-            self.warn(format_args!("the ACLs cannot be compared: {error}"));
-        }
+    /// Compares the target's topic with the promoted topic. Nothing is changed.
+    pub async fn plan_return(
+        &self,
+        clients: &mut Clients<N>,
+        topic: &Surveyed,
+    ) -> Result<ReturnPlan, Error> {
+        let (name, saved) = (&topic.name, fork_topic(&topic.name));
         let is_whole = topic.target_mark.stage != Some(Stage::Filling);
         let Some(original) = topic.target.as_ref().filter(|_| is_whole) else {
-            let Mark { gaps, stale_keys, .. } =
-                Mark::of(fork.1.as_ref().unwrap_or(&topic.target_configs.own)).1;
-            return Ok(ReturnPlan {
-                has_begun: topic.is_half_returned(),
-                stale_keys,
-                gaps,
-                differences: self.differences_of_access(topic, &acls, true),
-                ..ReturnPlan::default()
-            });
+            let (promoted, has_begun) = (&topic.source.name, topic.is_half_returned());
+            let starts = clients.0.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
+            let shared = |index| topic.source_mark.promoted_at(index).filter(|_| has_begun);
+            let gaps = starts.into_iter().filter_map(|it| topic.gap(it, shared(it.0)?)).collect();
+            return Ok(ReturnPlan { has_begun, gaps, ..ReturnPlan::default() });
         };
-        let mut plan = self.compare_records(topic, original).await?;
-        plan.has_begun = fork.0 == ForkTopic::Receiving;
+        let mut plan = self.compare_records(clients, topic, original).await?;
+        let target = &mut clients.1;
+        if Mark::was_at(&topic.target_configs.own, Stage::Saving) {
+            target.refresh(None).await?;
+            plan.has_begun = fork_state(target, &saved).await?.0 == ForkTopic::Receiving;
+        }
         if topic.is_unrelated() && original.partitions.len() > topic.source.partitions.len() {
             plan.obstacles.push(format!(
-                "{name} has never had the promoted topic's records, and has more partitions. Delete it, and the mirror creates it again"
+                "{name} has never had the promoted topic's records, and has more partitions. Save the records that you need from it, and delete it. The mirror then creates it again"
             ));
         }
-        let mut groups = Vec::new();
-        if plan.recreates() {
-            groups = groups_in(&mut target, |it| it == name).await?;
-            let active = groups.iter().filter(|it| it.listed.has_members);
-            plan.obstacles.extend(active.map(|it| has_members(&it.listed.name, name)));
+        if !plan.recreates() {
+            return Ok(plan);
         }
-        plan.differences = self
-            .differences_in_target(&mut target, (topic, original), &plan.forks, &groups)
-            .await?;
-        let clusters = (&mut source, &mut target);
-        let mut states = self.states_for_clients(clusters, (topic, original), &acls).await?;
-        // The mirror copies the promoted topic's later records and partitions.
-        let (in_use, returned) = &mut states;
-        in_use.logs.retain(|index, _| returned.logs.contains_key(index));
-        for (index, log) in &mut returned.logs {
-            log.end = plan.forks.get(index).map_or(log.end, |(fork, _)| *fork);
-            in_use.logs.entry(*index).and_modify(|it| it.end = log.end);
+        for group in groups_in(target, |it| it == name).await? {
+            let id = &group.listed.name;
+            plan.obstacles.extend(group.listed.has_members.then(|| has_members(id, name)));
+            for ((_, index), it) in &group.offsets {
+                let fork = plan.forks.get(index).map(|it| it.0).filter(|fork| *fork < it.offset);
+                plan.notes.extend(fork.map(|fork| {
+                    format!("group {id} moves back from offset {} to the fork at {fork} in {name}-{index}", it.offset)
+                }));
+            }
         }
-        plan.differences.extend(self.differences_for_clients(topic, &states, &acls));
-        if plan.recreates()
-            && let Some(fork) = fork_access(&mut target, name).await?
-        {
-            let [before, after] = [fork.original, fork.after]
-                .map(|access| TopicState { access, ..TopicState::default() });
-            let rows = differences(&fork_topic(name), &before, &after);
-            plan.differences.extend(rows.into_iter().filter(|row| row.needs_consent));
+        for rule in fork_rules(target, name).await?.1 {
+            plan.notes.insert(format!("{saved} will have the ACL {rule}, which {name} lacks"));
         }
         Ok(plan)
     }
@@ -169,25 +163,23 @@ impl<N: Network + Clone> Flow<N> {
     /// The part of the plan that decides whether the original is created again.
     pub(crate) async fn compare_records(
         &self,
+        clients: &mut Clients<N>,
         topic: &Surveyed,
         original: &Topic,
     ) -> Result<ReturnPlan, Error> {
-        let (mut source, mut target) = self.clients();
         let (promoted, name) = (&topic.source.name, &topic.name);
-        let forks = self.forks(topic, original, topic.is_unrelated()).await?;
-        let mut plan = ReturnPlan { forks, ..ReturnPlan::default() };
+        let forks = forks(clients, topic, original, topic.is_unrelated()).await?;
+        let ((source, target), mut plan) = (clients, ReturnPlan { forks, ..ReturnPlan::default() });
         let starts = source.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
         let ends = target.offsets(name, &original.indices(), LATEST).await?;
         for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
             let fork = plan.forks.get(&index).map(|it| it.0);
-            let mut pair = Pair(
-                Reader::new(&mut source, promoted, index),
-                Reader::new(&mut target, name, index),
-            );
+            let mut pair =
+                Pair(Reader::new(source, promoted, index), Reader::new(target, name, index));
             // Without numbers, only the control record tells which of two promoted topics is in use.
             if let Some(fork) = fork
                 && topic.source_mark.promotion == topic.target_mark.promotion
-                && !Mark::was_saved(&topic.target_configs.own)
+                && !Mark::was_at(&topic.target_configs.own, Stage::Saving)
                 && is_promotion(pair.1.seek(fork)).await?
             {
                 return Err(Error::Invalid(format!(
@@ -196,38 +188,39 @@ impl<N: Network + Clone> Flow<N> {
                 )));
             }
             let shared = fork.unwrap_or(end);
-            let recorded = topic.source_mark.offsets.get(index as usize);
-            let next = recorded.filter(|it| it.0 == shared).map_or(shared, |it| it.1);
-            if shared > 0 && next < start {
-                plan.gaps.push(format!(
-                    "{promoted}-{index} has deleted offsets {next} to {}, which {name} lacks",
-                    start - 1
-                ));
-            }
+            plan.gaps.extend(topic.gap((index, start), shared));
             if is_compacted(&topic.source_configs) && is_compacted(&topic.target_configs) {
-                plan.may_lack_keys |= fork > Some(0) && topic.is_protected();
-                Box::pin(self.compare_keys((topic, index), &mut pair, (shared, next), &mut plan))
-                    .await?;
+                if fork > Some(0) && topic.is_protected() {
+                    plan.notes.insert(format!(
+                        "{name} has a field rule, so it cannot get the keys of the promoted topic. It may lack the keys that are in its fork topic"
+                    ));
+                }
+                Box::pin(self.compare_keys((topic, index), &mut pair, shared, &mut plan)).await?;
             }
         }
         Ok(plan)
     }
 
-    /// Adds the keys of a compacted partition to the plan. Both topics have the offsets below `shared`, and the promoted
-    /// topic's own records begin at `next`.
+    /// Adds the keys of a compacted partition to the plan. Both topics have the offsets below `shared`.
     async fn compare_keys(
         &self,
         (topic, index): (&Surveyed, i32),
         pair: &mut Pair<'_, N>,
-        (shared, next): (i64, i64),
+        shared: i64,
         plan: &mut ReturnPlan,
     ) -> Result<(), Error> {
         let (promoted, name) = (&topic.source.name, &topic.name);
         let route = topic.route().expect("the target has the topic");
+        let next = topic.next_record(index, shared);
         let clear_from =
             topic.target_mark.promoted_at(index).filter(|_| self.has_token_keys(topic));
-        if let Some(from) = clear_from {
-            plan.has_clear_keys |= has_records(pair.1.seek(from), shared).await?;
+        if let Some(from) = clear_from
+            && has_records(pair.1.seek(from), shared).await?
+        {
+            plan.refills = true;
+            plan.notes.insert(format!(
+                "{name} has clear keys from the failover, which no tombstone of the mirror would delete. It is created again with their tokens"
+            ));
         }
         let stops = is_thinned(&mut pair.0, next).await?;
         if (stops || clear_from.is_some())
@@ -235,7 +228,10 @@ impl<N: Network + Clone> Flow<N> {
                 self.deleted_key(pair, (&route, index), clear_from).await?.filter(|it| *it < shared)
         {
             if topic.can_refill(pair, shared).await? {
-                plan.has_deleted_keys = true;
+                plan.refills = true;
+                plan.notes.insert(format!(
+                    "{name} has keys that the promoted topic has deleted. It is created again without them"
+                ));
             } else {
                 let list = if stops { &mut plan.gaps } else { &mut plan.stale_keys };
                 list.push(format!(
@@ -262,74 +258,80 @@ impl<N: Network + Clone> Flow<N> {
         self.host.tokenises_keys(&topic.source.name)
             && is_compacted(&topic.target_configs)
             && source.rule.is_empty()
-            && !(target.rule.is_empty() || target.is_original)
+            && !(target.rule.is_empty() || topic.is_failed_over())
     }
 
     /// Makes the target's topic a mirror topic. It is deleted and created again only if the `plan` says so. Returns the
     /// offsets that its fork topic keeps. `progress` is told the bytes of each write.
     pub async fn give_back(
         &self,
+        clients: &mut Clients<N>,
         topic: &Surveyed,
         plan: &ReturnPlan,
         progress: &dyn Fn(usize),
     ) -> Result<Forks, Error> {
-        let mut target = self.clients().1;
         if topic.target_mark.is_given_up {
             return Err(Error::Invalid(format!(
                 "a forced promotion has begun to restore {} from its fork topic. Run `flowstone mirror promote --force` again",
                 topic.name
             )));
         }
-        if let Some(why) = topic.open_transaction(&mut target).await? {
+        if let Some(why) = topic.open_transaction(&mut clients.1).await? {
             return Err(Error::Invalid(why));
         }
-        target.refresh(None).await?;
-        // The plan has counted on these ACLs, so they come before the first record.
-        let takes_acls = topic.gets_acls() && self.deny_readers(&[topic]).await?;
-        self.check_readers(topic, takes_acls, &plan.differences).await?;
-        if topic.step == Step::Create {
-            return self.create_copy(&mut target, topic).await.map(|()| Forks::new());
+        self.prepare_acls(clients, &[topic]).await?;
+        clients.1.refresh(None).await?;
+        if topic.step != Step::Create {
+            return Box::pin(self.perform_return(clients, topic, plan.recreates(), progress)).await;
         }
-        Box::pin(self.perform_return(target, topic, plan, progress)).await
+        let (target, name) = (&mut clients.1, &topic.name);
+        match self.create_copy(target, topic).await {
+            // A running mirror creates the topic too.
+            Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {
+                let read = async |target: &mut Cluster<N>| target.topic_config(name).await;
+                let own = target.retry(target.timeout, read).await?.own;
+                if Mark::of(&own).1.origin != topic.identity {
+                    return Err(Error::Invalid(format!("a client has created {name} meanwhile")));
+                }
+            }
+            created => created?,
+        }
+        Ok(Forks::new())
     }
+}
 
-    /// The offsets that `original` in the target has, and that the promoted topic has not.
-    pub(crate) async fn forks(
-        &self,
-        topic: &Surveyed,
-        original: &Topic,
-        is_unrelated: bool,
-    ) -> Result<Forks, Error> {
-        let (mut source, mut target) = self.clients();
-        let promoted = &topic.source;
-        let promoted_ends = source.offsets(&promoted.name, &promoted.indices(), LATEST).await?;
-        let mut forks = Forks::new();
-        for (index, end) in target.offsets(&original.name, &original.indices(), LATEST).await? {
-            let recorded = topic.source_mark.promoted_at(index).unwrap_or(end);
-            let limit = end.min(recorded).min(promoted_ends.get(&index).copied().unwrap_or(0));
-            let mut pair = Pair(
-                Reader::new(&mut source, &promoted.name, index),
-                Reader::new(&mut target, &original.name, index),
-            );
-            let mut fork =
-                pair.first_difference(limit, topic.is_protected()).await?.unwrap_or(limit);
-            // Without a recorded promotion, other contents before its control record may come from a field rule.
-            if fork < limit
-                && topic.source_mark.promotion == 0
-                && !is_promotion(pair.0.seek(fork)).await?
-            {
-                fork = pair.first_difference(limit, true).await?.unwrap_or(limit);
-            }
-            if is_unrelated && fork > 0 && pair.are_equal(fork).await? != Some(true) {
-                fork = 0;
-            }
-            if fork < end {
-                let batch = pair.1.seek(fork).next().await?.filter(|it| it.0.count > 0);
-                forks.insert(index, (batch.map_or(fork, |it| fork.min(it.0.base_offset.0)), end));
-            }
+/// The offsets that `original` in the target has, and that the promoted topic has not.
+pub(crate) async fn forks(
+    (source, target): &mut Clients<impl Network>,
+    topic: &Surveyed,
+    original: &Topic,
+    is_unrelated: bool,
+) -> Result<Forks, Error> {
+    let promoted = &topic.source;
+    let promoted_ends = source.offsets(&promoted.name, &promoted.indices(), LATEST).await?;
+    let mut forks = Forks::new();
+    for (index, end) in target.offsets(&original.name, &original.indices(), LATEST).await? {
+        let recorded =
+            if is_unrelated { 0 } else { topic.source_mark.promoted_at(index).unwrap_or(end) };
+        let limit = end.min(recorded).min(promoted_ends.get(&index).copied().unwrap_or(0));
+        let mut pair = Pair(
+            Reader::new(source, &promoted.name, index),
+            Reader::new(target, &original.name, index),
+        );
+        let mut fork = pair.first_difference(limit, topic.is_protected()).await?.unwrap_or(limit);
+        // Without a recorded promotion, other contents before its control record may come from a field rule.
+        if fork < limit
+            && topic.source_mark.promotion == 0
+            && !is_promotion(pair.0.seek(fork)).await?
+        {
+            fork = pair.first_difference(limit, true).await?.unwrap_or(limit);
         }
-        Ok(forks)
+        if fork < end {
+            let batch = pair.1.seek(fork).next().await?.filter(|it| it.0.count > 0);
+            forks.insert(index, (batch.map_or(fork, |it| fork.min(it.0.base_offset.0)), end));
+        }
     }
+    Ok(forks)
 }
 
 /// Whether the next batches are those of a promotion: abort markers, and a control batch outside of transactions.

@@ -16,7 +16,6 @@ use flowstone_types::{Instant, Timestamp};
 use crate::config::{FlowConfig, Mode};
 use crate::copied_acls::CopiedAcls;
 use crate::exclusions::Exclusions;
-use crate::principal::Principal;
 use crate::selection::LeftOut;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
@@ -33,6 +32,9 @@ const ENDS_WITHIN: Duration = Duration::from_secs(5);
 const REPEATED_AFTER: Duration = Duration::from_mins(1);
 /// Different warnings in that time. Further warnings are left out.
 const WARNINGS_MAX: usize = 100;
+
+/// A client of the source, and one of the target.
+pub type Clients<N> = (Cluster<N>, Cluster<N>);
 
 /// What a flow needs of its process, besides the network. The provided methods are right for a process without field rules.
 pub trait Host {
@@ -100,8 +102,6 @@ pub struct Flow<N> {
     pub(crate) exclusions: RefCell<Exclusions>,
     /// The copied ACLs that the target has refused to store.
     pub(crate) unstored_acls: RefCell<CopiedAcls>,
-    /// The mirror's principal in the target, once it was needed.
-    pub(crate) principal: RefCell<Option<Principal>>,
     /// Why the flow has stopped itself.
     pub(crate) disagreement: RefCell<Option<Error>>,
     /// Until then, the coordinator lets no process with another file into the group.
@@ -133,7 +133,6 @@ impl<N: Network + Clone> Flow<N> {
             left_out: RefCell::default(),
             exclusions: RefCell::default(),
             unstored_acls: RefCell::default(),
-            principal: RefCell::default(),
             disagreement: RefCell::default(),
             member_until: Cell::new(Instant(0)),
             share: Cell::new(None),
@@ -244,7 +243,7 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// New clients of the source and of the target.
-    pub fn clients(&self) -> (Cluster<N>, Cluster<N>) {
+    pub fn clients(&self) -> Clients<N> {
         (
             self.config.source.client(self.source.clone()),
             self.config.target.client(self.target.clone()),

@@ -6,18 +6,17 @@ use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, marking};
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Acl, Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic};
+use flowstone_plan::{Access, Rule};
 
-use crate::acl_steps::digests;
 use crate::compare::Pair;
 use crate::deletion::{delete_records, delete_topic, keep_starts, new_topic_soon};
-use crate::failback::{Forks, ReturnPlan, has_records};
+use crate::failback::{Forks, forks, has_records};
 use crate::filling::Filling;
-use crate::flow::Flow;
-use crate::fork_access::fork_access;
+use crate::flow::{Clients, Flow};
 use crate::groups::carry_offsets;
 use crate::keys::View;
 use crate::lane::resume::{EARLIEST, LATEST};
-use crate::mark::{Mark, Stage, WARNINGS_MAX};
+use crate::mark::{Mark, Stage};
 use crate::names::fork_topic;
 use crate::promotion::close;
 use crate::reader::{Reader, offset_of};
@@ -40,7 +39,7 @@ struct Attempt<'a, N: Network> {
     /// `None` if a forced promotion gives the return up. The source is then not asked.
     topic: Option<&'a Surveyed>,
     name: &'a str,
-    target: Cluster<N>,
+    clients: &'a mut Clients<N>,
     fork_name: String,
     may_recreate: bool,
     /// The mark of the closed original, and of the fork topic.
@@ -74,25 +73,21 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         match action {
             Action::Close => self.close(is_recreating).await?,
             Action::Compare => return self.needs_fork().await,
-            Action::CreateFork => self.target.create_topic(&self.new_fork_topic()).await?,
+            Action::CreateFork => self.clients.1.create_topic(&self.new_fork_topic()).await?,
             Action::Save => self.save().await?,
             Action::DeleteOriginal => self.delete_original().await?,
             Action::Recreate => {
-                let saved = self.target.topic_soon(&self.fork_name).await?;
+                let saved = self.clients.1.topic_soon(&self.fork_name).await?;
                 let new = like(&saved, name, &self.configs, &self.saving.at(Stage::Filling));
-                self.target.create_topic(&new).await?;
+                self.clients.1.create_topic(&new).await?;
             }
             Action::Fill => self.fill().await?,
-            Action::PromoteFork => drop(self.target.promote(&self.fork_name).await?),
+            Action::PromoteFork => drop(self.clients.1.promote(&self.fork_name).await?),
             Action::TrimFork => return self.trim_fork().await,
             Action::DeleteFork => {
-                let saved = self.target.topic(&self.fork_name).await?;
+                let saved = self.clients.1.topic(&self.fork_name).await?;
                 assert!(self.kept.is_empty(), "the fork topic keeps no records");
-                delete_topic(&mut self.target, &saved).await?;
-            }
-            Action::AdoptConfigs => {
-                let topic = self.surveyed();
-                self.flow.sync_configs(&mut self.target, topic).await?;
+                delete_topic(&mut self.clients.1, &saved).await?;
             }
             Action::Release => self.release(is_recreating).await?,
         }
@@ -113,33 +108,32 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
 
     async fn close(&mut self, is_recreating: bool) -> Result<(), Error> {
         if self.may_recreate && !is_recreating && !self.surveyed().is_half_returned() {
-            self.target.validate_topic(&self.new_fork_topic()).await?;
+            self.clients.1.validate_topic(&self.new_fork_topic()).await?;
         }
-        let ends = close(&mut self.target, self.name, &self.saving).await?;
+        let ends = close(&mut self.clients.1, self.name, &self.saving).await?;
         self.ends = (0..).zip(ends).collect();
         Ok(())
     }
 
     /// A producer may have written since the plan.
     async fn needs_fork(&mut self) -> Result<bool, Error> {
-        let original = self.target.topic(self.name).await?;
+        let (topic, original) = (self.surveyed(), self.clients.1.topic(self.name).await?);
         if self.may_recreate {
-            return Ok(self.flow.compare_records(self.surveyed(), &original).await?.recreates());
+            return Ok(self
+                .flow
+                .compare_records(self.clients, topic, &original)
+                .await?
+                .recreates());
         }
-        Ok(!self.flow.forks(self.surveyed(), &original, self.saving.is_unrelated).await?.is_empty())
+        Ok(!forks(self.clients, topic, &original, self.saving.is_unrelated).await?.is_empty())
     }
 
     async fn save(&mut self) -> Result<(), Error> {
         let topic = self.surveyed();
-        let Self { flow, target, fork_name, saving, ends, progress, .. } = self;
+        let Self { flow, clients: (_, target), fork_name, saving, ends, progress, .. } = self;
         let saved = target.topic_soon(fork_name).await?;
-        if let Some(fork) = fork_access(target, &topic.name).await? {
-            flow.create_acls(
-                target,
-                fork.missing.iter().map(|it| Acl::on(fork_name, it.clone())).collect(),
-            )
-            .await?;
-        }
+        let missing = fork_rules(target, &topic.name).await?.0.into_iter();
+        flow.create_acls(target, missing.map(|it| Acl::on(fork_name, it)).collect()).await?;
         let mut reading = flow.clients().1;
         let mark = saving.to_string();
         for (&index, &end) in &*ends {
@@ -156,7 +150,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     /// cut the fork topic.
     async fn delete_original(&mut self) -> Result<(), Error> {
         let original = self.original().clone();
-        let Self { target, fork_name, name, saving, .. } = self;
+        let Self { clients: (_, target), fork_name, name, saving, .. } = self;
         let mark = saving.to_string();
         target.forget(name);
         for index in target.topic_soon(name).await?.indices() {
@@ -178,24 +172,24 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     }
 
     async fn end_offsets(&mut self, topic: &str) -> Result<BTreeMap<i32, i64>, Error> {
-        self.target.forget(topic);
-        let indices = self.target.topic_soon(topic).await?.indices();
-        self.target.offsets(topic, &indices, LATEST).await
+        self.clients.1.forget(topic);
+        let indices = self.clients.1.topic_soon(topic).await?.indices();
+        self.clients.1.offsets(topic, &indices, LATEST).await
     }
 
     async fn fill(&mut self) -> Result<(), Error> {
         self.ends = self.end_offsets(&self.fork_name.clone()).await?;
-        let Self { flow, topic, name, target, fork_name, saving, ends, progress, .. } = self;
+        let Self { flow, topic, name, clients, fork_name, saving, ends, progress, .. } = self;
         let (topic, name) = (*topic, *name);
-        let (mut source, mut reading) = flow.clients();
-        let saved = target.topic(fork_name).await?;
-        let starts = target.offsets(fork_name, &saved.indices(), EARLIEST).await?;
-        let (mut forks, mut deleted) = (Forks::new(), self.discarded.as_ref());
+        let saved = clients.1.topic(fork_name).await?;
+        let starts = clients.1.offsets(fork_name, &saved.indices(), EARLIEST).await?;
+        let (mut forked, mut deleted) = (Forks::new(), self.discarded.as_ref());
         if let Some(topic) = topic {
-            forks = flow.forks(topic, &saved, saving.is_unrelated).await?;
+            forked = forks(clients, topic, &saved, saving.is_unrelated).await?;
             deleted =
                 topic.target.as_ref().filter(|_| topic.target_mark.stage != Some(Stage::Filling));
         }
+        let ((source, target), mut reading) = (&mut **clients, flow.clients().1);
         let created = new_topic_soon(target, name, deleted).await?;
         let mark = saving.at(Stage::Filling).to_string();
         if saving.is_given_up {
@@ -204,12 +198,12 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let promoted = topic.map_or_else(|| flow.name_in_source(name), |it| it.source.name.clone());
         let mut filled = BTreeMap::new();
         for (&index, &end) in &*ends {
-            let until = forks.get(&index).map_or(end, |(fork, _)| *fork);
+            let until = forked.get(&index).map_or(end, |(fork, _)| *fork);
             let tokens = |from| View::Tokens(&*flow.host, &promoted, from);
             let start = starts.get(&index).copied().unwrap_or(0);
             let to = Filling::new(target, ((name, index), &mark), start, *progress).await?;
             let mut pair = Pair(
-                Reader::new(&mut source, &promoted, index),
+                Reader::new(source, &promoted, index),
                 Reader::new(&mut reading, fork_name, index),
             );
             if let Some(topic) = topic.filter(|_| until > 0 && saving.is_compacted)
@@ -233,7 +227,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         if is_resumed {
             self.ends = self.end_offsets(&self.fork_name.clone()).await?;
         }
-        let Self { target, fork_name, ends, kept, .. } = self;
+        let Self { clients: (_, target), fork_name, ends, kept, .. } = self;
         let indices: Vec<i32> = ends.keys().copied().collect();
         // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
         let stable =
@@ -263,7 +257,9 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         // The mirror must not continue a topic that has its records beyond the fork again.
         mark.stage = self.topic.is_none().then_some(Stage::Closing);
         if !is_recreated {
-            return self.target.mark_mirror(self.name, &mark.to_string()).await;
+            let topic = self.surveyed();
+            self.flow.sync_configs(&mut self.clients.1, topic, false).await?;
+            return self.clients.1.mark_mirror(self.name, &mark.to_string()).await;
         }
         let mut set = self.saving.configs.clone().unwrap_or_else(|| {
             // The mark is that of an earlier release. No retention is guessed.
@@ -276,45 +272,43 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let delete: Vec<_> =
             KEEPING.iter().map(|it| it.0.to_owned()).filter(|key| !set.contains_key(key)).collect();
         set.extend(marking(&mark.to_string()));
-        self.target.alter_topic_configs(self.name, &set, &delete).await
+        self.clients.1.alter_topic_configs(self.name, &set, &delete).await
     }
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// Makes an original a mirror topic. Returns the offsets that its fork topic keeps. `target` knows all topics.
+    /// Makes an original a mirror topic. Returns the offsets that its fork topic keeps. The target's client knows all topics.
     pub(crate) async fn perform_return(
         &self,
-        mut target: Cluster<N>,
+        clients: &mut Clients<N>,
         topic: &Surveyed,
-        plan: &ReturnPlan,
+        may_recreate: bool,
         progress: &dyn Fn(usize),
     ) -> Result<Forks, Error> {
-        let may_recreate = plan.recreates();
         let fork_name = fork_topic(&topic.name);
-        let (fork, of_fork) = fork_state(&mut target, &fork_name).await?;
+        let (fork, of_fork) = fork_state(&mut clients.1, &fork_name).await?;
+        let was_saved = Mark::was_at(&topic.target_configs.own, Stage::Saving);
         let original = match topic.target_mark.stage {
             _ if topic.target.is_none() => Original::Deleted,
             Some(Stage::Saving) => Original::Closed,
             Some(Stage::Filling) => Original::Filling,
             // The fork topic may have only a part of an original that an operator has opened again.
-            None if fork == ForkTopic::Receiving && Mark::was_saved(&topic.target_configs.own) => {
-                Original::Closed
-            }
+            None if fork == ForkTopic::Receiving && was_saved => Original::Closed,
             Some(Stage::Closing | Stage::Fenced) | None => Original::Open,
         };
-        let steps = Steps::new(original, fork, may_recreate).adopting(topic.is_unrelated());
+        let steps = Steps::new(original, fork, may_recreate);
         next(&steps, &topic.name)?;
         let (saving, configs) = if steps.is_recreating() {
             let own = of_fork.unwrap_or_else(|| topic.target_configs.own.clone());
             (Mark::of(&own).1.at(Stage::Saving), own)
         } else {
-            self.first_mark(&mut target, topic, plan).await?
+            self.first_mark(&mut clients.1, topic).await?
         };
         let attempt = Attempt {
             flow: self,
             topic: Some(topic),
             name: &topic.name,
-            target,
+            clients,
             fork_name,
             may_recreate,
             saving,
@@ -341,21 +335,22 @@ impl<N: Network + Clone> Flow<N> {
             Some((_, mark)) if mark.stage == Some(Stage::Filling) => Original::Filling,
             Some(_) => return Ok(false),
         };
-        let (mut target, fork_name) = (self.clients().1, fork_topic(name));
+        let (mut clients, fork_name) = (self.clients(), fork_topic(name));
+        let target = &mut clients.1;
         target.refresh(None).await?;
-        let (fork, of_fork) = fork_state(&mut target, &fork_name).await?;
+        let (fork, of_fork) = fork_state(target, &fork_name).await?;
         if original != Original::Filling && fork != ForkTopic::Receiving {
             return Ok(false);
         }
         if original == Original::Closed {
             // It is whole, and its fork topic has only copies.
             let saved = target.topic(&fork_name).await?;
-            return delete_topic(&mut target, &saved).await.map(|()| true);
+            return delete_topic(target, &saved).await.map(|()| true);
         }
         let mut discarded = None;
         if own.as_ref().is_some_and(|it| must_fill_again(&Mark::of(it).1, fork)) {
             let half_filled = target.topic(name).await?;
-            delete_topic(&mut target, &half_filled).await?;
+            delete_topic(target, &half_filled).await?;
             (original, discarded) = (Original::Deleted, Some(half_filled));
         }
         let configs = of_fork.or(own).expect("one of the topics exists");
@@ -363,7 +358,7 @@ impl<N: Network + Clone> Flow<N> {
             flow: self,
             topic: None,
             name,
-            target,
+            clients: &mut clients,
             fork_name,
             may_recreate: false,
             saving: Mark { is_given_up: true, ..Mark::of(&configs).1.at(Stage::Saving) },
@@ -376,39 +371,47 @@ impl<N: Network + Clone> Flow<N> {
         attempt.run(Steps::new(original, fork, false)).await.map(|_| true)
     }
 
-    /// The mark with which an original is closed, and its own configs. For a topic that only has the original's name, the
-    /// result has the promoted topic's configs, but they are not applied yet.
+    /// The mark with which an original is closed, and the own configs that it will have after the return.
     async fn first_mark(
         &self,
         target: &mut Cluster<N>,
         topic: &Surveyed,
-        plan: &ReturnPlan,
     ) -> Result<(Mark, Configs), Error> {
-        let mut configs = topic.target_configs.clone();
-        if topic.is_unrelated() {
-            configs.effective = self.next_configs(target, topic).await?;
-            let decision = self.plan_configs(target, topic).await?;
-            configs.own.retain(|key, _| !decision.delete.contains(key));
-            configs.own.extend(decision.set);
-        }
-        let own = fit(&configs.own, &configs.effective).configs;
+        let decision = self.plan_configs(target, topic, false).await?;
+        let mut own = fit(&topic.target_configs.own, &topic.target_configs.effective).configs;
+        own.retain(|key, _| !decision.delete.contains(key));
+        own.extend(decision.set);
         let mut mark = Mark {
             configs: Some(overridden(own.clone())),
-            is_compacted: is_compacted(&configs),
+            is_compacted: is_compacted(&topic.target_configs),
             is_unrelated: topic.is_unrelated(),
-            gaps: plan.gaps.iter().take(WARNINGS_MAX).cloned().collect(),
-            stale_keys: plan.stale_keys.iter().take(WARNINGS_MAX).cloned().collect(),
             ..topic.mark_of_copy().at(Stage::Saving)
         };
+        mark.keeps_more |= decision.keeps_more;
         if self.has_token_keys(topic) {
             mark.offsets.clone_from(&topic.target_mark.offsets);
         }
-        let acls = self.both_acls(Some(topic)).await?;
-        if acls.both().is_ok() {
-            mark.revoked = digests(&self.revoked(topic, &acls));
-        }
         Ok((mark, own))
     }
+}
+
+/// The rules that a fork topic needs, so that it refuses the readers whom its original refuses, and the ALLOWs that give it
+/// further readers. Both are empty if the cluster does not show its ACLs.
+pub(crate) async fn fork_rules(
+    target: &mut Cluster<impl Network>,
+    topic: &str,
+) -> Result<(Vec<Rule>, Vec<Rule>), Error> {
+    let acls = match target.acls().await {
+        Err(error) if error.may_pass() => return Err(error),
+        acls => acls.unwrap_or_default(),
+    };
+    let [original, fork] = [topic, &fork_topic(topic)].map(|name| Access::of(&acls, name));
+    let is_open = target.is_open_without_acls().await?;
+    let mut missing = original.for_copy(&fork, is_open.unwrap_or(true));
+    missing.retain(|rule| rule.allows() || rule.is_about_reading());
+    let original = original.in_cluster(is_open == Some(true));
+    let is_further = |it: &Rule| it.allows() && it.is_about_reading() && !original.includes(it);
+    Ok((missing, fork.0.into_iter().filter(is_further).collect()))
 }
 
 /// The state of a fork topic, and its configs if it exists. `target` knows all topics.
@@ -436,7 +439,7 @@ fn advice(obstacle: Obstacle, name: &str) -> String {
     let saved = fork_topic(name);
     match obstacle {
         Obstacle::CreatedByClient => format!(
-            "a client has created {name} while its records are in {saved}. Stop the clients, delete {name}, and run the command again"
+            "a client has created {name} while its records are in {saved}. Stop the clients, and save the records that you need from the new {name}. Then delete it, and run the command again"
         ),
         Obstacle::EarlierFork => {
             format!("{saved} has the records of an earlier fork. Read them, and delete it")

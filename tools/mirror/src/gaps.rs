@@ -22,7 +22,7 @@ use crate::flow::Flow;
 use crate::keys::View;
 use crate::lane::resume::LATEST;
 use crate::reader::{Reader, end_of, offset_of};
-use crate::state::{Route, Shared};
+use crate::state::{ADVICE, Route, Shared};
 use crate::unstable::Unstable;
 
 /// A comparison counts for at least this long, so that a partition with short-lived tombstones makes progress.
@@ -141,9 +141,8 @@ impl<N: Network + Clone> Flow<N> {
                     route.target
                 );
                 if !self.accepts_gaps {
-                    let advice = route.advice;
                     return Ok(Err(format!(
-                        "{why}. {advice}. `flowstone mirror run --accept-gap` continues, and keeps such keys"
+                        "{why}. {ADVICE}. `flowstone mirror run --accept-gap` continues, and keeps such keys"
                     )));
                 }
                 self.log(format_args!("warning: deleted keys stay in the copy: {why}"));
@@ -211,8 +210,7 @@ impl<N: Network + Clone> Flow<N> {
         let what = format!("{} open transactions of {}-{index}", markers.len(), route.target);
         if next - end < markers.len() as i64 {
             return Err(Error::Invalid(format!(
-                "the source may have removed the markers of {what}. {}",
-                route.advice
+                "the source may have removed the markers of {what}. {ADVICE}"
             )));
         }
         self.log(format_args!(

@@ -47,7 +47,7 @@ impl<N: Network + Clone> Flow<N> {
         let view =
             clear_from.map_or(View::Stored, |from| View::Tokens(&*self.host, &route.source, from));
         let Some(found) = self.missing_key(pair, route, view).await? else { return Ok(None) };
-        let Some(opposite) = self.opposite.as_deref().filter(|_| route.is_to_original) else {
+        let Some(opposite) = self.opposite.as_deref().filter(|_| route.is_against_rule) else {
             return Ok(Some(found));
         };
         let promoted_at = route.promotion.get(index as usize).map_or(i64::MAX, |it| it.0);

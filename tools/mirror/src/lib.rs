@@ -19,7 +19,7 @@
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
 //!
 //! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it, and `plan.rs`
-//! what they would lose, expose or revive. `return_steps.rs` decides the steps of a return, and `fork.rs` performs them.
+//! what the clients will find different. `return_steps.rs` decides the steps of a return, and `fork.rs` performs them.
 //! It copies batches with `filling.rs`, and those of a compacted topic with `refill.rs`.
 
 mod acl_steps;
@@ -34,7 +34,6 @@ mod failback;
 mod filling;
 mod flow;
 mod fork;
-mod fork_access;
 mod gaps;
 mod groups;
 mod heartbeats;
@@ -45,7 +44,6 @@ mod mark;
 mod names;
 pub mod operations;
 mod plan;
-mod principal;
 mod progress;
 mod promotion;
 mod reader;
@@ -69,7 +67,7 @@ pub mod verify;
 
 pub use config::{ClusterConfig, Config, FlowConfig, Mode};
 pub use failback::{Forks, ReturnPlan};
-pub use flow::{Flow, Host};
+pub use flow::{Clients, Flow, Host};
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
 pub use names::{HEARTBEATS, fork_topic};

@@ -3,16 +3,15 @@
 //! The value is `CLUSTER/TOPIC`, then the stage of an unfinished command, then a JSON object once there was a promotion.
 //! Brokers only compare it with the text in each write. So every change of it fences the processes that have not seen it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Configs, Topic};
 use serde_json::{Value, json};
 
-/// Kafka's limit for the value of a config, less some room for a stage.
+/// Kafka's limit for the value of a config, less some room for the origin, the stage and the keys.
 const BYTES_MAX: usize = 32_000;
-/// The most warnings of each kind in a mark. Each has up to two names of topics.
-pub const WARNINGS_MAX: usize = 4;
 const STAGES: [(Stage, &str); 4] = [
     (Stage::Closing, "/closing"),
     (Stage::Fenced, "/fenced"),
@@ -45,26 +44,22 @@ pub struct Mark {
     /// For each partition: the offset at which the source's records end, and the offset after the promotion's control
     /// records. Empty if they are not recorded. While a fork is saved: the offsets from which its keys get their tokens.
     pub offsets: Vec<(i64, i64)>,
-    /// The topic owns its configs and ACLs, whichever way the records flow.
-    pub is_original: bool,
-    /// Either topic may be the original, because an earlier return was not recorded.
-    pub is_owner_unknown: bool,
+    /// The topic's own configs at its promotion. They show which configs were changed since.
+    pub promoted_configs: Option<Configs>,
+    /// The same for the digests of its ACLs. `None` if they could not be read.
+    pub promoted_acls: Option<BTreeSet<String>>,
+    /// When the topic returned, its source's configs would have deleted records that it keeps.
+    pub keeps_more: bool,
     /// A field rule may have changed records between the two topics.
     pub is_protected: bool,
     /// The fingerprint of the field rule that the topic was written with. It outlasts promotions and returns.
     pub rule: String,
-    /// The digests of the original's ACLs that its promoted copy lacked. The mirror does not create them there again.
-    pub revoked: Vec<String>,
     /// During a return: the topic shares no records with the promoted topic.
     pub is_unrelated: bool,
     /// While a fork is saved: the topic's own values of the configs that are overridden meanwhile.
     pub configs: Option<Configs>,
     /// While a fork is saved: whether the topic is compacted.
     pub is_compacted: bool,
-    /// During a return: the first warnings of its plan about offsets that the promoted topic has deleted.
-    pub gaps: Vec<String>,
-    /// During a return: the first warnings of its plan about keys that keep an old value.
-    pub stale_keys: Vec<String>,
     /// While it is filled: a forced promotion gives it all its former records, so the return cannot continue.
     pub is_given_up: bool,
 }
@@ -77,9 +72,9 @@ impl Mark {
         (state, Self { stage: mark.stage.filter(|_| !state.is_writable()), ..mark })
     }
 
-    /// Whether a return has closed the topic with these configs, also if an operator has made it writable since.
-    pub fn was_saved(configs: &Configs) -> bool {
-        Self::parse(state_of(configs).1).stage == Some(Stage::Saving)
+    /// Whether a command has left the topic with these configs at this stage, also if an operator has made it writable since.
+    pub fn was_at(configs: &Configs, stage: Stage) -> bool {
+        Self::parse(state_of(configs).1).stage == Some(stage)
     }
 
     fn parse(text: &str) -> Self {
@@ -97,16 +92,17 @@ impl Mark {
             promotion: fields["promotion"].as_u64().unwrap_or(0).min(1 << 31) as u32,
             alias: fields["alias"].as_str().unwrap_or_default().to_owned(),
             offsets: offsets.collect(),
-            is_original: fields["original"] == true,
-            is_owner_unknown: fields["owner_unknown"] == true,
+            promoted_configs: serde_json::from_value(fields["promoted_configs"].clone()).ok(),
+            promoted_acls: serde_json::from_value(fields["promoted_acls"].clone()).ok(),
+            // The other two keys are those of 0.2.0 and 0.3.0.
+            keeps_more: ["keeps_more", "original", "owner_unknown"]
+                .iter()
+                .any(|it| fields[it] == true),
             is_protected: fields["protected"] == true,
             rule: fields["rule"].as_str().unwrap_or_default().to_owned(),
-            revoked: serde_json::from_value(fields["revoked"].clone()).unwrap_or_default(),
             is_unrelated: fields["unrelated"] == true,
             configs: serde_json::from_value(fields["configs"].clone()).ok(),
             is_compacted: fields["compacted"] == true,
-            gaps: serde_json::from_value(fields["gaps"].clone()).unwrap_or_default(),
-            stale_keys: serde_json::from_value(fields["stale_keys"].clone()).unwrap_or_default(),
             is_given_up: fields["given_up"] == true,
         }
     }
@@ -126,6 +122,11 @@ impl Mark {
         (!self.offsets.is_empty()).then(|| self.offsets.get(index as usize).map_or(0, |it| it.0))
     }
 
+    /// Each promotion moves the producers to the other cluster. After an odd number, they are not where they began.
+    pub const fn is_failed_over(&self) -> bool {
+        self.promotion % 2 == 1
+    }
+
     pub fn at(&self, stage: Stage) -> Self {
         Self { stage: Some(stage), ..self.clone() }
     }
@@ -138,8 +139,6 @@ impl Mark {
             configs: None,
             is_compacted: false,
             is_unrelated: false,
-            gaps: Vec::new(),
-            stale_keys: Vec::new(),
             is_given_up: false,
             ..self.clone()
         }
@@ -160,26 +159,22 @@ impl fmt::Display for Mark {
         write!(f, "{}{}", self.origin, stage.map_or("", |it| it.1))?;
         let offsets: Value =
             self.offsets.iter().map(|(at, next)| json!([at, (next - at).max(0)])).collect();
-        let revoked = json!(self.revoked);
-        let texts = [&self.alias, &self.rule].into_iter().chain(&self.gaps).chain(&self.stale_keys);
-        let others = texts.map(String::len).sum::<usize>() + revoked.to_string().len();
-        let fits = offsets.to_string().len() + others < BYTES_MAX;
-        let fields = [
+        let mut fields = vec![
             ("promotion", json!(self.promotion), self.promotion > 0),
             ("alias", json!(self.alias), !self.alias.is_empty()),
-            ("offsets", offsets, fits && !self.offsets.is_empty()),
-            ("original", json!(true), self.is_original),
-            ("owner_unknown", json!(true), self.is_owner_unknown),
+            ("promoted_configs", json!(self.promoted_configs), self.promoted_configs.is_some()),
+            ("promoted_acls", json!(self.promoted_acls), self.promoted_acls.is_some()),
+            ("keeps_more", json!(true), self.keeps_more),
             ("protected", json!(true), self.is_protected),
             ("rule", json!(self.rule), !self.rule.is_empty()),
-            ("revoked", revoked, !self.revoked.is_empty()),
             ("unrelated", json!(true), self.is_unrelated),
             ("configs", json!(self.configs), self.configs.is_some()),
             ("compacted", json!(true), self.is_compacted),
-            ("gaps", json!(self.gaps), !self.gaps.is_empty()),
-            ("stale_keys", json!(self.stale_keys), !self.stale_keys.is_empty()),
             ("given_up", json!(true), self.is_given_up),
         ];
+        let values = fields.iter().map(|it| &it.1).chain([&offsets]);
+        let fits = values.map(|it| it.to_string().len()).sum::<usize>() < BYTES_MAX;
+        fields.push(("offsets", offsets, fits && !self.offsets.is_empty()));
         let fields: Vec<_> = fields.into_iter().filter(|it| it.2).map(|it| (it.0, it.1)).collect();
         if fields.is_empty() { Ok(()) } else { write!(f, " {}", Value::from_iter(fields)) }
     }
@@ -204,16 +199,30 @@ mod tests {
     #[test]
     fn a_promotion_is_read_as_it_was_written() {
         let mark = Mark::parse(
-            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"original":true,"revoked":["0a"],"unrelated":true,"configs":{},"gaps":["g"],"stale_keys":["k"]}"#,
+            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"keeps_more":true,"promoted_acls":["0a"],"promoted_configs":{"k":"v"},"unrelated":true,"configs":{}}"#,
         );
         assert_eq!(
-            (mark.promotion, mark.is_original, &*mark.offsets),
+            (mark.promotion, mark.keeps_more, &*mark.offsets),
             (2, true, &[(50, 51), (0, 0)][..])
         );
         assert_eq!([0, 2].map(|index| mark.promoted_at(index)), [Some(50), Some(0)]);
-        assert_eq!([&mark.gaps, &mark.stale_keys].map(|it| it.concat()), ["g", "k"]);
+        assert_eq!(mark.promoted_acls, Some(["0a".to_owned()].into()));
+        assert_eq!(mark.promoted_configs, Some([("k".to_owned(), "v".to_owned())].into()));
         assert_eq!(Mark::parse(&mark.to_string()), mark);
         let wide = Mark { offsets: vec![(1 << 40, 1 << 40); 5000], ..mark.clone() };
         assert_eq!(Mark::parse(&wide.to_string()), Mark { offsets: Vec::new(), ..mark });
+    }
+
+    #[test]
+    fn the_marks_of_0_2_0_and_0_3_0_open_whole() {
+        let now = Mark::parse(
+            r#"c/t/saving {"promotion":2,"offsets":[[5,1]],"keeps_more":true,"protected":true,"rule":"r","unrelated":true,"configs":{"retention.ms":"1"},"compacted":true,"given_up":true}"#,
+        );
+        for owner in ["original", "owner_unknown"] {
+            let old = format!(
+                r#"c/t/saving {{"promotion":2,"offsets":[[5,1]],"{owner}":true,"protected":true,"rule":"r","revoked":["0a"],"unrelated":true,"configs":{{"retention.ms":"1"}},"compacted":true,"gaps":["g"],"stale_keys":["k"],"given_up":true}}"#
+            );
+            assert_eq!(Mark::parse(&old), now);
+        }
     }
 }

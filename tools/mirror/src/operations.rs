@@ -19,7 +19,7 @@ use crate::mark::{Mark, Stage};
 use crate::names::original_of_fork;
 use crate::progress::{Changes, ProgressReader};
 use crate::reader::Reader;
-use crate::state::Partition;
+use crate::state::{ADVICE, Partition};
 use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
 use crate::tasks::{join_all, race};
 
@@ -92,8 +92,7 @@ impl Surveyed {
             )
         } else {
             format!(
-                "{copy}-{index} has other records than its source from offset {from} on, as after an unclean election. {}",
-                self.advice()
+                "{copy}-{index} has other records than its source from offset {from} on, as after an unclean election. {ADVICE}"
             )
         }
     }

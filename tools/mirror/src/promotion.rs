@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - A topic's end offsets are in its mark before anything else is appended, so a second attempt records the same.
-//! - A config deletes records only if the plan has shown that, and the promotion is not forced.
+//! - A promotion sets no config with which a topic keeps fewer records.
 //! - A promotion leaves an odd number of control records, also if its requests were repeated. `verify` counts them to find
 //!   the cluster in which a record was written.
 
@@ -13,20 +13,19 @@ use std::ops::Range;
 use bytes::Bytes;
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network, Topic, check};
-use flowstone_plan::{Difference, Subject};
+use flowstone_plan::Difference;
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;
 
-use crate::acl_steps::digests;
+use crate::acl_steps::ClusterAcls;
+use crate::acls::read_acls;
 use crate::flow::{Flow, RETRY_AFTER};
-use crate::groups::{groups_in, offsets_in};
 use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
 use crate::names::fork_topic;
 use crate::operations::PartitionStatus;
 use crate::reader::{Reader, offset_of};
 use crate::survey::{Step, Surveyed};
-use crate::topic_configs::RETENTION_KEYS;
 
 /// The promotion of some topics of one flow.
 pub struct Promotion<'a, N> {
@@ -39,14 +38,6 @@ pub struct Promotion<'a, N> {
     fenced: BTreeMap<String, (String, Configs)>,
     /// The offsets at which the topics were promoted.
     promoted: BTreeMap<String, BTreeMap<i32, i64>>,
-    /// The digests of each original's ACLs that its source lacks, if they were compared.
-    revoked: BTreeMap<String, Vec<String>>,
-    /// The rows of the plan for configs that delete records.
-    planned_losses: Vec<Difference>,
-    /// Nobody is asked, so the topics get no config that deletes records.
-    pub is_forced: bool,
-    /// The operator says that the topics own their configs and ACLs.
-    pub are_originals: bool,
     /// Tells the operator.
     note: &'a dyn Fn(String),
 }
@@ -75,10 +66,6 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             topics: Vec::new(),
             fenced: BTreeMap::new(),
             promoted: BTreeMap::new(),
-            revoked: BTreeMap::new(),
-            planned_losses: Vec::new(),
-            is_forced: false,
-            are_originals: false,
             note,
         }
     }
@@ -152,64 +139,9 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
     }
 
-    /// What the clients of the surveyed topics will find different in the target, and the records that the source's configs
-    /// delete there. The other configs and the groups never need consent, because the file says which are copied. So they
-    /// are compared only for a `full` plan.
-    pub async fn plan(&mut self, is_full: bool) -> Result<Vec<Difference>, Error> {
-        let flow = self.flow;
-        let (mut source, mut target) = flow.clients();
-        let acls = flow.both_acls(None).await?;
-        let mut groups = (Vec::new(), Vec::new());
-        if is_full {
-            groups =
-                (groups_in(&mut source, |_| true).await?, groups_in(&mut target, |_| true).await?);
-        }
-        let mut rows = Vec::new();
-        self.planned_losses.clear();
-        for topic in &self.topics {
-            let Some(copy) = &topic.target else { continue };
-            let clusters = (&mut source, &mut target);
-            let mut states = flow.states_for_clients(clusters, (topic, copy), &acls).await?;
-            let losses = match flow.losses_by_configs(&mut target, topic).await {
-                // The hand-over names the error, and changes no config.
-                Err(error) if !error.may_pass() => Vec::new(),
-                losses => losses?,
-            };
-            if is_full {
-                let (before, after) = &mut states;
-                before.configs = topic.source_configs.effective.clone();
-                after.configs = flow.next_configs(&mut target, topic).await?;
-                if self.is_forced && !losses.is_empty() {
-                    let mut kept = topic.target_configs.effective.clone();
-                    kept.retain(|key, _| RETENTION_KEYS.contains(&key.as_str()));
-                    after.configs.extend(kept);
-                }
-                before.configs.retain(|key, _| {
-                    after.configs.contains_key(key) && !key.starts_with("flowstone.")
-                });
-                after.configs.retain(|key, _| before.configs.contains_key(key));
-                before.offsets = offsets_in(&groups.0, &topic.source.name);
-                after.offsets = offsets_in(&groups.1, &topic.name);
-                let copied = before.offsets.clone().into_iter().filter(|((group, _), _)| {
-                    flow.config.every.group_offsets.is_some() && flow.config.groups.selects(group)
-                });
-                after.offsets.extend(copied);
-            }
-            rows.extend(flow.differences_for_clients(topic, &states, &acls));
-            if !self.is_forced {
-                self.planned_losses.extend(losses);
-            }
-        }
-        rows.extend_from_slice(&self.planned_losses);
-        Ok(rows)
-    }
-
-    /// The rows for the ACLs as they are. After the hand-over, they show the steps of the plan that have failed.
-    pub async fn present_access(&self) -> Result<Vec<Difference>, Error> {
-        let acls = self.flow.both_acls(None).await?;
-        let rows =
-            self.topics.iter().flat_map(|it| self.flow.differences_of_access(it, &acls, false));
-        Ok(rows.collect())
+    /// What the clients of the surveyed topics will find different in the target.
+    pub async fn plan(&self) -> Result<Vec<Difference>, Error> {
+        self.flow.differences(&mut self.flow.clients(), &Vec::from_iter(&self.topics)).await
     }
 
     /// Names an open transaction of a source. Its producer may still commit it, while the promotion aborts it in the copy.
@@ -254,8 +186,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             }
             let mark = Mark {
                 origin: format!("{}/{}", target.id.as_deref().unwrap_or_default(), copy.id),
-                is_original: mark.is_original
-                    || (mark.cluster().is_none() && !topic.is_to_original),
+                // Release 0.1.0 has not counted its promotions, and the state no longer shows them.
+                promotion: mark.promotion.max(topic.is_back.into()),
                 ..mark.at(Stage::Fenced)
             };
             self.fenced
@@ -309,13 +241,12 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
     }
 
-    /// Copies the configs, the ACLs and the groups once more, and names what the clients will find different in the target.
-    pub async fn hand_over(&mut self) -> Result<(), Error> {
-        let flow = self.flow;
-        let (mut source, mut target) = flow.clients();
+    /// Copies the groups, the configs and the ACLs once more. Names the groups and the configs that stay different.
+    pub async fn hand_over(&self) -> Result<(), Error> {
+        let (flow, mut clients) = (self.flow, self.flow.clients());
         flow.hand_over_groups(&self.topics, self.note).await?;
         for topic in &self.topics {
-            let differences = match self.hand_over_configs(&mut target, topic).await {
+            let differences = match flow.sync_configs(&mut clients.1, topic, false).await {
                 Err(error) if !error.may_pass() => vec![error.to_string()],
                 synced => synced?,
             };
@@ -323,49 +254,33 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 (self.note)(format!("{}: {difference}", topic.name));
             }
         }
-        let routes: Vec<_> = self.topics.iter().filter_map(Surveyed::route).collect();
-        if flow.config.every.acls.is_some()
-            && let Err(error) = Box::pin(flow.sync_acls(&mut source, &mut target, &routes)).await
-        {
+        let topics = self.topics.iter().filter_map(Surveyed::copying).collect();
+        if let Err(error) = Box::pin(flow.change_acls(&mut clients, topics, true)).await {
             (self.note)(format!("the ACLs are not copied: {error}"));
-        }
-        match flow.both_acls(None).await {
-            Ok(acls) => {
-                flow.other_acls(&self.topics, &acls).into_iter().for_each(self.note);
-                let revoked = |it: &Surveyed| (it.name.clone(), digests(&flow.revoked(it, &acls)));
-                if acls.both().is_ok() {
-                    self.revoked = self.topics.iter().map(revoked).collect();
-                }
-            }
-            Err(error) => (self.note)(format!("the ACLs cannot be compared: {error}")),
         }
         Ok(())
     }
 
-    /// Returns a sentence for each config that stays different. The source's configs may have changed since the plan.
-    async fn hand_over_configs(
-        &self,
-        target: &mut Cluster<N>,
-        topic: &Surveyed,
-    ) -> Result<Vec<String>, Error> {
-        let mut decision = self.flow.plan_configs(target, topic).await?;
-        let is_unplanned = |row: &Difference| {
-            matches!(row.subject, Subject::Config(_)) && !self.planned_losses.contains(row)
-        };
-        if decision.changes_retention()
-            && self.flow.losses_by_configs(target, topic).await?.iter().any(is_unplanned)
-        {
-            decision.keep_retention();
+    /// Names what [`Self::hand_over`] would change, and what would stay different.
+    pub async fn rehearse(&self) -> Result<(), Error> {
+        let (flow, mut clients) = (self.flow, self.flow.clients());
+        for topic in &self.topics {
+            let decision = flow.plan_configs(&mut clients.1, topic, false).await?;
+            for line in [decision.changes, decision.differences].concat() {
+                (self.note)(format!("{}: {line}", topic.name));
+            }
         }
-        self.flow.change_configs(target, topic, &decision).await?;
-        Ok(decision.differences)
+        let notes = flow.acl_notes(&mut clients, &Vec::from_iter(&self.topics)).await;
+        notes.into_iter().for_each(self.note);
+        Ok(())
     }
 
     /// Promotes one topic after the other. An error names the topic that has failed.
     pub async fn promote(&mut self) -> Result<(), (String, Error)> {
         let mut target = self.flow.clients().1;
+        let acls = target.retry(target.timeout, async |target| read_acls(target).await).await.ok();
         for name in &self.names {
-            let promoted = self.promote_one(&mut target, name).await;
+            let promoted = self.promote_one(&mut target, name, acls.as_ref()).await;
             let is_untouched =
                 promoted.as_ref().is_err_and(|it| it.is(ErrorCode::TopicAuthorizationFailed));
             if !is_untouched && let Some((source, _)) = self.fenced.remove(name) {
@@ -383,9 +298,11 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         &self,
         target: &mut Cluster<N>,
         name: &str,
+        acls: Option<&ClusterAcls>,
     ) -> Result<BTreeMap<i32, i64>, Error> {
-        let (config, topic) = (&self.flow.config, self.topics.iter().find(|it| it.name == name));
-        let (state, mut mark) = Box::pin(self.whole_topic(target, name)).await?;
+        let (flow, topic) = (self.flow, self.topics.iter().find(|it| it.name == name));
+        let mut configs = Box::pin(self.whole_topic(target, name)).await?;
+        let (state, mut mark) = Mark::of(&configs);
         if state.is_writable() {
             return Err(Error::Invalid(format!("{name} is not a read-only mirror topic")));
         }
@@ -394,10 +311,6 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             // The other topic was promoted after this one was fenced.
             mark.promotion += u32::from(mark.stage == Some(Stage::Fenced));
             mark = mark.after_return();
-            // Release 0.1.0 gave a returned original the same mark as a copy. Only the source tells them apart.
-            let may_have_returned = mark.promotion == 0
-                && mark.rule.is_empty()
-                && !config.policy.has_passed(&config.source.label, name);
             let ends = close(target, name, &mark.at(Stage::Closing)).await?;
             target
                 .transactions_to_abort(name)
@@ -405,33 +318,25 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 .unwrap_or_default()
                 .into_iter()
                 .for_each(self.note);
+            // These configs are never copied, and may be long.
+            configs.retain(|key, _| {
+                !(key.starts_with("flowstone.") || key.ends_with(".throttled.replicas"))
+            });
+            let has_rule = flow.host.rule_for(&flow.name_in_source(name), false) != Ok(None);
             mark = Mark {
                 stage: None,
                 promotion: mark.promotion.max(topic.map_or(0, |it| it.source_mark.promotion)) + 1,
-                alias: config.source.alias.clone(),
+                alias: flow.config.source.alias.clone(),
                 offsets: ends.into_iter().map(|end| (end, end)).collect(),
-                is_owner_unknown: mark.is_owner_unknown
-                    || (!mark.is_original
-                        && topic.map_or(may_have_returned, |it| it.is_to_original)),
+                promoted_configs: Some(configs),
+                promoted_acls: acls.and_then(|it| it.digests(name)),
+                keeps_more: false,
                 is_protected: mark.is_protected
                     || !mark.rule.is_empty()
-                    || topic.map_or(!config.protect.is_empty(), Surveyed::is_protected),
-                revoked: self.revoked.get(name).unwrap_or(&mark.revoked).clone(),
+                    || topic.map_or(has_rule, Surveyed::is_protected),
                 ..mark
             };
             target.alter_topic_configs(name, &mark.with_state(MirrorState::Promoting), &[]).await?;
-        }
-        if self.are_originals && mark.rule.is_empty() {
-            (mark.is_original, mark.is_owner_unknown) = (true, false);
-        } else if self.are_originals {
-            (self.note)(format!(
-                "{name} was written with a field rule, so --original does not apply to it"
-            ));
-        } else if mark.is_owner_unknown {
-            (self.note)(format!(
-                "nothing shows whether {name} in {} is the original, so both sides may keep their own configs and ACLs. Add --original when you promote the original",
-                config.target.alias
-            ));
         }
         let mut ends = target.forget_source(name).await?;
         let nexts = target.offsets(name, &ends.keys().copied().collect::<Vec<_>>(), LATEST).await?;
@@ -452,18 +357,14 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         Ok(ends)
     }
 
-    /// The state and the mark of a topic, once no return has a part of it elsewhere.
-    async fn whole_topic(
-        &self,
-        target: &mut Cluster<N>,
-        name: &str,
-    ) -> Result<(MirrorState, Mark), Error> {
+    /// The own configs of a topic, once no return has a part of it elsewhere.
+    async fn whole_topic(&self, target: &mut Cluster<N>, name: &str) -> Result<Configs, Error> {
         let own = target.topic_config(name).await.map(|it| it.own);
         let is_deleted = own.as_ref().is_err_and(|it| it.is(ErrorCode::UnknownTopicOrPartition));
         if (own.is_err() && !is_deleted)
             || !self.flow.give_up_return(name, own.clone().ok()).await?
         {
-            return Ok(Mark::of(&own?));
+            return own;
         }
         target.forget(name);
         (self.note)(format!(
@@ -471,8 +372,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             fork_topic(name)
         ));
         let read = async |target: &mut Cluster<N>| {
-            let found = Mark::of(&target.topic_config(name).await?.own);
-            let is_behind = found.1.stage == Some(Stage::Filling);
+            let found = target.topic_config(name).await?.own;
+            let is_behind = Mark::of(&found).1.stage == Some(Stage::Filling);
             let code = if is_behind { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::None };
             check(|| format!("topic {name}"), code as i16, None).map(|()| found)
         };

@@ -66,9 +66,7 @@ pub enum Action {
     /// Deletes the batches that the original has again. Finds whether any are left.
     TrimFork,
     DeleteFork,
-    /// Gives the promoted topic's configs to a topic that only has the original's name, and is not created again.
-    AdoptConfigs,
-    /// Makes the original a mirror topic, with its own configs.
+    /// Makes the original a mirror topic, with the configs that it keeps or gets from the promoted topic.
     Release,
 }
 
@@ -97,8 +95,6 @@ pub struct Steps {
     fork: ForkTopic,
     /// Whether the operator has agreed to the deletion of the original.
     may_recreate: bool,
-    /// Whether the topic must still get the promoted topic's configs.
-    lacks_configs: bool,
     // What this attempt has done or found. An interruption loses it.
     has_final_ends: bool,
     needs_fork: Option<bool>,
@@ -113,7 +109,6 @@ impl Steps {
             original,
             fork,
             may_recreate,
-            lacks_configs: false,
             has_final_ends: false,
             // The plan has just compared an open original.
             needs_fork: (original == Original::Open && may_recreate).then_some(true),
@@ -121,13 +116,6 @@ impl Steps {
             is_filled: false,
             fork_has_records: None,
         }
-    }
-
-    /// The same for a topic that `lacks_configs` of the promoted topic. They may delete records that must be saved.
-    #[must_use]
-    pub const fn adopting(mut self, lacks_configs: bool) -> Self {
-        self.lacks_configs = lacks_configs;
-        self
     }
 
     /// Whether the original has been deleted, or is saved for that.
@@ -146,7 +134,6 @@ impl Steps {
             (Open | Closed, _) if !self.has_final_ends => Action::Close,
             (Open | Closed, Absent | Promoting | Kept) => match self.needs_fork {
                 None => Action::Compare,
-                Some(false) if self.lacks_configs => Action::AdoptConfigs,
                 Some(false) => Action::Release,
                 Some(true) if !self.may_recreate => return Err(Obstacle::NewFork),
                 Some(true) if self.fork == Absent => Action::CreateFork,
@@ -200,7 +187,6 @@ impl Steps {
             Action::PromoteFork => self.fork = ForkTopic::Kept,
             Action::TrimFork => self.fork_has_records = Some(found),
             Action::DeleteFork => self.fork = ForkTopic::Absent,
-            Action::AdoptConfigs => self.lacks_configs = false,
             Action::Release => self.original = Original::Returned,
         }
     }
@@ -249,7 +235,6 @@ mod tests {
                     self.fork = ForkTopic::Absent;
                     self.in_fork.clear();
                 }
-                Action::AdoptConfigs => {}
                 Action::Release => self.original = Original::Returned,
             }
             false
@@ -326,23 +311,5 @@ mod tests {
         ] {
             assert!(!must_fill_again(&other, ForkTopic::Receiving), "{other}");
         }
-    }
-
-    #[test]
-    fn a_topic_with_records_to_save_keeps_its_retention() {
-        let actions = |is_forked| {
-            let mut steps = Steps::new(Original::Open, ForkTopic::Absent, is_forked).adopting(true);
-            let mut actions = Vec::new();
-            while let Some(action) = steps.next().unwrap() {
-                steps.done(action, is_forked);
-                actions.push(action);
-            }
-            actions
-        };
-        assert!(!actions(true).contains(&Action::AdoptConfigs));
-        assert_eq!(
-            actions(false),
-            [Action::Close, Action::Compare, Action::AdoptConfigs, Action::Release]
-        );
     }
 }

@@ -97,8 +97,8 @@ impl<N: Network + Clone> Flow<N> {
         }
         let acls = target.acls_if_enabled(None).await.ok().flatten().unwrap_or_default();
         let writing = [AclOperation::Write, AclOperation::All].map(AclOperation::number);
-        // An original keeps the ACLs of its producers.
-        let copies = topics.iter().filter(|it| !it.is_to_original);
+        // During a failover, a topic keeps the ACLs of its producers.
+        let copies = topics.iter().filter(|it| !it.is_failed_over());
         let copies = copies.filter(|it| matches!(it.step, Step::Create | Step::Copy));
         let warning = |topic: &Surveyed| {
             let rules = Access::of(&acls, &topic.name).0.into_iter();

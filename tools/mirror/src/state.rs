@@ -8,6 +8,7 @@ use std::time::Duration;
 use flowstone_types::{Instant, ProducerId};
 use flowstone_wire::Uuid;
 
+use crate::acl_steps::Copying;
 use crate::gaps::Tombstones;
 use crate::progress::Changes;
 use crate::records::Progress;
@@ -20,6 +21,9 @@ pub type Name = (String, i32);
 pub type Leaders = (i32, i32);
 pub type Shared = Rc<RefCell<Partition>>;
 
+/// What an operator can do with a mirror topic that cannot follow its source.
+pub const ADVICE: &str = "Keep the target's topic if you need its records, because it may have their only copy. `flowstone mirror promote --force` makes a mirror topic writable. If you delete it, the mirror copies the source's topic again";
+
 #[derive(Default)]
 pub struct State {
     /// By their names in the source.
@@ -30,6 +34,8 @@ pub struct State {
     pub addresses: [BTreeMap<i32, String>; 2],
     /// Why selected topics are not copied.
     pub refused_topics: BTreeMap<String, String>,
+    /// The configs that were logged as different, by the name of the topic in the target.
+    pub differences: BTreeMap<String, Vec<String>>,
     /// The partitions that wait for a comparison before they pass missing offsets.
     pub at_gaps: BTreeSet<Name>,
     /// A request has failed, so the metadata must be read again.
@@ -86,33 +92,17 @@ pub struct Route {
     pub target_id: Uuid,
     /// `flowstone.mirror.source` of the target.
     pub mark: String,
-    /// The target's topic owns its configs and ACLs.
-    pub is_to_original: bool,
-    /// The source's ACLs that the target must not get again.
-    pub revoked: Vec<String>,
+    /// The source was promoted in place of the target.
+    pub is_back: bool,
+    /// The target has the clear records, and the source was written with a field rule.
+    pub is_against_rule: bool,
+    /// `None` if the target gets no ACLs.
+    pub acls: Option<Copying>,
     /// If the source was promoted in place of the target: the offsets of the promotion's control records in each partition.
     pub promotion: Vec<(i64, i64)>,
     pub is_protected: bool,
     /// A field rule, also an earlier one or that of the opposite flow, may have changed records that both topics have.
     pub may_differ: bool,
-    pub advice: Advice,
-}
-
-/// What an operator should do with a target's topic that cannot follow its source.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Advice {
-    Delete,
-    /// It may have the only clear records.
-    Keep,
-}
-
-impl std::fmt::Display for Advice {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Delete => "Delete the target's topic to copy it again",
-            Self::Keep => "Keep the target's topic: the source may lack fields and records because of a field rule",
-        })
-    }
 }
 
 impl Route {
@@ -134,7 +124,7 @@ impl Route {
         match stored.and_then(|it| it.topic_ids.as_ref()) {
             Some((_, id)) if *id != target_id => Ok(None),
             Some((id, _)) if *id != source_id => {
-                Err(format!("the source's topic was deleted and created again. {}", self.advice))
+                Err(format!("the source's topic was deleted and created again. {ADVICE}"))
             }
             _ => Ok(stored.cloned()),
         }

@@ -9,7 +9,7 @@ use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::{Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic};
-use crate::state::{Advice, Route};
+use crate::state::{ADVICE, Route};
 
 pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
@@ -39,10 +39,10 @@ pub struct Surveyed {
     pub(crate) target_mark: Mark,
     /// The source's topic was promoted in place of a topic of the target.
     pub(crate) returns: bool,
+    /// The same as `returns`, but also while the next promotion has made the source's topic read-only.
+    pub(crate) is_back: bool,
     /// The source's topic was a copy of a cluster that the target has replaced.
     pub(crate) is_rebuilt: bool,
-    /// The target's topic owns its configs and ACLs.
-    pub(crate) is_to_original: bool,
 }
 
 /// What the mirror does with a topic.
@@ -86,8 +86,9 @@ impl Surveyed {
             source_id: self.source.id,
             target_id: self.target.as_ref()?.id,
             mark: state_of(&self.target_configs.own).1.to_owned(),
-            is_to_original: self.is_to_original,
-            revoked: self.source_mark.revoked.clone(),
+            is_back: self.is_back,
+            is_against_rule: self.is_against_rule(),
+            acls: self.copying(),
             promotion: if self.returns
                 && (self.shares_records() || self.target_mark.origin == self.identity)
             {
@@ -97,7 +98,6 @@ impl Surveyed {
             },
             is_protected: self.rule.is_some(),
             may_differ: self.may_differ(),
-            advice: self.advice(),
         }))
     }
 
@@ -106,30 +106,35 @@ impl Surveyed {
         self.is_protected() || (self.returns && self.source_mark.promotion == 0)
     }
 
-    pub(crate) const fn advice(&self) -> Advice {
-        let is_clear = self.target_mark.is_original || (self.is_to_original && self.rule.is_none());
-        if is_clear && self.may_differ() { Advice::Keep } else { Advice::Delete }
+    /// Whether the producers have left the target's topic for the source's. Release 0.1.0 has not counted its promotions.
+    pub(crate) const fn is_failed_over(&self) -> bool {
+        self.is_back && (self.source_mark.is_failed_over() || self.source_mark.promotion == 0)
+    }
+
+    /// Whether the target's topic gets only the configs and ACLs that were changed in the source since its promotion, and
+    /// no config with which it keeps fewer records.
+    pub(crate) const fn takes_only_changes(&self) -> bool {
+        self.is_failed_over() || self.target_mark.keeps_more
+    }
+
+    /// Whether the source was written with a field rule, and the target's topic is the one for clear records.
+    pub(crate) const fn is_against_rule(&self) -> bool {
+        match (self.source_mark.rule.is_empty(), self.rule.is_none()) {
+            (false, true) => self.is_back,
+            (true, false) => false,
+            // Both flows have a rule, or an earlier rule has left no fingerprint.
+            (false, false) | (true, true) => self.is_failed_over() && self.may_differ(),
+        }
     }
 
     /// The mark that makes the target's topic a mirror topic of the source's.
     pub(crate) fn mark_of_copy(&self) -> Mark {
-        // Between two topics whose promotions are not recorded, it stays unknown which is the original. A new topic that
-        // is filled through a field rule must never pass its readers and its retention on to the clear records.
-        let is_recorded = self.source_mark.promotion > 0;
-        let is_source_a_copy =
-            is_recorded && (!self.source_mark.is_owner_unknown || self.name != self.source.name);
-        let is_known = self.target_mark.cluster().is_none()
-            && ((self.target.is_some() && !self.is_unrelated())
-                || (is_source_a_copy && self.rule.is_none()));
-        let is_original = self.target_mark.is_original || (self.is_to_original && is_known);
         Mark {
             origin: self.identity.clone(),
             promotion: self.source_mark.promotion,
-            is_original,
-            is_owner_unknown: is_recorded && self.is_to_original && !is_original,
+            keeps_more: self.target_mark.keeps_more,
             is_protected: self.returns && self.source_mark.is_protected,
             rule: self.target_mark.rule.clone(),
-            revoked: self.target_mark.revoked.clone(),
             ..Mark::default()
         }
     }
@@ -215,9 +220,9 @@ impl<N: Network + Clone> Flow<N> {
                     || (only_returns && source_mark.cluster().is_some());
                 let returns = state == MirrorState::Promoted && (is_of_target || names_target);
                 let is_fenced = is_of_target && source_mark.stage == Some(Stage::Fenced);
-                // A topic whose name has the source's alias is no original.
-                let may_be_original =
-                    !source_mark.is_original && (only_returns || name == topic.name);
+                // An operator may have made a read-only source writable again, without any promotion.
+                let was_promoted =
+                    source_mark.promotion > 0 || !Mark::was_at(&source_configs.own, Stage::Fenced);
                 if !is_fenced
                     && ((is_of_target && !state.is_writable())
                         || (only_returns && !returns && failure.is_none()))
@@ -233,8 +238,7 @@ impl<N: Network + Clone> Flow<N> {
                     name,
                     rule: None,
                     step: Step::Create,
-                    is_to_original: target_mark.is_original
-                        || ((returns || is_fenced) && may_be_original),
+                    is_back: (returns || is_fenced) && was_promoted,
                     source_mark,
                     target_mark,
                     returns,
@@ -303,7 +307,7 @@ impl<N: Network + Clone> Flow<N> {
     /// Why a fenced original can neither return nor be copied.
     pub(crate) fn abandoned(name: &str, (alias, other): (&str, &str)) -> String {
         format!(
-            "{name} in {alias} is the read-only original of a topic that {other} has deleted since its promotion. A new topic of that name in {other} has the only copy of its records, so keep it. Delete {name} in {alias}, or set flowstone.mirror.state=promoted to use it again"
+            "{name} in {alias} is the read-only original of a topic that {other} has deleted since its promotion. A new topic of that name in {other} has the only copy of its records, so keep it. {name} in {alias} may have the only copy of the older records: set flowstone.mirror.state=promoted to use it again, or delete it if nobody needs them"
         )
     }
 
@@ -368,8 +372,7 @@ impl<N: Network + Clone> Flow<N> {
             (Mode::Exact, _) if mark.stage == Some(Stage::Closing) || is_fenced => Step::Promoted,
             (Mode::Exact, MirrorState::Following) if mark.origin == topic.identity => Step::Copy,
             (Mode::Exact, MirrorState::Following) => refused(&format!(
-                "is a mirror of another topic. Perhaps the source's topic was deleted and created again. {}",
-                topic.advice()
+                "is a mirror of another topic. Perhaps the source's topic was deleted and created again. {ADVICE}"
             )),
             (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => Step::Promoted,
             (Mode::Exact, MirrorState::None) => refused(

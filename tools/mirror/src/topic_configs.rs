@@ -1,6 +1,6 @@
 //! Decides the configs of the target's topic, from the effective values in both clusters. Pure.
 //!
-//! Invariant: a topic that owns its configs keeps them. Only a limit that has refused the source's records is raised.
+//! Invariant: unless [`Following::may_shorten`] is set, no change lets the topic delete a record that it would have kept.
 
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Configs, TopicConfigs};
@@ -18,10 +18,9 @@ const TIME_LIMITS: [&str; 3] = [
 /// With a lower value, a topic keeps fewer records.
 const RETENTIONS: [&str; 4] =
     ["delete.retention.ms", "min.compaction.lag.ms", "retention.bytes", "retention.ms"];
+const CLEANUP_POLICY: &str = "cleanup.policy";
 /// With another value, a topic keeps other records.
-const POLICIES: [&str; 2] = ["cleanup.policy", "message.timestamp.type"];
-/// These decide whether a stored record is deleted.
-pub const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+const POLICIES: [&str; 2] = [CLEANUP_POLICY, "message.timestamp.type"];
 /// Further configs whose difference is reported even if both topics have their brokers' defaults.
 const GUARANTEES: [&str; 4] =
     [BATCH_LIMIT, "max.compaction.lag.ms", "min.insync.replicas", "unclean.leader.election.enable"];
@@ -43,32 +42,33 @@ pub struct Decision {
     pub changes: Vec<String>,
     /// A sentence for each config that differs from the source's after the changes.
     pub differences: Vec<String>,
+    /// Whether a config of the source is left out, because the topic would keep fewer records with it.
+    pub keeps_more: bool,
 }
 
-impl Decision {
-    /// Whether one of [`RETENTION_KEYS`] changes.
-    pub fn changes_retention(&self) -> bool {
-        self.set.keys().chain(&self.delete).any(|key| RETENTION_KEYS.contains(&key.as_str()))
-    }
+/// Which configs of its source a topic gets.
+#[derive(Clone, Copy)]
+pub struct Following<'a> {
+    /// Only those in which the source's own configs differ from these. `None` for all.
+    pub changed_since: Option<&'a Configs>,
+    /// Also those with which the topic keeps fewer records.
+    pub may_shorten: bool,
+}
 
-    /// Leaves out the changes of [`RETENTION_KEYS`], and names each as a difference.
-    pub fn keep_retention(&mut self) {
-        let stays =
-            |text: &str| RETENTION_KEYS.iter().any(|it| text.split(' ').next() == Some(*it));
-        self.set.retain(|key, _| !stays(key));
-        self.delete.retain(|key| !stays(key));
-        for change in self.changes.extract_if(.., |it| stays(it)) {
-            self.differences.push(format!("left out, so that no record is deleted: {change}"));
-        }
+impl Following<'_> {
+    pub const ALL: Self = Self { changed_since: None, may_shorten: true };
+
+    pub fn has(&self, key: &str, source: &TopicConfigs) -> bool {
+        self.changed_since.is_none_or(|before| before.get(key) != source.own.get(key))
     }
 }
 
-/// `target` has the defaults of its cluster if the topic is new. Unless it `follows`, it keeps its configs.
+/// `target` has the defaults of its cluster if the topic is new.
 pub fn decide(
     flow: &FlowConfig,
     source: &TopicConfigs,
     target: &TopicConfigs,
-    follows: bool,
+    following: Following<'_>,
     refused: Refused,
 ) -> Decision {
     // Turning tiered storage off would delete the target's older records.
@@ -76,24 +76,31 @@ pub fn decide(
     // Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
     let stays = |key: &str| key.starts_with("flowstone.") || (tiers_alone && is_tiering_key(key));
     let is_copied = |key: &str| !stays(key) && flow.configs.selects(key);
-    let (mut wanted, mut decision) = (target.own.clone(), Decision::default());
-    if follows {
-        let mut copied = source.effective.clone();
-        copied.retain(|key, value| {
-            is_copied(key)
-                && (source.own.contains_key(key) || copies_default(flow, key, value, target))
-        });
-        let fitted = fit(&copied, &target.effective);
-        wanted.retain(|key, _| !is_copied(key));
-        wanted.extend(fitted.configs);
-        decision.differences = fitted.warnings;
+    let follows = |key: &str| is_copied(key) && following.has(key, source);
+    let mut copied = source.effective.clone();
+    copied.retain(|key, value| {
+        follows(key) && (source.own.contains_key(key) || copies_default(flow, key, value, target))
+    });
+    let fitted = fit(&copied, &target.effective);
+    let mut decision = Decision { differences: fitted.warnings, ..Decision::default() };
+    let mut wanted = target.own.clone();
+    wanted.retain(|key, _| !follows(key));
+    wanted.extend(fitted.configs);
+    for key in RETENTIONS.into_iter().chain([CLEANUP_POLICY]).filter(|_| !following.may_shorten) {
+        let (own, new) = (target.own.get(key), wanted.get(key));
+        if new != own && !keeps_all(key, new, target.effective.get(key)) {
+            wanted.remove(key);
+            wanted.extend(own.map(|it| (key.to_owned(), it.clone())));
+            decision.keeps_more |= source.effective.get(key) != target.effective.get(key);
+        }
     }
     for (key, least) in least_limits(flow.mode, target, refused) {
         let is_deleted = target.own.contains_key(key) && !wanted.contains_key(key);
         let limit = number(&wanted, key).or(number(&target.effective, key));
         if flow.syncs_configs && is_copied(key) && limit.is_some_and(|it| it < least || is_deleted)
         {
-            let least = least.max(number(&source.effective, key).filter(|_| follows).unwrap_or(0));
+            let least =
+                least.max(number(&source.effective, key).filter(|_| follows(key)).unwrap_or(0));
             wanted.insert(key.to_owned(), least.to_string());
         }
     }
@@ -126,7 +133,6 @@ pub fn decide(
 /// Whether a value that the source's topic has from its broker is set on the target's topic.
 fn copies_default(flow: &FlowConfig, key: &str, value: &str, target: &TopicConfigs) -> bool {
     let theirs = target.effective.get(key);
-    let amount = |text: &str| text.trim().parse::<u64>().unwrap_or(u64::MAX);
     // The topic's own value hides the default to which it would fall back.
     let is_hidden = target.own.contains_key(key);
     match flow.copies_default_configs {
@@ -137,6 +143,22 @@ fn copies_default(flow: &FlowConfig, key: &str, value: &str, target: &TopicConfi
         }
         None => POLICIES.contains(&key) && (is_hidden || theirs.is_none_or(|it| it != value)),
     }
+}
+
+/// Whether a topic keeps all its records if this config gets a `new` value. `None` is a default that is not known.
+fn keeps_all(key: &str, new: Option<&String>, old: Option<&String>) -> bool {
+    new.zip(old).is_some_and(|(new, old)| {
+        if key == CLEANUP_POLICY {
+            new.split(',').all(|policy| old.contains(policy.trim()))
+        } else {
+            amount(new) >= amount(old)
+        }
+    })
+}
+
+/// A retention of -1 is the longest.
+fn amount(text: &str) -> u64 {
+    text.trim().parse().unwrap_or(u64::MAX)
 }
 
 /// The lowest values of the limits. A raised limit stays, because another process may need it.
@@ -157,7 +179,7 @@ pub fn number(configs: &Configs, key: &str) -> Option<i64> {
 }
 
 pub fn is_compacted(configs: &TopicConfigs) -> bool {
-    configs.effective.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+    configs.effective.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
 }
 
 #[cfg(test)]
@@ -174,7 +196,13 @@ mod tests {
     }
 
     /// A topic is written as its own configs, a `|`, and further defaults of its broker.
-    fn decided(keys: &str, source: &str, target: &str, follows: bool, bytes: usize) -> Decision {
+    fn decided(
+        keys: &str,
+        source: &str,
+        target: &str,
+        following: Following<'_>,
+        bytes: usize,
+    ) -> Decision {
         let flow = Config::parse(configs(&format!("{FILE} {keys}"))).unwrap().flows.remove(0);
         let [source, target] = [source, target].map(|text| {
             let (own, defaults) = text.split_once('|').unwrap_or((text, ""));
@@ -183,7 +211,7 @@ mod tests {
                 effective: configs(&format!("{DEFAULTS} {defaults} {own}")),
             }
         });
-        decide(&flow, &source, &target, follows, Refused { bytes, timestamp: false })
+        decide(&flow, &source, &target, following, Refused { bytes, timestamp: false })
     }
 
     #[test]
@@ -217,7 +245,7 @@ mod tests {
                 0,
             ),
         ] {
-            let it = decided(keys, source, target, true, 0);
+            let it = decided(keys, source, target, Following::ALL, 0);
             assert_eq!(
                 (it.set, it.delete.len(), it.differences.len()),
                 (configs(set), 0, differences),
@@ -227,21 +255,49 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_keeps_its_retention_gets_the_other_configs() {
-        let source = "retention.ms=1 cleanup.policy=compact max.message.bytes=50";
-        let mut it = decided("mode=exact", source, "retention.bytes=-1", true, 0);
-        assert!(it.changes_retention());
-        it.keep_retention();
-        assert!(!it.changes_retention());
-        assert_eq!((it.changes.len(), it.differences.len()), (1, 3));
-        assert_eq!(it.set, configs("max.message.bytes=50"));
+    fn a_topic_that_has_returned_gets_the_changes_that_delete_nothing() {
+        for (promoted, source, target, set, keeps_more) in [
+            ("retention.ms=1", "retention.ms=9", "retention.ms=1", "retention.ms=9", false),
+            ("retention.ms=1", "", "retention.ms=1", "retention.ms=7", false),
+            (
+                "",
+                "retention.ms=-1 segment.ms=5",
+                "|segment.ms=1",
+                "retention.ms=-1 segment.ms=5",
+                false,
+            ),
+            // A raise in the source may still be a cut in the target.
+            ("retention.ms=1", "retention.ms=9", "retention.ms=-1", "", true),
+            ("", "retention.ms=1", "", "", true),
+            ("retention.ms=-1", "", "retention.ms=-1", "", true),
+            ("", "cleanup.policy=compact", "", "", true),
+            (
+                "",
+                "cleanup.policy=compact",
+                "cleanup.policy=compact,delete",
+                "cleanup.policy=compact",
+                false,
+            ),
+            // Each cluster keeps what was different before.
+            ("retention.ms=-1", "retention.ms=-1", "retention.ms=1 segment.ms=5", "", false),
+            ("", "|retention.ms=-1", "", "", false),
+        ] {
+            let following =
+                Following { changed_since: Some(&configs(promoted)), may_shorten: false };
+            let it = decided("mode=exact", source, target, following, 0);
+            assert_eq!(
+                (it.set, it.delete.len(), it.keeps_more),
+                (configs(set), 0, keeps_more),
+                "{source} / {target}"
+            );
+        }
     }
 
     #[test]
-    fn an_original_keeps_all_but_a_limit_that_refuses_records() {
+    fn a_limit_that_refuses_records_is_raised_in_any_topic() {
+        let following = Following { changed_since: Some(&Configs::new()), may_shorten: false };
         for (bytes, set) in [(0, ""), (300, "max.message.bytes=512")] {
-            let it =
-                decided("mode=exact", "cleanup.policy=compact", "retention.ms=-1", false, bytes);
+            let it = decided("mode=exact", "", "retention.ms=-1", following, bytes);
             assert_eq!((it.set, it.delete), (configs(set), Vec::new()));
         }
     }

@@ -12,17 +12,18 @@ use flowstone_client::mirror::marking;
 use flowstone_client::{
     Acks, Cluster, Configs, Error, Network, NewTopic, Outgoing, Producer, Topic, TopicConfigs,
 };
-use flowstone_config::TopicTiering;
 use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
-use crate::flow::{Flow, RETRY_AFTER, STOPPED_FOR};
+use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::reader::Reader;
 use crate::state::{Leaders, Name, Partition, Route, Shared};
 use crate::survey::{Step, Surveyed};
 use crate::tasks::{Tasks, race};
-use crate::topic_configs::{BATCH_LIMIT, Decision, Refused, decide, is_compacted, number};
+use crate::topic_configs::{
+    BATCH_LIMIT, Decision, Following, Refused, decide, is_compacted, number,
+};
 
 /// Another process has created the topic, or its new partitions.
 const DONE_BY_ANOTHER: [ErrorCode; 2] =
@@ -33,12 +34,12 @@ const RECORDS_AT_ONCE: usize = 50;
 impl<N: Network + Clone> Flow<N> {
     /// Starts a task in `lanes` for each pair of leaders.
     pub(crate) async fn follow_topics<'a>(&'a self, lanes: &Tasks<'a>) -> Infallible {
-        let (mut source, mut target) = self.clients();
+        let mut clients = self.clients();
         let running: Rc<RefCell<BTreeSet<Leaders>>> = Rc::default();
         let mut first_topics: Option<BTreeSet<String>> = None;
         loop {
             self.change(|state| state.is_stale = false);
-            match self.survey_for_writes(&mut source, &mut target).await {
+            match self.survey_for_writes(&mut clients.0, &mut clients.1).await {
                 Ok(mut topics) => {
                     if !self.config.finds_new_topics {
                         let first = first_topics.get_or_insert_with(|| {
@@ -46,7 +47,7 @@ impl<N: Network + Clone> Flow<N> {
                         });
                         topics.retain(|topic| first.contains(&topic.source.name));
                     }
-                    self.assign(&topics, [&source, &target]);
+                    self.assign(&topics, [&clients.0, &clients.1]);
                     let wanted: Vec<Leaders> = self.state.borrow().lanes.keys().copied().collect();
                     for leaders in wanted.into_iter().filter(|it| running.borrow_mut().insert(*it))
                     {
@@ -56,7 +57,7 @@ impl<N: Network + Clone> Flow<N> {
                             running.borrow_mut().remove(&leaders);
                         });
                     }
-                    self.prepare_all(&mut source, &mut target, &topics).await;
+                    self.prepare_all(&mut clients, &topics).await;
                 }
                 Err(error) => {
                     self.warn(error);
@@ -71,24 +72,16 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    async fn prepare_all(
-        &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
-        topics: &[Surveyed],
-    ) {
+    async fn prepare_all(&self, clients: &mut Clients<N>, topics: &[Surveyed]) {
         let new: Vec<_> = topics.iter().filter(|it| it.step == Step::Create).collect();
-        let takes_acls = match self.deny_readers(&new).await {
-            Ok(takes_acls) => takes_acls,
-            Err(error) => {
-                self.warn(error);
-                return self.change(|state| state.is_stale = true);
-            }
-        };
+        if let Err(error) = self.prepare_acls(clients, &new).await {
+            self.warn(error);
+            return self.change(|state| state.is_stale = true);
+        }
         let mut refused = BTreeMap::new();
         for topic in topics {
             let name = &topic.source.name;
-            let why = match self.prepare(source, target, topic, takes_acls).await {
+            let why = match self.prepare(clients, topic).await {
                 Ok(()) => continue,
                 Err(error)
                     if error.may_pass() || DONE_BY_ANOTHER.iter().any(|it| error.is(*it)) =>
@@ -113,10 +106,8 @@ impl<N: Network + Clone> Flow<N> {
     /// Creates the target's topic, or gives it the source's partitions and configs.
     async fn prepare(
         &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
+        (source, target): &mut Clients<N>,
         topic: &Surveyed,
-        takes_acls: bool,
     ) -> Result<(), Error> {
         let (name, partitions) = (&topic.name, topic.source.partitions.len());
         match &topic.step {
@@ -125,10 +116,6 @@ impl<N: Network + Clone> Flow<N> {
             Step::Refused(why) => Err(Error::Invalid(why.clone())),
             Step::Unknown(error) => Err(error.clone()),
             Step::Create => {
-                if topic.returns && self.config.mode == Mode::Exact {
-                    // This is the return to a rebuilt site, and nobody can be asked.
-                    self.check_readers(topic, takes_acls, &[]).await?;
-                }
                 self.create_copy(target, topic).await?;
                 self.change(|state| state.is_stale = true);
                 Ok(())
@@ -138,65 +125,63 @@ impl<N: Network + Clone> Flow<N> {
                     target.create_partitions(name, partitions as i32).await?;
                     self.change(|state| state.is_stale = true);
                 }
-                self.sync_configs(target, topic).await
+                let differences = self.sync_configs(target, topic, true).await?;
+                let logged =
+                    self.change(|it| it.differences.insert(name.clone(), differences.clone()));
+                for new in
+                    differences.iter().filter(|it| !logged.iter().flatten().any(|old| old == *it))
+                {
+                    self.log(format_args!("warning: {name}: {new}"));
+                }
+                Ok(())
             }
         }
     }
 
-    /// What the mirror does with the configs of a topic that the target has.
-    fn decide_configs(&self, topic: &Surveyed, target_configs: &TopicConfigs) -> Decision {
+    /// What the mirror does with the configs of a topic that the target has. Only a running mirror `may_shorten` its retention.
+    pub(crate) async fn plan_configs(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Surveyed,
+        may_shorten: bool,
+    ) -> Result<Decision, Error> {
+        let source = &topic.source_configs;
+        let following = if topic.is_unrelated() {
+            Following::ALL
+        } else if topic.is_against_rule() || !self.config.syncs_configs {
+            Following { changed_since: Some(&source.own), may_shorten: false }
+        } else if topic.takes_only_changes() {
+            let promoted = topic.source_mark.promoted_configs.as_ref();
+            Following { changed_since: promoted.or(Some(&source.own)), may_shorten: false }
+        } else {
+            Following { changed_since: None, may_shorten }
+        };
+        // The target tells which further keys it takes.
+        let (mut wanted, mut configs) = (source.own.clone(), topic.target_configs.clone());
+        wanted.retain(|key, _| following.has(key, source) && self.config.configs.selects(key));
+        target.add_unlisted_defaults(&topic.name, &wanted, &mut configs.effective).await?;
         let (state, name) = (self.state.borrow(), &topic.source.name);
         let partitions = state.partitions.range((name.clone(), 0)..=(name.clone(), i32::MAX));
         let refused = partitions.map(|(_, it)| it.borrow().refused).reduce(|a, b| Refused {
             bytes: a.bytes.max(b.bytes),
             timestamp: a.timestamp || b.timestamp,
         });
-        decide(
-            &self.config,
-            &topic.source_configs,
-            target_configs,
-            self.follows_configs(topic),
-            refused.unwrap_or_default(),
-        )
+        Ok(decide(&self.config, source, &configs, following, refused.unwrap_or_default()))
     }
 
-    fn follows_configs(&self, topic: &Surveyed) -> bool {
-        (self.config.syncs_configs && !topic.is_to_original) || topic.is_unrelated()
-    }
-
-    /// The decision, after the target has told which further keys it takes.
-    pub(crate) async fn plan_configs(
-        &self,
-        target: &mut Cluster<N>,
-        topic: &Surveyed,
-    ) -> Result<Decision, Error> {
-        let (mut wanted, mut configs) =
-            (topic.source_configs.own.clone(), topic.target_configs.clone());
-        wanted.retain(|key, _| self.follows_configs(topic) && self.config.configs.selects(key));
-        target.add_unlisted_defaults(&topic.name, &wanted, &mut configs.effective).await?;
-        Ok(self.decide_configs(topic, &configs))
-    }
-
+    /// Performs that decision. Returns a sentence for each config that stays different.
     pub(crate) async fn sync_configs(
         &self,
         target: &mut Cluster<N>,
         topic: &Surveyed,
-    ) -> Result<(), Error> {
-        let decision = self.plan_configs(target, topic).await?;
-        self.change_configs(target, topic, &decision).await
-    }
-
-    pub(crate) async fn change_configs(
-        &self,
-        target: &mut Cluster<N>,
-        topic: &Surveyed,
-        decision: &Decision,
-    ) -> Result<(), Error> {
+        may_shorten: bool,
+    ) -> Result<Vec<String>, Error> {
+        let decision = self.plan_configs(target, topic, may_shorten).await?;
         if !decision.changes.is_empty() {
             target.alter_topic_configs(&topic.name, &decision.set, &decision.delete).await?;
             self.log(format_args!("configs of {}: {}", topic.name, decision.changes.join("; ")));
         }
-        Ok(())
+        Ok(decision.differences)
     }
 
     /// A sentence for each config that the mirror would change in the target's topic, and for each that stays different.
@@ -208,7 +193,7 @@ impl<N: Network + Clone> Flow<N> {
         let decision = match topic.step {
             Step::Create => self.new_topic(target, topic).await?.1,
             Step::Copy | Step::Return if !topic.is_half_returned() => {
-                self.plan_configs(target, topic).await?
+                self.plan_configs(target, topic, topic.step == Step::Copy).await?
             }
             _ => Decision::default(),
         };
@@ -224,10 +209,6 @@ impl<N: Network + Clone> Flow<N> {
         target.create_topic(&new).await?;
         let created = format!("created topic {} with {} partitions", new.name, new.partitions);
         self.log([vec![created], decision.changes].concat().join("; "));
-        // `assign` logs the other differences, but does not ask the target for its store.
-        for left_out in decision.differences.iter().filter(|it| it.starts_with(TopicTiering::KEY)) {
-            self.log(format_args!("warning: {}: {left_out}", new.name));
-        }
         Ok(())
     }
 
@@ -258,8 +239,13 @@ impl<N: Network + Clone> Flow<N> {
             defaults => defaults?,
         };
         let defaults = TopicConfigs { effective, ..TopicConfigs::default() };
-        let decision =
-            decide(&self.config, &topic.source_configs, &defaults, true, Refused::default());
+        let decision = decide(
+            &self.config,
+            &topic.source_configs,
+            &defaults,
+            Following::ALL,
+            Refused::default(),
+        );
         new.configs.extend(decision.set.clone());
         Ok((new, decision))
     }
@@ -283,9 +269,6 @@ impl<N: Network + Clone> Flow<N> {
                     route.target,
                     rule.unwrap_or_default()
                 ));
-                for difference in self.decide_configs(topic, &topic.target_configs).differences {
-                    self.log(format_args!("warning: {}: {difference}", route.target));
-                }
             }
             for (shared, name) in own {
                 let leaders = shared.borrow().leaders;

@@ -8,7 +8,7 @@ use flowstone_client::{Error, Network};
 
 use crate::compare::Pair;
 use crate::reader::{Batch, end_of};
-use crate::state::Route;
+use crate::state::{ADVICE, Route};
 
 /// The aborted and open transactions that are remembered: about 50 MiB.
 const HIDDEN_MAX: usize = 1 << 20;
@@ -38,8 +38,8 @@ impl Unstable {
             unstable.decide(&batch).map_err(|it| copy.damaged(&it))?;
             if unstable.hidden.len() > HIDDEN_MAX {
                 return Err(Error::Invalid(format!(
-                    "the keys of {} cannot be compared: more than {HIDDEN_MAX} aborted transactions follow the open one at offset {from}. {}",
-                    route.target, route.advice
+                    "the keys of {} cannot be compared: more than {HIDDEN_MAX} aborted transactions follow the open one at offset {from}. {ADVICE}",
+                    route.target
                 )));
             }
             end = end_of(&batch.0);

@@ -112,7 +112,7 @@ async fn promotions(
 ) -> Result<Vec<i64>, Error> {
     let mark = &topic.source_mark;
     let last = mark.promoted_at(index);
-    if mark.is_original && mark.promotion == 0 {
+    if !topic.is_back {
         return Ok(Vec::new()); // An operator has made it writable again.
     }
     if topic.has_policy("compact") {

@@ -135,7 +135,8 @@ impl Security {
                 let common =
                     subject.and_then(|it| it.split(',').find_map(|it| it.strip_prefix("CN=")));
                 let names = subject.into_iter().chain(common).map(str::to_owned);
-                names.chain(common.map(str::to_lowercase)).chain(["ANONYMOUS".to_owned()]).collect()
+                let anonymous = subject.is_none().then(|| "ANONYMOUS".to_owned());
+                names.chain(common.map(str::to_lowercase)).chain(anonymous).collect()
             }
         };
         names.iter().filter(|name| *name != "*").map(|name| format!("User:{name}")).collect()

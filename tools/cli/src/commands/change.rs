@@ -1,20 +1,17 @@
 //! What the commands that change a cluster share: `--dry-run`, the question before a loss, and the report.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use anyhow::bail;
 use clap::Args;
-use flowstone_plan::{Difference, Effect, needs_consent};
+use flowstone_plan::{Difference, Effect, Subject, needs_consent};
 use serde_json::json;
 
 use crate::Common;
 use crate::client::Cluster;
 use crate::failure::Failure;
 use crate::output::{Table, print_json, say};
-
-/// What the operator agrees to with a plan.
-pub const PLAN_CONSEQUENCE: &str =
-    "The rows that need consent may lose, expose or revive something.";
 
 /// The options of a change that cannot be undone.
 #[derive(Args, Clone, Copy, Debug)]
@@ -39,7 +36,7 @@ impl Confirm {
             return Ok(false);
         }
         eprint!("{}", plan_text(plan));
-        Ok(!needs_consent(plan) || self.ask_after("", PLAN_CONSEQUENCE)?)
+        Ok(!needs_consent(plan) || self.ask_after("", &consequences(plan))?)
     }
 
     /// The same with a text in place of the rows.
@@ -57,6 +54,28 @@ impl Confirm {
         }
         Ok(true)
     }
+}
+
+/// A sentence for each kind of row that needs consent.
+fn consequences(plan: &[Difference]) -> String {
+    let sentence = |row: &Difference| {
+        let Difference { topic, subject, .. } = row;
+        match (row.effect, subject) {
+            (Effect::Exposes, Subject::Acl(rule)) => {
+                format!("{} will get access to {topic}.", rule.principal)
+            }
+            (Effect::Unknown, Subject::Offsets) => format!("{topic} may lack group offsets."),
+            (Effect::Unknown, Subject::Acls) => format!("{topic} may get other readers."),
+            (Effect::Revives, Subject::Keys(_)) => {
+                format!("{topic} may get keys that are outdated or were deleted.")
+            }
+            (Effect::Revives, _) => format!("Deleted records of {topic} will come back."),
+            (Effect::Loses, _) => format!("{topic} will lose records or group offsets."),
+            _ => format!("The effect on {topic} is not known."),
+        }
+    };
+    let all: BTreeSet<_> = plan.iter().filter(|row| row.needs_consent).map(sentence).collect();
+    Vec::from_iter(all).join("\n")
 }
 
 /// The plan of a command that replaces the state of topics.

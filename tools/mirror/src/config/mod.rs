@@ -106,8 +106,6 @@ pub(crate) struct Replication {
 pub(crate) struct Intervals {
     pub topics: Duration,
     pub acls: Option<Duration>,
-    /// Whether the opposite flow copies ACLs when it is enabled.
-    pub opposite_acls: bool,
     pub checkpoints: Option<Duration>,
     pub group_offsets: Option<Duration>,
     pub heartbeats: Option<Duration>,
@@ -299,9 +297,6 @@ impl FlowKeys<'_> {
         let every = Intervals {
             topics: self.seconds("refresh.topics", 30)?.unwrap_or(Duration::from_secs(30)),
             acls: self.interval("sync.topic.acls", true, 600)?,
-            opposite_acls: opposite
-                .interval("sync.topic.acls", true, 600)
-                .is_ok_and(|it| it.is_some()),
             checkpoints: self.interval("emit.checkpoints", is_copy, 60)?,
             group_offsets: self.interval(
                 "sync.group.offsets",

@@ -7,7 +7,7 @@
 mod of_topics;
 mod requests;
 
-pub(crate) use of_topics::{Group, carry_offsets, groups_in, has_members, offsets_in};
+pub(crate) use of_topics::{carry_offsets, groups_in, has_members};
 pub(crate) use requests::following;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,10 +136,7 @@ impl<N: Network + Clone> Flow<N> {
     fn returned_topics(&self) -> BTreeSet<String> {
         let state = self.state.borrow();
         let routes = state.partitions.values().map(|it| it.borrow().route.clone());
-        routes
-            .filter(|it| it.is_to_original || !it.promotion.is_empty())
-            .map(|it| it.target.clone())
-            .collect()
+        routes.filter(|it| it.is_back).map(|it| it.target.clone()).collect()
     }
 
     fn translate(&self, name: &Name, offset: i64) -> Option<(Name, i64)> {

@@ -43,14 +43,6 @@ pub async fn groups_in(
     cluster.retry(cluster.timeout, read).await
 }
 
-/// The offsets in one topic, by group and partition.
-pub fn offsets_in(groups: &[Group], topic: &str) -> BTreeMap<(String, i32), i64> {
-    let all = groups.iter().flat_map(|group| group.offsets.iter().map(move |it| (group, it)));
-    all.filter(|(_, ((name, _), _))| name == topic)
-        .map(|(group, ((_, index), it))| ((group.listed.name.clone(), *index), it.offset))
-        .collect()
-}
-
 /// Why the offsets of a group with members cannot be kept.
 pub fn has_members(group: &str, topic: &str) -> String {
     format!(

@@ -130,7 +130,7 @@ impl<N: Network + Clone> Flow<N> {
         let (route, from) = (partition.route.clone(), partition.read);
         check(|| format!("fetch of {}-{}", route.source, partition.index), data.error_code, None)?;
         if data.diverging_epoch.end_offset >= 0 {
-            return Err(Error::Invalid(lost(&route, data.diverging_epoch.end_offset, from.offset)));
+            return Err(Error::Invalid(lost(data.diverging_epoch.end_offset, from.offset)));
         }
         let now = self.host.wall_clock();
         partition.source_ends_at(data.high_watermark, now.0);

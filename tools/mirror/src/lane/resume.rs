@@ -19,7 +19,7 @@ use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::reader::Reader;
-use crate::state::{Name, Partition, Position, Producing, Route, Shared};
+use crate::state::{ADVICE, Name, Partition, Position, Producing, Shared};
 use crate::tasks::join_all;
 use crate::translation::{Run, Translation};
 
@@ -175,7 +175,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<Position, Error> {
         match copied {
             Some(Position { offset, .. }) if offset > end => {
-                return Err(Error::Invalid(lost(&partition.route, end, offset)));
+                return Err(Error::Invalid(lost(end, offset)));
             }
             Some(copied) if copied.offset >= start => return Ok(copied),
             Some(it) if partition.route.next_record(partition.index, it.offset) >= start => {}
@@ -205,12 +205,9 @@ impl<N: Network + Clone> Flow<N> {
 }
 
 /// Why a partition stops whose source has other records than the target from `from` on.
-pub(super) fn lost(route: &Route, from: i64, copied: i64) -> String {
-    format!(
-        "the source has lost records that are copied, from offset {from} to {}. Only a promotion lets producers continue after them. {}",
-        copied - 1,
-        route.advice
-    )
+pub(super) fn lost(from: i64, copied: i64) -> String {
+    let last = copied - 1;
+    format!("the source has lost records that are copied, from offset {from} to {last}. {ADVICE}")
 }
 
 /// The position of a mirror topic's partition that ends at `end`, after a comparison of its last batch with the source's.
@@ -243,7 +240,7 @@ async fn target_position<N: Network + Clone>(
                 Reader::new(&mut target, &route.target, index),
             );
             if let Some(from) = Box::pin(pair.first_difference(end, route.may_differ)).await? {
-                return Err(Error::Invalid(lost(&route, from, end)));
+                return Err(Error::Invalid(lost(from, end)));
             }
         }
         position.epoch = original.map_or(-1, |it| it.leader_epoch.0);

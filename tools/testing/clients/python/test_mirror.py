@@ -289,11 +289,11 @@ def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name
 
 
 @pytest.mark.parametrize(
-    ("mode", "rules", "principal"),
-    [("exact", "DEFAULT", "CN=Mirror,O=Acme"), ("copy", "RULE:^CN=([^,]*),.*$/$1/L", "mirror"), ("exact", "RULE:^.*$/other/", None)],
+    ("mode", "rules", "other"),
+    [("exact", "DEFAULT", None), ("copy", "RULE:^CN=([^,]*),.*$/$1/L", None), ("exact", "RULE:^.*$/other/", "other")],
 )
 def test_a_mirror_continues_when_it_closes_an_open_copy(
-    with_acls: list[brokers.Broker], name: str, tmp_path: Path, mode: str, rules: str, principal: str | None
+    with_acls: list[brokers.Broker], name: str, tmp_path: Path, mode: str, rules: str, other: str | None
 ) -> None:
     topic, source, authority = f"{name}-x", with_acls[0], Authority(tmp_path / "ca")
     settings = {key: source.settings[key] for key in ("authorizer.class.name", "allow.everyone.if.no.acl.found")}
@@ -316,14 +316,17 @@ def test_a_mirror_continues_when_it_closes_an_open_copy(
         until(earlier.has_caught_up)
         earlier.stop()
         assert "for the source's clients and for itself" in mirror.fails("plan", 0)
+        if other:
+            b(f"acls add --principal User:{other} --operation All --topic a.{topic}")
         mirror.start()
-        until(lambda: mirror.has_logged("created the ACL" if principal else "stays open to all"))
-        expected = {f"User:{it}" for it in ("ANONYMOUS", "anna", principal)} if principal else set()
+        own = [other] if other else ["CN=Mirror,O=Acme", "Mirror", "mirror", "ANONYMOUS", "anna"]
+        expected = {f"User:{it}" for it in own}
         until(lambda: {row["principal"] for row in b("acls list")} == expected)
         assert {row["name"] for row in b("acls list")} <= {f"a.{topic}"}
         produce(source, topic, ["two"])
         until(lambda: transactions.read(target.bootstrap, f"a.{topic}") == ["one", "two"])
         assert not mirror.has_logged("is stopped")
+        assert not any(b"mm2-trial" in file.read_bytes() for file in target.data.glob("__cluster_metadata-0/*.log"))
     finally:
         for it in (earlier, mirror):
             it.stop(signal.SIGKILL)

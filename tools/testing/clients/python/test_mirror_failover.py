@@ -97,7 +97,7 @@ def catch_up(mirror: Mirror, *options: str) -> Mirror:
 
 
 @pytest.mark.parametrize("forks", [False, True])
-def test_an_original_keeps_its_configs_and_acls(sites: Sites, new_mirror: NewMirror, name: str, forks: bool) -> None:
+def test_a_returned_topic_keeps_its_retention_and_its_own_configs(sites: Sites, new_mirror: NewMirror, name: str, forks: bool) -> None:
     (a, b), own = sites, {"retention.ms": "-1", "max.message.bytes": "200"}
     a.cli(f"topics create {name} -c retention.ms=-1")
     a.write(name, "old" * 100)
@@ -109,17 +109,114 @@ def test_an_original_keeps_its_configs_and_acls(sites: Sites, new_mirror: NewMir
     for principal in ("ANONYMOUS", "analyst"):
         b.cli(f"acls add --principal User:{principal} --operation All --topic {name}")
     b.write(name, "new")
-    assert "ALLOW User:* All" in mirror.fails("return --to a --all", 1)
-    mirror.rows("return --to a --all --yes")
+    assert "gets the ACL ALLOW User:analyst Read" in mirror.fails("return --to a --all --dry-run", 0)
+    mirror.rows("return --to a --all" + " --yes" * forks)
     catch_up(mirror)
-    assert (a.acls(name), a.configs(name), a.read(name)) == ([], own, ["old" * 100, "new"])
-    assert "ALLOW User:* All" in mirror.fails("promote --to a --all", 1)
-    mirror.rows("promote --to a --all --yes")
+    assert (a.acls(name), a.configs(name), a.read(name)) == ([("User:analyst", "allow")], own, ["old" * 100, "new"])
+    mirror.rows("promote --to a --all")
     assert [row["state"] for row in mirror.rows("plan")] == ["can return", "promoted"]
     assert "no topic is the original" in mirror.fails("return --to a --all --yes", 2)
     assert "retention.bytes changes from 1000000" in mirror.fails("return --to b --all", 0)
+    assert b.configs(name)["retention.bytes"] == "-1"
+
+
+def allow_all(sites: Sites, name: str) -> None:
+    """Closes the test's topics in both clusters to all but its own clients."""
+    for site in sites:
+        site.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}- --prefixed")
+
+
+def fail_back(mirror: Mirror, option: str = "") -> str:
+    """Returns what the three commands print."""
+    said = mirror.fails("return --to a --all", 0)
+    return said + catch_up(mirror).fails(f"promote --to a --all {option}", 0) + mirror.fails("return --to b --all", 0)
+
+
+def test_every_copy_follows_after_a_failback(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), old, new = sites, f"{name}-old", f"{name}-new"
+    allow_all(sites, name)
+    a.cli(f"topics create {old} -c retention.ms=86400000")
+    mirror = catch_up(new_mirror(IDENTITY))
+    assert "original" not in mirror.fails("promote --to b --all --original", 0)
+    b.cli(f"topics create {new} -c retention.ms=86400000")
+    fail_back(mirror, "--original")
+    for topic, retention in ((old, 7200000), (new, -1)):
+        a.cli(f"acls add --principal User:intern --operation Read --topic {topic}")
+        a.cli(f"acls add --principal User:former --operation Read --deny --topic {topic}")
+        a.cli(f"configs set --topic {topic} retention.ms={retention}")
     mirror.start()
-    until(lambda: mirror.has_logged("retention.bytes changes from 1000000"))
+    acls = [("User:former", "deny"), ("User:intern", "allow")]
+    until(lambda: [(b.acls(it), b.configs(it)["retention.ms"]) for it in (old, new)] == [(acls, "7200000"), (acls, "-1")], pause=0.3)
+
+
+def test_only_a_raised_retention_follows_the_records_back(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), raised, cut, archive = sites, f"{name}-raised", f"{name}-cut", f"{name}-archive"
+    for topic in (raised, cut, archive):
+        a.cli(f"topics create {topic} -c retention.ms=86400000")
+    mirror = catch_up(new_mirror(IDENTITY | {"a->b.sync.topic.configs.enabled": "false"}))
+    b.cli(f"configs set --topic {archive} retention.ms=-1")
+    mirror.rows("promote --to b --all")
+    b.cli(f"configs set --topic {raised} retention.ms=-1")
+    mirror.rows("return --to a --all")
+    assert a.configs(raised) == {"retention.ms": "-1"}
+    b.cli(f"configs set --topic {cut} retention.ms=7200000")
+    mirror.start()
+    until(lambda: mirror.has_logged(f"{cut}: the target has retention.ms=86400000 instead of 7200000"))
+    assert a.configs(cut) == a.configs(archive) == {"retention.ms": "86400000"}
+
+
+def test_no_config_and_no_reader_flows_back_against_a_field_rule(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), topic = sites, f"{name}-x"
+    allow_all(sites, name)
+    a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror(masking(topic)))
+    mirror.rows("promote --to b --all")
+    b.cli(f"acls add --principal User:analyst --operation Read --topic {topic}")
+    b.cli(f"configs set --topic {topic} retention.ms=-1")
+    assert "only b has the ACL ALLOW User:analyst Read" in fail_back(mirror)
+    assert (a.acls(topic), a.configs(topic)) == ([], {})
+
+
+@pytest.mark.parametrize("has_rule", [False, True])
+def test_a_rebuilt_topic_costs_no_reader(sites: Sites, new_mirror: NewMirror, name: str, has_rule: bool) -> None:
+    (a, b), topic, readers = sites, f"{name}-x", [("User:clerk", "allow")]
+    allow_all(sites, name)
+    a.cli(f"topics create {topic}")
+    a.cli(f"acls add --principal User:clerk --operation Read --topic {topic}")
+    mirror = new_mirror(masking(topic) if has_rule else IDENTITY)
+    catch_up(mirror).rows("promote --to b --all --force")
+    a.cli(f"topics delete {topic}")
+    a.cli(f"acls remove --principal User:clerk --operation Read --topic {topic} --yes")
+    assert ("only b has the ACL ALLOW User:clerk Read" in fail_back(mirror)) == has_rule
+    assert (a.acls(topic), b.acls(topic)) == ([] if has_rule else readers, readers)
+
+
+def test_an_acl_that_the_copy_never_had_is_not_revoked(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), topic = sites, f"{name}-x"
+    allow_all(sites, name)
+    a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    new_mirror(IDENTITY | {"sync.topic.acls.enabled": "false"}).rows("promote --to b --all --force")
+    a.cli(f"acls add --principal User:late --operation Read --topic {topic}")
+    fail_back(mirror)
+    assert a.acls(topic) == b.acls(topic) == [("User:late", "allow")]
+
+
+def test_a_failback_names_the_readers_of_a_prefix_that_differ(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), read = sites, f"--operation Read --topic {name}- --prefixed --principal User:"
+    allow_all(sites, name)
+    a.cli(f"topics create {name}-x")
+    for site in sites:
+        site.cli(f"acls add {read}former")
+    mirror = catch_up(new_mirror(IDENTITY))
+    assert "ACL" not in mirror.fails("promote --to b --all", 0)
+    b.cli(f"acls remove {read}former --yes")
+    b.cli(f"acls add {read}new")
+    lines = [f"flowstone: {name}-x: only {alias} has the ACL ALLOW User:{user} Read from host *" for alias, user in (("a", "former"), ("b", "new"))]
+    assert mirror.fails("return --to a --all", 0).splitlines() == lines
+    rows = catch_up(mirror).rows("promote --to a --all --dry-run")
+    assert [(row["effect"], row["needs_consent"]) for row in rows] == [("exposes", False), ("changes", False)]
+    assert mirror.fails("promote --to a --all", 0).splitlines()[:2] == lines
 
 
 def test_a_return_continues_after_a_failure(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -246,7 +343,7 @@ def test_a_topic_that_a_drill_has_promoted_is_not_passed_over(sites: Sites, new_
     assert ("has records that it lacks" in said, "which the source has deleted" in said) == (True, True)
 
 
-def test_a_copy_is_open_to_all_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_a_promotion_names_a_copy_that_is_open_to_all(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     name += "-x"
     a, b = sites
     a.cli(f"topics create {name}")
@@ -254,7 +351,7 @@ def test_a_copy_is_open_to_all_only_with_consent(sites: Sites, new_mirror: NewMi
     catch_up(new_mirror(IDENTITY))
     assert [row["principal"] for row in b.cli(f"acls list --topic {name}")] == ["User:ANONYMOUS"]
     b.cli(f"acls remove --topic {name} --yes")
-    assert "ALLOW User:* All" in new_mirror(IDENTITY | {"sync.topic.acls.enabled": "false"}).fails("promote --to b --all", 1)
+    assert "only b has the ACL ALLOW User:* All" in new_mirror(IDENTITY | {"sync.topic.acls.enabled": "false"}).fails("promote --to b --all", 0)
 
 
 def test_a_partition_that_the_cloud_has_emptied_has_no_fork(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -508,35 +605,34 @@ def test_a_topic_with_only_the_name_of_the_original_gets_the_promoted_configs(si
     assert (a.configs(name), a.read(name)) == ({"retention.ms": "-1"}, ["old"])
 
 
-@pytest.mark.parametrize(("config", "offsets"), [("retention.ms=86400000", "2"), ("retention.bytes=100", "3"), ("cleanup.policy=compact", "-")])
-def test_a_return_asks_before_its_configs_delete_records(sites: Sites, new_mirror: NewMirror, name: str, config: str, offsets: str) -> None:
-    a = sites[0]
+@pytest.mark.parametrize("config", ["retention.ms=86400000", "retention.bytes=100", "cleanup.policy=compact"])
+def test_no_config_of_a_return_deletes_records(sites: Sites, new_mirror: NewMirror, name: str, config: str) -> None:
+    a, b = sites
     a.cli(f"topics create {name} -c retention.ms=-1")
-    a.write(name, "k=old", "k=old", timestamp=TODAY - MONTH_MS)
-    a.write(name, "k=new")
     mirror = catch_up(new_mirror(IDENTITY))
     mirror.rows("promote --to b --all")
     mirror.rows("return --to a --all")
     catch_up(mirror).rows("promote --to a --all")
     a.cli(f"configs set --topic {name} {config}")
-    (row,) = [line.split() for line in mirror.fails("return --to b --all", 1).splitlines() if " loses " in line]
-    assert row[-2] == offsets
-    mirror.rows("return --to b --all --yes")
+    difference = f"instead of {config.split('=')[1]}"
+    assert difference in mirror.fails("return --to b --all", 0)
+    mirror.start()
+    until(lambda: mirror.has_logged(difference))
+    assert b.configs(name) == {"retention.ms": "-1"}
 
 
-@pytest.mark.parametrize(("option", "retention"), [("--yes", "86400000"), ("--force", "-1")])
-def test_the_configs_of_a_promotion_delete_records_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str, option: str, retention: str) -> None:
+@pytest.mark.parametrize("option", ["--yes", "--force"])
+def test_no_config_of_a_promotion_deletes_records(sites: Sites, new_mirror: NewMirror, name: str, option: str) -> None:
     a, b = sites
     a.cli(f"topics create {name} -c retention.ms=-1")
-    a.write(name, "old", timestamp=TODAY - MONTH_MS)
     mirror = catch_up(new_mirror(IDENTITY))
     a.cli(f"configs set --topic {name} retention.ms=86400000 segment.ms=7200000")
-    assert " loses " in mirror.fails("promote --to b --all", 1)
-    assert ("no record is deleted: retention.ms" in mirror.fails(f"promote --to b --all {option}", 0)) == (option == "--force")
-    assert b.configs(name) == {"retention.ms": retention, "segment.ms": "7200000"}
+    for line in ("--dry-run", ""):
+        assert "retention.ms=-1 instead of 86400000" in mirror.fails(f"promote --to b --all {option} {line}", 0)
+    assert b.configs(name) == {"retention.ms": "-1", "segment.ms": "7200000"}
 
 
-def test_a_return_asks_about_a_revoked_reader_of_a_prefix(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_a_return_names_a_revoked_reader_of_a_prefix(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, b = sites
     a.cli(f"topics create {name}-x")
     for principal, operation in (("ANONYMOUS", "All"), ("former", "Read")):
@@ -544,25 +640,17 @@ def test_a_return_asks_about_a_revoked_reader_of_a_prefix(sites: Sites, new_mirr
     mirror = catch_up(new_mirror(IDENTITY))
     mirror.rows("promote --to b --all")
     b.cli(f"acls remove --principal User:former --operation Read --topic {name}-x --yes")
-    assert "ALLOW User:former Read" in mirror.fails("return --to a --all", 1)
+    assert "only a has the ACL ALLOW User:former Read" in mirror.fails("return --to a --all", 0)
 
 
-def test_a_site_without_the_original_gets_restricted_records_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_a_return_names_a_site_that_is_open_to_all(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, b = sites
     a.cli(f"topics create {name}")
     mirror = catch_up(new_mirror(IDENTITY | {"sync.topic.acls.enabled": "false"}))
     mirror.rows("promote --to b --all")
     a.cli(f"topics delete {name}")
     b.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
-    b.write(name, "secret")
-    assert "ALLOW User:* All" in mirror.fails("return --to a --all", 1)
-    mirror.start()
-    until(lambda: mirror.has_logged("may have readers whom b refuses"))
-    mirror.stop()
-    assert name not in a.cli.run("topics list").stdout.split()
-    mirror.rows("return --to a --all --yes")
-    catch_up(mirror)
-    assert a.read(name) == ["secret"]
+    assert "only a has the ACL ALLOW User:* All" in mirror.fails("return --to a --all", 0)
 
 
 def test_a_return_gives_a_copy_its_denies_before_the_mirror_runs(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -615,7 +703,7 @@ def test_a_return_with_a_fork_keeps_the_offsets_of_all_groups(sites: Sites, new_
     assert [row["committed"] for row in a.cli(f"groups describe {queue}")["offsets"] if row["topic"] == name] == [1]
 
 
-def test_a_revoked_acl_needs_consent_and_is_not_copied_again(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_a_revocation_follows_the_records_back(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), reader = sites, f"--principal User:former --operation Read --topic {name}"
     a.cli(f"topics create {name}")
     for site in sites:
@@ -624,15 +712,11 @@ def test_a_revoked_acl_needs_consent_and_is_not_copied_again(sites: Sites, new_m
     mirror = catch_up(new_mirror(IDENTITY))
     mirror.rows("promote --to b --all --force")
     b.cli(f"acls remove {reader} --yes")
-    for command in ("return --to a --all", "promote --to a --all"):
-        assert "ALLOW User:former Read" in mirror.fails(command, 1)
-        mirror.rows(f"{command} --yes")
-        if command.startswith("return"):
-            catch_up(mirror)
-    mirror.rows("return --to b --all")
-    a.cli(f"acls add --principal User:new --operation Read --topic {name}")
+    assert "loses the ACL ALLOW User:former Read" in fail_back(mirror)
+    assert a.acls(name) == b.acls(name) == []
+    a.cli(f"acls add {reader}")
     mirror.start()
-    assert until(lambda: b.acls(name)) == [("User:new", "allow")]
+    assert until(lambda: b.acls(name)) == [("User:former", "allow")]
 
 
 def test_an_acl_that_is_revoked_while_no_mirror_runs_is_removed(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -666,18 +750,16 @@ def test_a_copy_and_a_fork_topic_refuse_whom_the_original_refuses(sites: Sites, 
     assert ("User:intern", "deny") in a.acls(fork)
 
 
-def test_trimmed_records_come_back_only_with_consent(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_a_promotion_names_the_deleted_records_that_come_back(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a = sites[0]
-    for topic, limit in ((name, 100_000), (f"{name}-full", 50)):
+    for topic, limit in ((name, -1), (f"{name}-full", 50)):
         a.cli(f"topics create {topic} -c retention.bytes={limit}")
         a.write(topic, "erased", "kept")
     mirror = catch_up(new_mirror(IDENTITY))
     for topic in (name, f"{name}-full"):
         a.cli(f"topics trim {topic} --before 1 --yes")
     assert [(row["effect"], row["offsets"]) for row in mirror.rows("promote --to b --all --dry-run")] == [("revives", 1)]
-    assert "nothing was changed" in mirror.fails("promote --to b --all", 1)
-    a.write(name, "still writable")
-    catch_up(mirror).rows("promote --to b --all --yes")
+    assert f"{name}: a promotion revives 1 offsets of partition 0" in mirror.fails("promote --to b --all", 0)
 
 
 def test_a_topic_that_is_deleted_after_its_promotion_stays_deleted(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -839,7 +921,7 @@ def test_a_protected_original_survives_a_failover_that_is_not_recorded(sites: Si
 
 
 @pytest.mark.parametrize("is_forced", [False, pytest.param(True, marks=pytest.mark.whole)])
-def test_a_new_copy_is_no_original_after_a_return_that_is_not_recorded(sites: Sites, new_mirror: NewMirror, name: str, is_forced: bool) -> None:
+def test_a_new_copy_shortens_no_retention_after_a_return_that_is_not_recorded(sites: Sites, new_mirror: NewMirror, name: str, is_forced: bool) -> None:
     a, b = sites
     a.cli(f"topics create {name} -c retention.ms=-1")
     a.write(name, "one")
@@ -859,8 +941,18 @@ def test_a_new_copy_is_no_original_after_a_return_that_is_not_recorded(sites: Si
     mirror.rows("return --to a --all")
     catch_up(mirror)
     assert a.configs(name) == {"retention.ms": "-1"}
-    mirror.rows("promote --to a --all --original")
-    assert "retention.ms changes from 7200000" in mirror.fails("return --to b --all", 0)
+
+
+def test_the_advice_is_to_keep_the_copy_of_a_topic_that_was_created_again(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.cli(f"topics delete {name}")
+    a.cli(f"topics create {name}")
+    assert "it may have their only copy. `flowstone mirror promote --force`" in mirror.fails("status", 0)
+    mirror.rows(f"promote --to b {name} --force")
+    assert b.read(name) == ["one"]
 
 
 def test_the_advice_is_to_keep_the_only_clear_records(sites: Sites, new_mirror: NewMirror, name: str) -> None:

@@ -3,16 +3,16 @@
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use flowstone_client::Error;
-use flowstone_mirror::{Forks, ReturnPlan, Step, Surveyed, fork_topic};
-use flowstone_plan::needs_consent;
+use flowstone_mirror::{Clients, Forks, ReturnPlan, Step, Surveyed, fork_topic};
 use flowstone_runtime::block_on;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::chosen::Chosen;
-use super::{Flow, Loaded, note};
+use super::{Flow, Loaded, note, note_plan};
 use crate::Common;
-use crate::commands::change::{Confirm, PLAN_CONSEQUENCE, plan_text};
+use crate::client::Sockets;
+use crate::commands::change::Confirm;
 use crate::failure::Failure;
 use crate::output::Table;
 
@@ -25,8 +25,8 @@ The file must enable the flow back to the original cluster, with mode = exact. T
 records that were written after the promotion. After a forced promotion, an original may have records that
 the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal. For that, the original is copied,
 deleted and created again, so stop its clients first. After a failure, the same command continues.
-An original keeps its configs, ACLs and group offsets. A site that was rebuilt gets the whole topic with its configs.
-The command asks before it loses, exposes or revives anything.
+An original gets the configs and ACLs that were changed since the promotion, but never a shorter retention.
+A site that was rebuilt gets the whole topic. The command prints the ACLs that differ, and asks before it deletes a topic.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
@@ -42,6 +42,12 @@ struct Planned<'a> {
     flow: &'a Flow,
     topic: Surveyed,
     plan: ReturnPlan,
+}
+
+impl Planned<'_> {
+    fn has_flow_of(&self, other: &Self) -> bool {
+        std::ptr::eq(self.flow, other.flow)
+    }
 }
 
 /// The chosen topics of all flows.
@@ -68,26 +74,33 @@ impl Return {
                 table
             };
             let mut table = new_table();
-            for it in &mut wanted {
-                plan(it, &mut table).await?;
+            for of_flow in wanted.chunk_by_mut(Planned::has_flow_of) {
+                let (flow, mut clients) = (of_flow[0].flow, of_flow[0].flow.clients());
+                for it in &mut *of_flow {
+                    plan(&mut clients, it, &mut table).await?;
+                }
+                let topics: Vec<_> = of_flow.iter().map(|it| &it.topic).collect();
+                flow.acl_notes(&mut clients, &topics).await.iter().for_each(note);
+                note_plan(flow, &flow.differences(&mut clients, &topics).await?);
             }
             let plans = || wanted.iter().map(|it| &it.plan);
             if self.is_confirmed(&wanted, &table)? {
                 let mut obstacles: Vec<String> =
                     plans().flat_map(|it| it.obstacles.clone()).collect();
+                let mut target = flows[0].clients().1;
                 for it in &wanted {
-                    obstacles.extend(it.topic.open_transaction(&mut it.flow.clients().1).await?);
+                    obstacles.extend(it.topic.open_transaction(&mut target).await?);
                 }
                 if let Some(why) = obstacles.first() {
                     bail!(Failure::Usage(format!("{why}. Nothing has returned")));
                 }
                 table = new_table();
-                for it in &wanted {
-                    let forks = give_back(it).await.map_err(Failure::from);
-                    let forks = forks.with_context(|| {
-                        format!("{} has not returned. The same command continues. If the other cluster is lost, run `flowstone mirror promote --force`", it.topic.name)
-                    })?;
-                    push_rows(&mut table, &it.topic, "mirrored", &forks);
+                for of_flow in wanted.chunk_by(Planned::has_flow_of) {
+                    let mut clients = of_flow[0].flow.clients();
+                    for it in of_flow {
+                        let forks = give_back(&mut clients, it).await?;
+                        push_rows(&mut table, &it.topic, "mirrored", &forks);
+                    }
                 }
             }
             table.print(common.json)?;
@@ -151,33 +164,31 @@ impl Return {
         Ok(found)
     }
 
-    /// Shows the differences, and asks if a topic is created again or a row needs consent.
+    /// Asks if a topic is deleted and created again.
     fn is_confirmed(&self, wanted: &[Planned<'_>], table: &Table) -> anyhow::Result<bool> {
-        let rows: Vec<_> = wanted.iter().flat_map(|it| it.plan.differences.clone()).collect();
-        eprint!("{}", plan_text(&rows));
-        let mut consequences = Vec::new();
-        if wanted.iter().any(|it| it.plan.recreates()) {
-            consequences.push("Each forked topic is copied, deleted and created again without the records beyond its fork.");
-        }
-        if needs_consent(&rows) {
-            consequences.push(PLAN_CONSEQUENCE);
-        }
-        if consequences.is_empty() {
+        let recreated = wanted.iter().filter(|it| it.plan.recreates());
+        let names: Vec<&str> = recreated.map(|it| &*it.topic.name).collect();
+        if names.is_empty() {
             return Ok(!self.confirm.dry_run);
         }
-        self.confirm.ask(table, &consequences.join(" "))
+        let consequence = format!(
+            "These topics in {} will be deleted and created again: {}. Their records beyond a fork move into the fork topic.",
+            wanted[0].flow.config.target.alias,
+            names.join(", ")
+        );
+        self.confirm.ask(table, &consequence)
     }
 }
 
 /// Compares the two topics, adds their rows, and tells what the rows do not show.
 async fn plan(
+    clients: &mut Clients<Sockets>,
     Planned { flow, topic, plan: found }: &mut Planned<'_>,
     table: &mut Table,
 ) -> Result<(), Error> {
-    let mut target = flow.clients().1;
     let name = &topic.name;
-    *found = flow.plan_return(topic).await?;
-    let open = topic.open_transaction(&mut target).await?;
+    *found = flow.plan_return(clients, topic).await?;
+    let open = topic.open_transaction(&mut clients.1).await?;
     for why in open.iter().chain(&found.obstacles) {
         note(format!("{name} cannot return now: {why}"));
     }
@@ -188,37 +199,27 @@ async fn plan(
         None => "can return",
     };
     push_rows(table, topic, state, &found.forks);
-    if found.has_deleted_keys {
-        note(format!(
-            "{name} has keys that the promoted topic has deleted. It is created again without them"
-        ));
-    }
-    if found.may_lack_keys {
-        note(format!(
-            "{name} has a field rule, so it cannot get the keys of the promoted topic. It may lack the keys that are in its fork topic"
-        ));
-    }
-    if found.has_clear_keys {
-        note(format!(
-            "{name} has clear keys from the failover, which no tombstone of the mirror would delete. It is created again with their tokens"
-        ));
-    }
-    found.gaps.iter().chain(&found.stale_keys).for_each(note);
-    for line in flow.config_notes(&mut target, topic).await? {
+    found.notes.iter().chain(&found.gaps).chain(&found.stale_keys).for_each(note);
+    for line in flow.config_notes(&mut clients.1, topic).await? {
         note(format!("{name}: {line}"));
     }
     Ok(())
 }
 
 /// Makes an original a mirror topic. Returns the offsets that are saved in its fork topic.
-async fn give_back(Planned { flow, topic, plan }: &Planned<'_>) -> Result<Forks, Error> {
+async fn give_back(
+    clients: &mut Clients<Sockets>,
+    Planned { flow, topic, plan }: &Planned<'_>,
+) -> anyhow::Result<Forks> {
     let style = ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes} copied");
     let bar = ProgressBar::new_spinner()
         .with_style(style.expect("the template is right"))
         .with_message(topic.name.clone());
-    let saved = flow.give_back(topic, plan, &|bytes| bar.inc(bytes as u64)).await;
+    let saved = flow.give_back(clients, topic, plan, &|bytes| bar.inc(bytes as u64)).await;
     bar.finish_and_clear();
-    saved
+    saved.map_err(Failure::from).with_context(|| {
+        format!("{} has not returned. The same command continues. If the other cluster is lost, run `flowstone mirror promote --force`", topic.name)
+    })
 }
 
 /// A row for each fork, or one for the topic.

@@ -12,9 +12,9 @@ use flowstone_types::Instant;
 use serde_json::json;
 
 use super::chosen::Chosen;
-use super::{Flow, Loaded, note};
+use super::{Flow, Loaded, note, note_plan};
 use crate::client::Sockets;
-use crate::commands::change::{Confirm, plan_table, plan_text};
+use crate::commands::change::{Confirm, plan_table};
 use crate::failure::Failure;
 use crate::output::Table;
 use crate::{Common, units};
@@ -26,10 +26,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Stop the producers of the source first. The command waits until the source has no open transaction and the target has
-all records, compares the last batches, and makes a source in Flowstone read-only. It copies configs and group offsets once
-more. Without --force, the exit status is 1 if records are missing, also in a topic that a drill has promoted,
-and the command asks if the target has trimmed records, or readers whom the source refuses, or if the source's
-configs would delete records of the target. --force leaves out these configs.
+all records, compares the last batches, and makes a source in Flowstone read-only. It copies configs, ACLs and group
+offsets once more, and prints those that still differ. It deletes no record, and asks no question.
+Without --force, the exit status is 1 if records are missing, also in a topic that a drill has promoted.
 
 Examples:
   flowstone mirror promote -c mm2.properties plant.orders
@@ -43,8 +42,8 @@ pub struct Promote {
     /// Leave the source's topics writable, as for a drill. --force does so too
     #[arg(long)]
     keep_source_writable: bool,
-    /// Record that these topics are the originals, as in a rebuilt site. Their copies then get their configs and ACLs
-    #[arg(long)]
+    /// Has no effect. It is accepted for the scripts of 0.2.0 and 0.3.0
+    #[arg(long, hide = true)]
     original: bool,
     /// How long to wait for a lag of 0
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = units::duration)]
@@ -83,34 +82,20 @@ impl Promote {
                 wanted = self.wanted(&flows, &mut target).await?;
             }
             let mut promotions = Vec::new();
-            let mut plan = Vec::new();
             for (flow, mut names) in wanted {
                 if is_reachable.contains(&flow.config.name()) {
                     self.check_deleted(flow, &mut names).await;
                 }
                 let mut promotion = Promotion::new(flow, names, &note);
-                promotion.are_originals = self.original;
-                promotion.is_forced = self.force;
                 if !self.force {
-                    let planned = async {
-                        promotion.catch_up(deadline).await?;
-                        plan.extend(promotion.plan(false).await?);
-                        Ok(())
-                    };
-                    self.tolerate(flow, planned.await)?;
+                    self.tolerate(flow, promotion.catch_up(deadline).await.map_err(Into::into))?;
                 }
                 promotions.push((flow, promotion));
             }
-            let asked = target.network().now();
-            self.confirm.ask_about(&plan)?;
-            let deadline = deadline.after(target.network().now().since(asked));
             let mut result = Ok(());
             for (flow, promotion) in &mut promotions {
                 if result.is_ok() && (!self.force || is_reachable.contains(&flow.config.name())) {
-                    result = self.tolerate(flow, self.prepare(promotion, deadline).await);
-                }
-                if result.is_ok() && !self.force {
-                    result = self.confirm_access(promotion, &plan).await;
+                    result = self.tolerate(flow, self.prepare(flow, promotion, deadline).await);
                 }
             }
             let (is_prepared, mut is_complete) = (result.is_ok(), true);
@@ -165,7 +150,6 @@ impl Promote {
         for (flow, mut names) in wanted {
             self.check_deleted(flow, &mut names).await;
             let mut promotion = Promotion::new(flow, names.clone(), &note);
-            promotion.is_forced = self.force;
             let others = match promotion.survey().await {
                 Err(error) if self.force => {
                     let why = format!("cannot be compared: {error}");
@@ -174,7 +158,8 @@ impl Promote {
                 }
                 surveyed => surveyed?,
             };
-            plan.extend(promotion.plan(true).await?);
+            plan.extend(promotion.plan().await?);
+            promotion.rehearse().await?;
             if !self.keep_source_writable {
                 promotion.open_transaction().await?.into_iter().for_each(note);
             }
@@ -209,28 +194,19 @@ impl Promote {
 
     async fn prepare(
         &self,
+        flow: &Flow,
         promotion: &mut Promotion<'_, Sockets>,
         deadline: Instant,
     ) -> anyhow::Result<()> {
         if self.force {
             promotion.survey().await?;
-            // --force is the consent.
-            eprint!("{}", plan_text(&promotion.plan(false).await.unwrap_or_default()));
-        } else if !self.keep_source_writable {
+        }
+        let plan = promotion.plan().await;
+        note_plan(flow, &if self.force { plan.unwrap_or_default() } else { plan? });
+        if !(self.force || self.keep_source_writable) {
             promotion.fence(deadline).await?;
         }
         Ok(promotion.hand_over().await?)
-    }
-
-    /// Asks again if the target has not taken the ACLs that the confirmed `plan` has counted on.
-    async fn confirm_access(
-        &self,
-        promotion: &Promotion<'_, Sockets>,
-        plan: &[Difference],
-    ) -> anyhow::Result<()> {
-        let mut rows = promotion.present_access().await?;
-        rows.retain(|row| row.needs_consent && !plan.contains(row));
-        self.confirm.ask_about(&rows).map(drop)
     }
 
     /// Names the copies of deleted topics. `--all` leaves them out, unless the promotion is forced.
@@ -242,7 +218,7 @@ impl Promote {
                 ));
             } else if self.chosen.all {
                 note(format!(
-                    "{name} is not promoted, because its source {source} is deleted. Delete {name}, or name it with --force"
+                    "{name} is not promoted, because its source {source} is deleted. {name} may have the only copy of the records: name it with --force to promote it"
                 ));
                 names.retain(|it| *it != name);
             }

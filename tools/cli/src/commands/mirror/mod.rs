@@ -10,6 +10,7 @@ mod trial;
 
 pub use report::Status;
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -18,6 +19,7 @@ use clap::{Args, Subcommand};
 use flowstone_audit::utc;
 use flowstone_config::hide;
 use flowstone_mirror::{ClusterConfig, Config};
+use flowstone_plan::{Difference, Subject};
 use flowstone_protect::Rules;
 
 use super::keygen::Keygen;
@@ -133,4 +135,29 @@ fn log(line: &str) {
 /// Tells the operator of a command.
 fn note(line: impl AsRef<str>) {
     eprintln!("flowstone: {}", line.as_ref().replace(char::is_control, " "));
+}
+
+/// Tells the plan of a promotion or a return. An ACL that differs for several topics is named once.
+fn note_plan(flow: &Flow, plan: &[Difference]) {
+    let (source, target) = (&flow.config.source.alias, &flow.config.target.alias);
+    let mut topics = BTreeMap::<String, Vec<&str>>::new();
+    for Difference { topic, subject, before, after, offsets, .. } in plan {
+        let sentence = match subject {
+            Subject::Acl(rule) => {
+                format!("only {} has the ACL {rule}", if after.is_some() { target } else { source })
+            }
+            Subject::LogStart(index) => format!(
+                "a promotion revives {} offsets of partition {index} that {source} has deleted. Run `flowstone topics trim -p {index} --before {}` in {target} too",
+                offsets.unwrap_or_default(),
+                before.as_deref().unwrap_or_default()
+            ),
+            _ => {
+                format!("the {subject} are not compared: {}", before.as_deref().unwrap_or_default())
+            }
+        };
+        topics.entry(sentence).or_default().push(topic);
+    }
+    for (sentence, topics) in topics {
+        note(format!("{}: {sentence}", topics.join(", ")));
+    }
 }

@@ -90,9 +90,9 @@ impl Plan {
             problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
             let ring = block_on(flow.running_ring(&target, &topics));
             problems.extend(ring.map(|why| format!("{name}: {why}")));
-            let closed = block_on(flow.copies_to_close(&topics));
-            for why in closed.into_iter().chain(block_on(flow.other_writers(&mut target, &topics)))
-            {
+            let copies: Vec<_> = topics.iter().filter(|it| it.step == Step::Copy).collect();
+            let acls = block_on(flow.acl_notes(&mut flow.clients(), &copies));
+            for why in acls.into_iter().chain(block_on(flow.other_writers(&mut target, &topics))) {
                 super::note(format!("{name}: {why}"));
             }
             for mut topic in topics {

@@ -200,7 +200,7 @@ pub(crate) async fn promote(
     let promoted = Box::pin(async {
         if let Some(deadline) = wait.map(|wait| now().after(wait)) {
             promotion.catch_up(deadline).await?;
-            show(&promotion.plan(false).await?);
+            show(&promotion.plan().await?);
             promotion.fence(deadline).await?;
             promotion.hand_over().await?;
         }
@@ -226,11 +226,12 @@ pub(crate) async fn give_back(
     flow: &Flow<Simulated>,
     show: &dyn Fn(&[Difference]),
 ) -> Result<(), Error> {
+    let mut clients = flow.clients();
     for topic in returning(flow).await? {
-        let plan = flow.plan_return(&topic).await?;
+        let plan = flow.plan_return(&mut clients, &topic).await?;
         assert!(plan.gaps.is_empty(), "no record has expired: {plan:?}");
-        show(&plan.differences);
-        flow.give_back(&topic, &plan, &drop).await?;
+        show(&flow.differences(&mut clients, &[&topic]).await?);
+        flow.give_back(&mut clients, &topic, &plan, &drop).await?;
     }
     Ok(())
 }
