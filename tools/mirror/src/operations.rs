@@ -88,7 +88,7 @@ impl Surveyed {
         let (source, copy) = (&self.source.name, &self.name);
         if self.step == Step::Promoted {
             format!(
-                "{source}-{index} has records from offset {from} on that the promoted topic lacks. Stop its producers. `flowstone mirror return` saves these records"
+                "{source}-{index} has records from offset {from} on that the promoted topic lacks. If this is a drill, end it by deleting the promoted topic. If that topic is in use, stop the source's producers: `flowstone mirror return` then saves these records"
             )
         } else {
             format!(

@@ -38,6 +38,8 @@ pub struct Promotion<'a, N> {
     fenced: BTreeMap<String, (String, Configs)>,
     /// The offsets at which the topics were promoted.
     promoted: BTreeMap<String, BTreeMap<i32, i64>>,
+    /// The sources stay in use, so the topics need only the records that the sources have at the start.
+    pub is_drill: bool,
     /// Tells the operator.
     note: &'a dyn Fn(String),
 }
@@ -66,6 +68,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             topics: Vec::new(),
             fenced: BTreeMap::new(),
             promoted: BTreeMap::new(),
+            is_drill: false,
             note,
         }
     }
@@ -86,7 +89,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
     /// Waits until the topics have all partitions and records of their sources, and compares their last batches.
     pub async fn catch_up(&mut self, deadline: Instant) -> Result<(), Error> {
         let (flow, mut has_told) = (self.flow, false);
-        let (mut source, mut target) = flow.clients();
+        let ((mut source, mut target), mut first_ends) = (flow.clients(), BTreeMap::new());
         loop {
             let others = self.survey().await?;
             if let Some(name) =
@@ -110,6 +113,11 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 target.forget(&topic.name);
             }
             let mut partitions = flow.status(&mut source, &mut target, &self.topics).await?;
+            for (topic, all) in self.topics.iter().zip(&mut partitions).filter(|_| self.is_drill) {
+                for it in all {
+                    it.end = *first_ends.entry((topic.name.clone(), it.index)).or_insert(it.end);
+                }
+            }
             let lag: i64 = partitions.iter().flatten().map(PartitionStatus::lag).sum();
             let is_late = flow.now() >= deadline;
             if lag == 0 || is_late {
@@ -244,7 +252,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
     /// Copies the groups, the configs and the ACLs once more. Names the groups and the configs that stay different.
     pub async fn hand_over(&self) -> Result<(), Error> {
         let (flow, mut clients) = (self.flow, self.flow.clients());
-        flow.hand_over_groups(&self.topics, self.note).await?;
+        flow.hand_over_groups(&self.topics, false, self.note).await?;
         for topic in &self.topics {
             let differences = match flow.sync_configs(&mut clients.1, topic, false).await {
                 Err(error) if !error.may_pass() => vec![error.to_string()],
@@ -264,6 +272,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
     /// Names what [`Self::hand_over`] would change, and what would stay different.
     pub async fn rehearse(&self) -> Result<(), Error> {
         let (flow, mut clients) = (self.flow, self.flow.clients());
+        flow.hand_over_groups(&self.topics, true, self.note).await?;
         for topic in &self.topics {
             let decision = flow.plan_configs(&mut clients.1, topic, false).await?;
             for line in [decision.changes, decision.differences].concat() {

@@ -1,8 +1,8 @@
 //! The offsets of consumer groups and share groups: MirrorMaker 2's checkpoints, and commits in the target.
 //!
 //! An offset in the target is never ahead of the records that the group has read. In `mode = exact` it follows the source's
-//! in both directions until the promotion. In `mode = copy` it only moves forward. A group that has members in the target
-//! is left alone.
+//! in both directions until the promotion. The promotion and `mode = copy` only move it forward. A group that has members in
+//! the target is left alone.
 
 mod of_topics;
 mod requests;
@@ -187,11 +187,12 @@ impl<N: Network + Clone> Flow<N> {
         (all, failure)
     }
 
-    /// Gives each group the source's offsets in these mirror topics, and names the groups that are left out. If some
-    /// groups cannot be read, the others are copied before the error is returned.
+    /// Gives each group the source's offsets in these mirror topics, and names the groups that keep others. If some
+    /// groups cannot be read, the others are copied before the error is returned. A run that `is_dry` only names them.
     pub(crate) async fn hand_over_groups(
         &self,
         topics: &[Surveyed],
+        is_dry: bool,
         note: &dyn Fn(String),
     ) -> Result<(), Error> {
         let ((mut source, mut target), mut ends) = (self.clients(), BTreeMap::new());
@@ -219,8 +220,9 @@ impl<N: Network + Clone> Flow<N> {
         let shares = divided(&groups).map(|groups| async move {
             let mut target = self.clients().1;
             for group in groups {
-                let commit =
-                    async |target: &mut _| commit(target, group, Commit::Final, note).await;
+                let commit = async |target: &mut _| {
+                    commit(target, group, Commit::Final { is_dry }, note).await
+                };
                 if !target.retry(target.timeout, commit).await? {
                     note(format!(
                         "group {} has members in the target, and keeps its offsets there",
@@ -282,11 +284,11 @@ enum Commit {
     Forward,
     /// Those in topics that still follow. A process may not have seen a promotion yet.
     UntilPromotion { rewinds: bool },
-    /// All.
-    Final,
+    /// The lower ones. A higher one is named: the group may have run only in the target.
+    Final { is_dry: bool },
 }
 
-/// Returns false if the group has members in the target. `warn` gets what the target refuses of a share group.
+/// Returns false if the group has members in the target. `warn` gets what the group does not get.
 async fn commit(
     target: &mut Cluster<impl Network>,
     (group, Translated { offsets, share_configs }): &(String, Translated),
@@ -311,6 +313,19 @@ async fn commit(
         let topics = following(target, wanted.keys().map(|name| &name.0).collect()).await?;
         wanted.retain(|name, _| topics.contains(&name.0));
     }
+    if let Commit::Final { is_dry } = kind {
+        let kept = wanted.iter().filter_map(|(name, new)| {
+            let old = present.get(name).filter(|old| old.offset > new.offset)?;
+            Some(format!("{} instead of {} in {}-{}", old.offset, new.offset, name.0, name.1))
+        });
+        let all = kept.collect::<Vec<_>>().join(", ");
+        if !all.is_empty() {
+            warn(format!("group {group} is further in the target, and keeps its offset {all}"));
+        }
+        if is_dry {
+            return Ok(true);
+        }
+    }
     if let Some(configs) = share_configs.clone().filter(|_| !wanted.is_empty()) {
         let set = async { requests::set_configs(target, group, configs?).await };
         match set.await {
@@ -320,7 +335,7 @@ async fn commit(
             set => set?,
         }
     }
-    let rewinds = matches!(kind, Commit::Final | Commit::UntilPromotion { rewinds: true });
+    let rewinds = matches!(kind, Commit::UntilPromotion { rewinds: true });
     wanted.retain(|name, new| {
         present.get(name).is_none_or(|old| old.offset < new.offset || (rewinds && old != new))
     });

@@ -18,6 +18,7 @@ use super::{Key, unanswered};
 use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::groups::following;
 use crate::reader::Reader;
 use crate::state::{ADVICE, Name, Partition, Position, Producing, Shared};
 use crate::tasks::join_all;
@@ -70,7 +71,15 @@ impl<N: Network + Clone> Flow<N> {
                 if passes && (1..range.0).contains(&end.offset) {
                     Box::pin(self.abort_at_gap(&route, index)).await?;
                 }
-                Ok((range, target_position(self, shared, end.offset, range, source, target).await?))
+                let found = target_position(self, shared, end.offset, range, source, target).await;
+                // The control records of a promotion are not in the source either.
+                if end.offset > range.1 || matches!(found, Err(Error::Invalid(_))) {
+                    let (mut target, name) = (self.clients().1, &route.target);
+                    if Box::pin(following(&mut target, [name].into())).await?.is_empty() {
+                        return Err(Error::Invalid(format!("{name} is promoted in the target")));
+                    }
+                }
+                Ok((range, found?))
             } else {
                 Ok::<_, Error>((range, end))
             }

@@ -91,6 +91,34 @@ def test_failover_and_return(sites: Sites, new_mirror: NewMirror, name: str) -> 
     assert [row["equal_records"] for row in mirror.rows("verify")] == [4, 0]
 
 
+def test_a_promotion_is_no_loss_of_the_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), keys = sites, {"mode": "exact", "refresh.topics.interval.seconds": "3600"}
+    a.cli(f"topics create {name}")
+    produce(a, name, ["one"])
+    mirror = new_mirror(keys)
+    mirror.start()
+    until(mirror.has_caught_up)
+    # While it cannot reach the source, the mirror keeps the result of its last survey. Its lane connects again after the promotion.
+    with a.link.cut():
+        mirror.rows(f"promote a.{name} --force")
+    until(lambda: mirror.has_logged(f"{name} is no longer copied"))
+    assert not mirror.has_logged("has lost records")
+    assert transactions.read(b.bootstrap, f"a.{name}") == ["one"]
+
+
+def test_a_return_opens_no_connection_for_each_topic(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror = sites, new_mirror({"mode": "exact", "b->a.enabled": "true"})
+    for number in range(12):
+        a.cli(f"topics create {name}-{number}")
+    mirror.start()
+    until(mirror.has_caught_up)
+    mirror.stop()
+    mirror.rows("promote --to b --all")
+    before = len(a.link.clients) + len(b.link.clients)
+    assert len(mirror.rows("return --to a --all")) == 12
+    assert len(a.link.clients) + len(b.link.clients) - before < 24
+
+
 def test_copies_of_a_dead_letter_topic_take_dead_letters(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
     """The target lists this key only while it is set."""
     (a, b), key = sites, "errors.deadletterqueue.group.enable"

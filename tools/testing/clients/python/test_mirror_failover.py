@@ -2,6 +2,7 @@
 
 import json
 import signal
+import subprocess
 import tarfile
 import time
 from collections.abc import Callable, Iterator
@@ -418,7 +419,7 @@ def test_only_a_promotion_that_succeeds_makes_the_source_read_only(sites: Sites,
     until(lambda: a.cli.run(f"produce {name}", "wanted\n").returncode == 0)
 
 
-def test_a_group_that_was_reset_continues_there(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+def test_only_a_running_mirror_moves_a_group_backwards(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), mirror = sites, new_mirror(IDENTITY)
     a.cli(f"topics create {name}")
     a.write(name, "one", "two", "three")
@@ -429,8 +430,52 @@ def test_a_group_that_was_reset_continues_there(sites: Sites, new_mirror: NewMir
     mirror.stop()
     for group in (name, f"connect-{name}"):
         committed(a, group, name, 1)
-    assert f"the offsets of group connect-{name} are not copied" in mirror.fails("promote --to b --all", 0)
-    assert committed(b, name, name) == 1
+    for option in ("--dry-run", ""):
+        said = mirror.fails(f"promote --to b --all {option}", 0)
+        assert f"the offsets of group connect-{name} are not copied" in said
+        assert f"group {name} is further in the target, and keeps its offset 2 instead of 1 in {name}-0" in said
+    assert committed(b, name, name) == 2
+
+
+def test_a_drill_needs_no_force_while_the_source_grows(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY | {"b->a.enabled": "false"}))
+    a.write(name, "one")
+    words = [*mirror.cli.words, *f"promote --all --keep-source-writable --wait 2m --json -c {mirror.file}".split()]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as drill:
+        assert drill.stderr
+        assert "waiting for 1 offsets" in drill.stderr.readline()
+        drill.send_signal(signal.SIGSTOP)
+        try:
+            catch_up(mirror)
+            a.write(name, "two")
+        finally:
+            drill.send_signal(signal.SIGCONT)
+        rows = json.loads(drill.communicate()[0])
+    assert (drill.returncode, [(row["promoted_at"], row["missing"]) for row in rows]) == (0, [(1, 1)])
+    assert "If this is a drill, end it by deleting the promoted topic" in mirror.fails("status", 0)
+    b.cli(f"topics delete {name}")
+    catch_up(mirror)
+    assert b.read(name) == ["one", "two"]
+
+
+def test_a_return_takes_a_topic_that_the_mirror_has_just_created(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, forked, lost = sites[0], f"{name}-forked", f"{name}-lost"
+    for topic in (forked, lost):
+        a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(forked, "forked")
+    a.cli(f"topics delete {lost}")
+    words = [*mirror.cli.words, *f"return --to a --all -c {mirror.file}".split()]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as asking:
+        assert asking.stderr
+        until(lambda: lost in asking.stderr.readline())
+        mirror.start()
+        until(lambda: mirror.has_logged(f"created topic {lost}"))
+        asking.communicate("y\n")
+    assert asking.returncode == 0
 
 
 @pytest.mark.whole

@@ -25,10 +25,10 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// `flowstone mirror promote`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Stop the producers of the source first. The command waits until the source has no open transaction and the target has
-all records, compares the last batches, and makes a source in Flowstone read-only. It copies configs, ACLs and group
-offsets once more, and prints those that still differ. It deletes no record, and asks no question.
-Without --force, the exit status is 1 if records are missing, also in a topic that a drill has promoted.
+Except for a drill, stop the source's producers first. The command waits until the source has no open transaction
+and the target has all records, compares the last batches, and makes a source in Flowstone read-only. It copies configs,
+ACLs and group offsets once more, and prints those that still differ. It deletes no record, moves no group backwards,
+and asks no question. Without --force, the exit status is 1 if records are missing, also after an earlier drill.
 
 Examples:
   flowstone mirror promote -c mm2.properties plant.orders
@@ -36,10 +36,10 @@ Examples:
 pub struct Promote {
     #[command(flatten)]
     chosen: Chosen,
-    /// Promote at once, even if records are missing or the source cannot be reached
+    /// Promote at once, even if records are missing or the source cannot be reached. The source stays writable
     #[arg(long)]
     force: bool,
-    /// Leave the source's topics writable, as for a drill. --force does so too
+    /// For a drill: leave the source's topics writable, and wait only for the records that they have now
     #[arg(long)]
     keep_source_writable: bool,
     /// Has no effect. It is accepted for the scripts of 0.2.0 and 0.3.0
@@ -87,6 +87,7 @@ impl Promote {
                     self.check_deleted(flow, &mut names).await;
                 }
                 let mut promotion = Promotion::new(flow, names, &note);
+                promotion.is_drill = self.keep_source_writable;
                 if !self.force {
                     self.tolerate(flow, promotion.catch_up(deadline).await.map_err(Into::into))?;
                 }
@@ -133,7 +134,7 @@ impl Promote {
             result?;
             ensure!(table.len() > 0, "no topic is promoted");
             ensure!(
-                is_complete || self.force,
+                is_complete || self.force || self.keep_source_writable,
                 "the topics are promoted, but the source may have records that they lack. Stop its producers. `flowstone mirror return` saves these records"
             );
             Ok(())

@@ -119,7 +119,7 @@ fn play_with(world: &World, brokers: i32) -> Stats {
             if planned.is_ok() {
                 assert!(old.values(ORDERS).await.is_subset(&new.values(ORDERS).await), "the promotion has lost orders");
                 assert_eq!(new.table().await, old.table().await, "the promotion has lost or revived keys");
-                assert_eq!(new.offset().await, old.offset().await, "the group does not continue where it was");
+                assert!(new.offset().await >= old.offset().await, "the group reads records again");
                 assert!(old.send(ORDERS, None, true, today).await.is_err(), "both sites take producers");
             } else {
                 assert!(is_unclean || is_down || expires, "nothing prevents the promotion: {planned:?}");
@@ -371,12 +371,12 @@ impl Site {
         self.ask(async |it| it.offsets(topic, &[0], -1).await).await[&0]
     }
 
-    async fn offset(&self) -> Vec<Committed> {
+    async fn offset(&self) -> Option<i64> {
         let offsets = self.ask(async |it| {
             let coordinator = it.coordinator(GROUP).await?;
             it.group_offsets(coordinator, GROUP).await
         });
-        offsets.await.into_values().collect()
+        offsets.await.into_values().map(|it| it.offset).next()
     }
 
     async fn records(&self, topic: &str) -> Vec<Record> {
