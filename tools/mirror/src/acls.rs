@@ -21,9 +21,8 @@ use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
 use crate::flow::{Clients, Flow, STOPPED_FOR};
 use crate::groups::following;
-use crate::mark::Mark;
 use crate::rights::operations_on;
-use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
+use crate::survey::{Step, Surveyed};
 use crate::tasks::race;
 
 impl Surveyed {
@@ -88,28 +87,16 @@ impl<N: Network + Clone> Flow<N> {
         }
         let (source, target) = &mut *clients;
         source.refresh(Some(&[])).await?;
-        target.refresh(None).await?;
-        let mut names = self.selected_in(target);
-        names
-            .retain(|it| !routed.contains(it) && self.own_share().has(&self.name_in_source(it), 0));
+        let is_own =
+            |it: &String| !routed.contains(it) && self.own_share().has(&self.name_in_source(it), 0);
         let mut topics = Vec::new();
-        for names in names.chunks(TOPICS_AT_ONCE) {
-            for (copy, configs) in target.topic_configs(names).await? {
-                let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
-                let is_copy = state == MirrorState::Following && mark.stage.is_none();
-                // The ACLs that are removed with a promoted topic stay in the cluster to which the clients will return.
-                if is_copy && !mark.is_failed_over() && mark.cluster() == source.id.as_deref() {
-                    let source = self.name_in_source(&copy);
-                    let is_protected = self.host.rule_for(&source, false) != Ok(None);
-                    let scope = Scope::Narrowing;
-                    topics.push(Copying {
-                        source,
-                        copy,
-                        scope,
-                        is_protected,
-                        ..Copying::default()
-                    });
-                }
+        for (copy, state, mark) in self.marks_in(target, is_own).await? {
+            let is_copy = state == MirrorState::Following && mark.stage.is_none();
+            // The ACLs that are removed with a promoted topic stay in the cluster to which the clients will return.
+            if is_copy && !mark.is_failed_over() && mark.cluster() == source.id.as_deref() {
+                let (source, scope) = (self.name_in_source(&copy), Scope::Narrowing);
+                let is_protected = self.host.rule_for(&source, false) != Ok(None);
+                topics.push(Copying { source, copy, scope, is_protected, ..Copying::default() });
             }
         }
         self.change_acls(clients, topics, true).await
@@ -173,7 +160,7 @@ impl<N: Network + Clone> Flow<N> {
         for (topic, steps) in all {
             for acl in steps.remove.into_iter().map(|rule| Acl::on(&topic.copy, rule)) {
                 delete(target, &acl).await?;
-                self.log(format_args!("removed the ACL {}", shown(&acl)));
+                self.log(format_args!("removed the ACL {acl}"));
             }
         }
         self.store_copied_acls(target, after).await
@@ -223,7 +210,7 @@ impl<N: Network + Clone> Flow<N> {
     async fn create_at_once(&self, target: &mut Cluster<N>, acls: &[Acl]) -> Result<(), Error> {
         target.create_acls(acls).await?;
         for acl in acls {
-            self.log(format_args!("created the ACL {}", shown(acl)));
+            self.log(format_args!("created the ACL {acl}"));
         }
         Ok(())
     }
@@ -244,16 +231,6 @@ async fn may_write(target: &mut Cluster<impl Network>, topic: &str) -> Result<bo
     }
 }
 
-fn shown(acl: &Acl) -> String {
-    let operation = AclOperation::from_number(acl.operation)
-        .map_or_else(|| acl.operation.to_string(), |it| format!("{it:?}"));
-    let permission = if acl.rule().allows() { "ALLOW" } else { "DENY" };
-    format!(
-        "{permission} {} {operation} on {} from host {}",
-        acl.principal, acl.resource_name, acl.host
-    )
-}
-
 async fn delete(target: &mut Cluster<impl Network>, acl: &Acl) -> Result<(), Error> {
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(acl.resource_type)
@@ -269,5 +246,5 @@ async fn delete(target: &mut Cluster<impl Network>, acl: &Acl) -> Result<(), Err
         .filter_results
         .iter()
         .flat_map(|it| it.matching_acls.iter().map(|acl| acl.error_code).chain([it.error_code]));
-    codes.try_for_each(|code| check(|| format!("removal of the ACL {}", shown(acl)), code, None))
+    codes.try_for_each(|code| check(|| format!("removal of the ACL {acl}"), code, None))
 }

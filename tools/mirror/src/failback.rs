@@ -11,7 +11,7 @@ use flowstone_wire::ErrorCode;
 use crate::compare::Pair;
 use crate::flow::{Clients, Flow};
 use crate::fork::{fork_rules, fork_state};
-use crate::gaps::lacks_offsets;
+use crate::gaps::{doubtful_key, lacks_offsets};
 use crate::groups::{groups_in, has_members};
 use crate::lane::resume::{EARLIEST, LATEST};
 use crate::mark::{Mark, Stage};
@@ -34,8 +34,6 @@ pub struct ReturnPlan {
     pub forks: Forks,
     /// The topic is filled again, because it has keys that no later tombstone would delete.
     pub refills: bool,
-    /// Names a key of each partition that keeps a value which the promoted topic has changed or deleted.
-    pub stale_keys: Vec<String>,
     /// Why the mirror will stop partitions after the return.
     pub gaps: Vec<String>,
     /// What else the operator must know.
@@ -225,29 +223,20 @@ impl<N: Network + Clone> Flow<N> {
         let stops = is_thinned(&mut pair.0, next).await?;
         if (stops || clear_from.is_some())
             && let Some(offset) =
-                self.deleted_key(pair, (&route, index), clear_from).await?.filter(|it| *it < shared)
+                self.deleted_key(pair, &route, clear_from).await?.filter(|it| *it < shared)
         {
             if topic.can_refill(pair, shared).await? {
                 plan.refills = true;
                 plan.notes.insert(format!(
                     "{name} has keys that the promoted topic has deleted. It is created again without them"
                 ));
-            } else {
-                let list = if stops { &mut plan.gaps } else { &mut plan.stale_keys };
-                list.push(format!(
+            } else if stops && !topic.is_against_rule() {
+                plan.gaps.push(format!(
                     "{promoted}-{index} no longer has the key at offset {offset} of {name}-{index}, nor its tombstone"
                 ));
+            } else {
+                plan.notes.insert(doubtful_key(name, index, offset));
             }
-        }
-        if self.opposite.is_none() && !topic.source_mark.rule.is_empty() {
-            self.warn(format_args!(
-                "{promoted} was written with a field rule that this file lacks, or whose key file cannot be read. If its keys are tokens, their changes do not reach {name}"
-            ));
-        }
-        if let Some(offset) = self.key_changed_as_token(pair, &route, next).await? {
-            plan.stale_keys.push(format!(
-                "a client of {promoted}-{index} has changed or deleted the token of the key at offset {offset} of {name}-{index}. That key keeps its old value"
-            ));
         }
         Ok(())
     }

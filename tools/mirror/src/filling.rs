@@ -51,7 +51,7 @@ impl<'a, N: Network + Clone> Filling<'a, N> {
         self.first = self.first.max(from.start().await?);
         from.seek(self.first);
         while let Some(batch) = from.next().await?.filter(|it| end_of(&it.0) <= until) {
-            self.push(&flow.viewed(from, &batch, view).await?).await?;
+            self.push(&flow.viewed(&batch, view).await?).await?;
         }
         self.finish(flow, from, until).await
     }

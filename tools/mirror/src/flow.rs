@@ -88,8 +88,6 @@ pub struct Flow<N> {
     pub accepts_gaps: bool,
     /// `mode = copy`: the offsets whose records are not copied, by topic and partition of the source.
     pub skipped: Vec<(String, i32, RangeInclusive<i64>)>,
-    /// The field rules of the opposite flow. After a failover, they tell what the promoted topic has got of its original.
-    pub opposite: Option<Rc<dyn Host>>,
     pub(crate) source: N,
     pub(crate) target: N,
     pub(crate) host: Rc<dyn Host>,
@@ -124,7 +122,6 @@ impl<N: Network + Clone> Flow<N> {
             config,
             accepts_gaps: false,
             skipped: Vec::new(),
-            opposite: None,
             source,
             target,
             unused_entries: RefCell::new(host.unused_rules(&[])),

@@ -81,6 +81,13 @@ impl Tombstones {
     }
 }
 
+/// The warning for a key that a source with a field rule lacks. No partition stops for it, because the rule may be the cause.
+pub fn doubtful_key(topic: &str, index: i32, offset: i64) -> String {
+    format!(
+        "{topic}-{index} keeps the key at offset {offset}, which its source lacks. A field rule may have dropped that record. If a client has deleted the key, delete it again after the failback"
+    )
+}
+
 /// Whether records are missing from offset `next` to the end of this batch. Moves `next` there.
 pub fn lacks_offsets(header: &BatchHeader, next: &mut i64) -> bool {
     let offsets = end_of(header).saturating_sub(*next);
@@ -135,17 +142,20 @@ impl<N: Network + Clone> Flow<N> {
             if let Some(stable) = open.iter().map(|it| it.current_txn_start_offset).min() {
                 pair.1.unstable = Some(Unstable::read(&mut pair, &route, stable).await?);
             }
-            if let Some(offset) = self.deleted_key(&mut pair, (&route, index), None).await? {
+            if let Some(offset) = self.deleted_key(&mut pair, &route, None).await? {
                 let why = format!(
                     "the source has deleted the key at offset {offset} of {}-{index}, and delete.retention.ms has removed the tombstone before it was copied",
                     route.target
                 );
-                if !self.accepts_gaps {
+                if route.is_against_rule {
+                    self.warn(doubtful_key(&route.target, index, offset));
+                } else if self.accepts_gaps {
+                    self.log(format_args!("warning: deleted keys stay in the copy: {why}"));
+                } else {
                     return Ok(Err(format!(
                         "{why}. {ADVICE}. `flowstone mirror run --accept-gap` continues, and keeps such keys"
                     )));
                 }
-                self.log(format_args!("warning: deleted keys stay in the copy: {why}"));
             }
         }
         Ok(Ok(Comparison { at_ms: self.host.wall_clock().0, end, expiring }))

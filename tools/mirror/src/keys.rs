@@ -1,14 +1,13 @@
 //! Compares the keys of a compacted partition in two clusters.
 //!
-//! With `key = token`, a key has two forms, and a tombstone deletes only its own form. With `on-error = drop`, a copy
-//! lacks keys that nobody has deleted.
+//! With `key = token`, a key has two forms, and a tombstone deletes only its own form.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchError, Limits, Record, Selection, records};
+use flowstone_batch::{Limits, Record, records};
 use flowstone_client::{Error, IsolationLevel, Network};
 
 use crate::compare::Pair;
@@ -31,60 +30,24 @@ pub(crate) enum View<'a> {
     Stored,
     /// From this offset on, with the tokens that the rule of this topic makes of their keys.
     Tokens(&'a dyn Host, &'a str, i64),
-    /// Below this offset, without those that the rule of this topic drops.
-    Passed(&'a dyn Host, &'a str, i64),
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// The offset of a value in the target whose key the source has deleted. From offset `clear_from` on, the target has
-    /// keys that will get their tokens.
-    pub(crate) async fn deleted_key(
-        &self,
-        pair: &mut Pair<'_, N>,
-        (route, index): (&Route, i32),
-        clear_from: Option<i64>,
-    ) -> Result<Option<i64>, Error> {
-        let view =
-            clear_from.map_or(View::Stored, |from| View::Tokens(&*self.host, &route.source, from));
-        let Some(found) = self.missing_key(pair, route, view).await? else { return Ok(None) };
-        let Some(opposite) = self.opposite.as_deref().filter(|_| route.is_against_rule) else {
-            return Ok(Some(found));
-        };
-        let promoted_at = route.promotion.get(index as usize).map_or(i64::MAX, |it| it.0);
-        match self
-            .missing_key(pair, route, View::Passed(opposite, &route.target, promoted_at))
-            .await
-        {
-            // A record that the rule refuses shows that the copy had another rule.
-            Err(Error::Invalid(_)) => Ok(Some(found)),
-            Ok(None) => {
-                self.warn(format_args!(
-                    "{}-{index} keeps the records that its field rule has dropped, such as offset {found}. If a client has deleted their keys in {}, delete them again",
-                    route.target, self.config.source.alias
-                ));
-                Ok(None)
-            }
-            passed => passed,
-        }
-    }
-
     /// The offset of a value in the target whose key the source has in neither form. Values that the source's retention
-    /// may have deleted do not count.
-    async fn missing_key(
+    /// may have deleted do not count. From offset `clear_from` on, the target has keys that will get their tokens.
+    pub(crate) async fn deleted_key(
         &self,
         Pair(source, copy): &mut Pair<'_, N>,
         route: &Route,
-        view: View<'_>,
+        clear_from: Option<i64>,
     ) -> Result<Option<i64>, Error> {
+        let tokens_from = |offset| View::Tokens(&*self.host, &route.source, offset);
+        let view = clear_from.map_or(View::Stored, tokens_from);
         let is_exact = self.config.mode == Mode::Exact;
         if !is_exact && source.start().await? > 0 {
             return Ok(None);
         }
-        let tokens = self.host.tokenises_keys(&route.source).then_some(View::Tokens(
-            &*self.host,
-            &route.source,
-            0,
-        ));
+        let tokens = self.host.tokenises_keys(&route.source).then(|| tokens_from(0));
         let mut lowest = Some(0);
         while let Some(low) = lowest {
             let mut values;
@@ -115,39 +78,6 @@ impl<N: Network + Clone> Flow<N> {
             let removable = source.start().await?..if is_exact { source.end() } else { i64::MAX };
             if let Some(offset) = values.into_values().filter(|it| removable.contains(it)).min() {
                 return Ok(Some(offset));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The offset of a value in an original whose key the promoted topic has changed or deleted only as a token, at offset
-    /// `from` or later. That change does not reach the clear key.
-    pub(crate) async fn key_changed_as_token(
-        &self,
-        Pair(promoted, original): &mut Pair<'_, N>,
-        route: &Route,
-        from: i64,
-    ) -> Result<Option<i64>, Error> {
-        let Some(opposite) = self.opposite.as_deref().filter(|it| it.tokenises_keys(&route.target))
-        else {
-            return Ok(None);
-        };
-        let (tokens, mut lowest) = (View::Tokens(opposite, &route.target, 0), Some(0));
-        while let Some(low) = lowest {
-            let mut values;
-            (values, lowest) = self.values(original.seek(0), tokens, low).await?;
-            let mut changed = BTreeSet::new();
-            promoted.seek(from).isolation = IsolationLevel::ReadCommitted;
-            while let Some(batch) = promoted.next().await? {
-                self.each_key(promoted, &batch, tokens, |hash, _| _ = values.remove(&hash)).await?;
-                self.each_key(promoted, &batch, View::Stored, |hash, _| {
-                    changed.extend(values.contains_key(&hash).then_some(hash));
-                })
-                .await?;
-            }
-            promoted.isolation = IsolationLevel::ReadUncommitted;
-            if let Some(offset) = changed.iter().filter_map(|hash| values.get(hash)).min() {
-                return Ok(Some(*offset));
             }
         }
         Ok(None)
@@ -191,7 +121,7 @@ impl<N: Network + Clone> Flow<N> {
         view: View<'_>,
         mut visit: impl FnMut(u64, &Record),
     ) -> Result<(), Error> {
-        let batch = self.viewed(reader, batch, view).await?;
+        let batch = self.viewed(batch, view).await?;
         for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
             let record = record.map_err(|it| reader.damaged(&it))?;
             if let Some(key) = &record.key {
@@ -201,10 +131,9 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
-    /// The batch that was read last, in this view.
+    /// A batch in this view.
     pub(crate) async fn viewed(
         &self,
-        reader: &Reader<'_, N>,
         (header, batch): &Batch,
         view: View<'_>,
     ) -> Result<Bytes, Error> {
@@ -212,11 +141,7 @@ impl<N: Network + Clone> Flow<N> {
             View::Tokens(host, topic, from) if header.base_offset.0 >= from => {
                 self.with_schemas(topic, || host.protect_keys(topic, batch)).await
             }
-            View::Passed(host, topic, end) if header.base_offset.0 < end => {
-                let passed = self.with_schemas(topic, || host.protect(topic, batch)).await?;
-                at_offsets_of(batch, &passed).map_err(|it| reader.damaged(&it))
-            }
-            View::Stored | View::Tokens(..) | View::Passed(..) => Ok(batch.clone()),
+            View::Stored | View::Tokens(..) => Ok(batch.clone()),
         }
     }
 
@@ -241,14 +166,4 @@ impl<N: Network + Clone> Flow<N> {
 
 pub(crate) fn hash_of(key: &[u8]) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
-}
-
-/// The records of `batch` at whose offsets `other` has a record.
-fn at_offsets_of(batch: &Bytes, other: &Bytes) -> Result<Bytes, BatchError> {
-    let limits = Limits::default();
-    let offsets = records(other, &limits)?.map(|record| record.map(|it| it.offset));
-    let offsets = offsets.collect::<Result<BTreeSet<_>, _>>()?;
-    let kept = Selection::new(batch, &limits, |it| offsets.contains(&it.offset))?
-        .rewrite(None, &limits)?;
-    Ok(kept.unwrap_or_else(|| batch.clone()))
 }

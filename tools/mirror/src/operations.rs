@@ -168,21 +168,33 @@ impl<N: Network + Clone> Flow<N> {
 
     /// The selected topics of the target that were promoted from this flow's source. The source is not asked.
     pub async fn promoted_topics(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
+        let mut all = self.marks_in(target, |name| original_of_fork(name).is_none()).await?;
+        all.retain(|(_, state, mark)| {
+            *state == MirrorState::Promoted && mark.alias == self.config.source.alias
+        });
+        Ok(all.into_iter().map(|it| it.0).collect())
+    }
+
+    /// The name, the state and the mark of each wanted topic of [`Self::selected_in`].
+    pub(crate) async fn marks_in(
+        &self,
+        target: &mut Cluster<N>,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> Result<Vec<(String, MirrorState, Mark)>, Error> {
         target.refresh(None).await?;
-        let mut promoted = Vec::new();
-        for (name, configs) in target.topic_configs(&self.selected_in(target)).await? {
-            let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
-            let is_of_source =
-                mark.alias == self.config.source.alias && original_of_fork(&name).is_none();
-            if state == MirrorState::Promoted && is_of_source {
-                promoted.push(name);
+        let (mut names, mut all) = (self.selected_in(target), Vec::new());
+        names.retain(is_wanted);
+        for names in names.chunks(TOPICS_AT_ONCE) {
+            for (name, configs) in target.topic_configs(names).await? {
+                let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
+                all.push((name, state, mark));
             }
         }
-        Ok(promoted)
+        Ok(all)
     }
 
     /// The topics of the target whose sources this flow would select, and the fork topics of such topics.
-    pub(crate) fn selected_in(&self, target: &Cluster<N>) -> Vec<String> {
+    fn selected_in(&self, target: &Cluster<N>) -> Vec<String> {
         let is_selected = |name: &&String| {
             let name = original_of_fork(name).unwrap_or(name);
             !self.config.policy.is_internal(name)
@@ -299,25 +311,17 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<Vec<(String, String)>, Error> {
         let (mut source, mut target) = self.clients();
         source.refresh(None).await?;
-        target.refresh(None).await?;
-        let is_selected = |name: &&String| {
-            is_chosen(name) && self.config.topics.selects(&self.name_in_source(name))
-        };
-        let names: Vec<String> = target.topics().keys().filter(is_selected).cloned().collect();
+        let mut all = self.marks_in(&mut target, is_chosen).await?;
+        all.retain(|(_, _, mark)| {
+            mark.stage == Some(Stage::Fenced)
+                && mark.cluster() == source.id.as_deref()
+                && !source.topics().values().any(|it| mark.names(it))
+        });
         let aliases = (&*self.config.target.alias, &*self.config.source.alias);
-        let mut found = Vec::new();
-        for names in names.chunks(TOPICS_AT_ONCE) {
-            for (name, configs) in target.topic_configs(names).await? {
-                let (_, mark) = Mark::of(&configs.unwrap_or_default().own);
-                if mark.stage == Some(Stage::Fenced)
-                    && mark.cluster() == source.id.as_deref()
-                    && !source.topics().values().any(|it| mark.names(it))
-                {
-                    found.push((name.clone(), Self::abandoned(&name, aliases)));
-                }
-            }
-        }
-        Ok(found)
+        Ok(all
+            .into_iter()
+            .map(|(name, ..)| (name.clone(), Self::abandoned(&name, aliases)))
+            .collect())
     }
 
     pub(crate) fn name_in_source(&self, name: &str) -> String {

@@ -1,9 +1,6 @@
-//! The rights that the mirror lacks, and those that only the mirror should have. Nothing is written to find them.
-
-use std::collections::BTreeSet;
+//! The rights that the mirror lacks. Nothing is written to find them.
 
 use flowstone_client::{Cluster, Error, Network, check};
-use flowstone_plan::{Access, Rule};
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::{
@@ -13,7 +10,6 @@ use flowstone_wire::{ErrorCode, string, topic_name};
 
 use crate::config::Mode;
 use crate::flow::Flow;
-use crate::survey::{Step, Surveyed};
 
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
@@ -88,33 +84,6 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(missing)
-    }
-
-    /// A warning for each mirror topic that several principals may write to. Each of them can send batches as the mirror does.
-    pub async fn other_writers(&self, target: &mut Cluster<N>, topics: &[Surveyed]) -> Vec<String> {
-        if self.config.mode == Mode::Copy {
-            return Vec::new();
-        }
-        let acls = target.acls_if_enabled(None).await.ok().flatten().unwrap_or_default();
-        let writing = [AclOperation::Write, AclOperation::All].map(AclOperation::number);
-        // During a failover, a topic keeps the ACLs of its producers.
-        let copies = topics.iter().filter(|it| !it.is_failed_over());
-        let copies = copies.filter(|it| matches!(it.step, Step::Create | Step::Copy));
-        let warning = |topic: &Surveyed| {
-            let rules = Access::of(&acls, &topic.name).0.into_iter();
-            let (allows, denies): (Vec<_>, Vec<_>) =
-                rules.filter(|it| writing.contains(&it.operation)).partition(Rule::allows);
-            let mut writers: BTreeSet<&str> = allows.iter().map(|it| &*it.principal).collect();
-            writers.retain(|writer| denies.iter().all(|it| it.principal != *writer));
-            (writers.len() > 1 || writers.contains("User:*")).then(|| {
-                let writers = Vec::from_iter(writers).join(", ");
-                format!(
-                    "{}: {writers} may write to it as a mirror does. Give Write to the mirror alone until the promotion",
-                    topic.name
-                )
-            })
-        };
-        copies.filter_map(warning).collect()
     }
 
     fn lacks(&self, operation: AclOperation, resource: &str) -> String {

@@ -395,14 +395,10 @@ def test_the_status_shows_each_stop_and_a_mirror_that_does_not_run(with_acls: li
     assert "no mirror runs" in mirror.fails("status", 0)
 
 
-def test_a_plan_names_other_writers_and_a_limit_of_the_size(with_acls: list[brokers.Broker], name: str) -> None:
-    (a, b), mirror = (Command(node.bootstrap, *PATIENT) for node in with_acls), mirror_with_acls(with_acls, name, "exact")
+def test_a_plan_names_a_limit_of_the_size(with_acls: list[brokers.Broker], name: str) -> None:
+    a, mirror = Command(with_acls[0].bootstrap, *PATIENT), mirror_with_acls(with_acls, name, "exact")
     a(f"topics create {name} -c retention.bytes=1000000")
-    b(f"acls add --principal User:ANONYMOUS --operation All --topic a.{name}")
-    until(lambda: "retention.bytes=1000000" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
-    assert "may write" not in mirror.fails("plan", 0)
-    b(f"acls add --principal User:shop --operation Write --topic a.{name} --prefixed")
-    until(lambda: "User:ANONYMOUS, User:shop may write to it" in mirror.fails("plan", 0))
+    until(lambda: "has grown by retention.bytes=1000000" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
 
 
 def test_two_files_copy_no_topic_in_a_ring(with_acls: list[brokers.Broker], name: str) -> None:

@@ -1045,8 +1045,7 @@ def test_a_return_compares_keys_after_their_rule(sites: Sites, new_mirror: NewMi
     assert [row["state"] for row in mirror.rows("return --to b --all")] == ["mirrored"]
 
 
-@pytest.mark.parametrize("deletes", [False, pytest.param(True, marks=pytest.mark.whole)])
-def test_a_dropped_record_is_no_deleted_key(sites: Sites, new_mirror: NewMirror, name: str, deletes: bool) -> None:
+def test_a_dropped_record_is_no_deleted_key(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, b = sites
     a.cli(f"topics create {name} {COMPACTED}")
     a.write(name, "dropped=text", "old={}", "k={}")
@@ -1054,13 +1053,11 @@ def test_a_dropped_record_is_no_deleted_key(sites: Sites, new_mirror: NewMirror,
     a.write(name, "old={}", "old=text", "y={}")
     until(lambda: "old={}" not in a.table(name), pause=0.3)
     catch_up(mirror).rows("promote --to b --all")
-    b.write(name, "k={}", "k=" if deletes else "k={}", "z={}")
-    until(lambda: b.table(name) == ["old={}", "y={}", *["k={}"] * (not deletes), "z={}"], pause=0.3)
-    said = mirror.fails("return --to a --all", int(deletes))
-    assert ("no longer has the key at offset 2" if deletes else "has dropped, such as offset 0") in said
-    if not deletes:
-        catch_up(mirror)
-        assert {"dropped=text", "z={}"} <= set(a.table(name))
+    b.write(name, "k={}", "k={}", "z={}")
+    until(lambda: b.table(name) == ["old={}", "y={}", "k={}", "z={}"], pause=0.3)
+    assert "keeps the key at offset 0, which its source lacks" in mirror.fails("return --to a --all", 0)
+    catch_up(mirror)
+    assert {"dropped=text", "z={}"} <= set(a.table(name))
 
 
 def fail_over_with_tokens(site: Site, new_mirror: NewMirror, name: str, folder: Path) -> Mirror:
@@ -1082,15 +1079,6 @@ def test_a_tombstone_deletes_a_key_that_was_written_in_the_cloud(sites: Sites, n
     a.write(name, "deleted=")
     catch_up(mirror).rows("verify")
     assert list(dict(record.split("=") for record in b.table(name)).values()) == [CARD, ""]
-
-
-@pytest.mark.whole
-def test_a_return_names_a_key_that_was_deleted_only_as_a_token(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path) -> None:
-    a, b = sites
-    mirror = fail_over_with_tokens(a, new_mirror, name, tmp_path)
-    b.write(name, b.table(name)[0].removesuffix("{}"))
-    assert "a field rule that this file lacks" in new_mirror(IDENTITY).fails("return --to a --all --dry-run", 0)
-    assert "the token of the key at offset 0" in mirror.fails("return --to a --all", 1)
 
 
 def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_path: Path) -> None:

@@ -105,16 +105,10 @@ impl Return {
             }
             table.print(common.json)?;
             ensure!(abandoned.is_empty(), "{}", abandoned.join("\n"));
-            if !self.confirm.dry_run {
-                ensure!(
-                    plans().all(|it| it.gaps.is_empty()),
-                    "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them"
-                );
-                ensure!(
-                    plans().all(|it| it.stale_keys.is_empty()),
-                    "the topics have returned, but the partitions that are named above have outdated keys. Write or delete these keys again in the original"
-                );
-            }
+            ensure!(
+                self.confirm.dry_run || plans().all(|it| it.gaps.is_empty()),
+                "the topics have returned, but the mirror stops the partitions that are named above. `flowstone mirror run --accept-gap` continues them"
+            );
             Ok(())
         })
     }
@@ -199,7 +193,7 @@ async fn plan(
         None => "can return",
     };
     push_rows(table, topic, state, &found.forks);
-    found.notes.iter().chain(&found.gaps).chain(&found.stale_keys).for_each(note);
+    found.notes.iter().chain(&found.gaps).for_each(note);
     for line in flow.config_notes(&mut clients.1, topic).await? {
         note(format!("{name}: {line}"));
     }

@@ -110,15 +110,7 @@ impl File {
             let (source, target) = (network(&config.source)?, network(&config.target)?);
             let host = process(config)?;
             loaded.processes.push(Rc::clone(&host));
-            let mut flow = Flow::new(config.clone(), source, target, host);
-            let opposite = flows.iter().find(|it| {
-                (&it.source.alias, &it.target.alias) == (&config.target.alias, &config.source.alias)
-            });
-            // Its key file may be only at the other site.
-            if let Some(Ok(host)) = opposite.filter(|it| !it.protect.is_empty()).map(process) {
-                flow.opposite = Some(host);
-            }
-            loaded.flows.push(flow);
+            loaded.flows.push(Flow::new(config.clone(), source, target, host));
         }
         if let (Some(to), []) = (&self.to, &*loaded.flows) {
             return Err(wrong(format!("no flow into {to} is enabled")).into());

@@ -91,8 +91,7 @@ impl Plan {
             let ring = block_on(flow.running_ring(&target, &topics));
             problems.extend(ring.map(|why| format!("{name}: {why}")));
             let copies: Vec<_> = topics.iter().filter(|it| it.step == Step::Copy).collect();
-            let acls = block_on(flow.acl_notes(&mut flow.clients(), &copies));
-            for why in acls.into_iter().chain(block_on(flow.other_writers(&mut target, &topics))) {
+            for why in block_on(flow.acl_notes(&mut flow.clients(), &copies)) {
                 super::note(format!("{name}: {why}"));
             }
             for mut topic in topics {
