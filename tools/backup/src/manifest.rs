@@ -163,6 +163,9 @@ pub struct Partition {
     /// The source's end offset when it was last asked: at the start of `--once`, or before a manifest.
     #[serde(default)]
     pub source_end: Option<i64>,
+    /// The source's log start offset in the last fetch. A restore names the records below it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_start: Option<i64>,
     /// When its first copy began.
     #[serde(default)]
     pub began: Option<i64>,

@@ -253,6 +253,11 @@ impl Writer {
         self.manifest.add(successor);
     }
 
+    /// Notes the source's log start offset.
+    pub(crate) fn see_source_start(&mut self, key: PartitionKey, start: i64) {
+        self.manifest.partition_mut(key).source_start = (start > 0).then_some(start);
+    }
+
     /// Notes the source's end offset.
     pub fn see_source_end(&mut self, key: PartitionKey, end: i64, now: i64) {
         let partition = self.manifest.partition_mut(key);

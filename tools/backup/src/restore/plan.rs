@@ -116,7 +116,8 @@ impl<N: Network> Target<'_, N> {
             let partition = manifest.partition(key);
             let all = Entry::sum(&partition.entries).unwrap_or_default();
             let mut log = Log::new(all.from, all.end);
-            before.logs.insert(key.index, log);
+            let start = partition.source_start.unwrap_or(0).min(log.end).max(log.start);
+            before.logs.insert(key.index, Log { start, ..log });
             if let Some(until) = options.until
                 && let Some(ends) = self.archive.end_at(manifest, key, until).await
             {

@@ -207,6 +207,7 @@ impl<N: Network> Session<'_, N> {
         self.writer.see_stable_offset(key, data.last_stable_offset, data.high_watermark);
         self.check_goals(key, data.high_watermark, time);
         Box::pin(self.judge_slow_copy(key, &topic)).await;
+        self.writer.see_source_start(key, data.log_start_offset);
         if let Some(keep_ms) = self.options.keep_ms() {
             self.writer.see_log_start(key, data.log_start_offset, keep_ms, now);
         }

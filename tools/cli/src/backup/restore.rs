@@ -24,7 +24,8 @@ Examples:
   flowstone backup restore /mnt/backup --all --all-acls
 
 The target must be Flowstone, and must not have the topic. After a failure, the same command continues.
-The command asks if it would give a right that the cluster does not give now, if the backup could not read ACLs or
+Records that the source had deleted come back: the command prints their offsets, and does not ask.
+It asks if it would give a right that the cluster does not give now, if the backup could not read ACLs or
 groups, or if --until would give a compacted topic keys that it did not have.";
 
 #[derive(Args, Debug)]

@@ -499,8 +499,20 @@ def test_a_restored_topic_has_no_reader_whom_the_original_refuses(admin, name, p
     do(admin, f"acls add --principal User:guest --operation Read --topic {name}-public --prefixed")
     restore = f"backup restore {place} {orders} --as {name}-public"
     assert [row["item"] for row in admin(f"{restore} --dry-run") if row["needs_consent"]] == ["ACL ALLOW User:guest Read from host *"]
-    assert "nothing was changed" in admin.fails(restore, 1)
+    assert f"User:guest will get access to {name}-public. Continue?" in admin.fails(restore, 1)
     do(admin, f"{restore} --yes")
+
+
+def test_a_restore_names_the_deleted_records_that_come_back(admin, name, place):
+    do(admin, f"topics create {name} -p 1")
+    produce(admin, name, ["erased", "kept"])
+    do(admin, f"backup run {place} --once --topics {name}")
+    do(admin, f"topics trim {name} --before 1 --yes")
+    do(admin, f"backup run {place} --once --topics {name}")
+    do(admin, f"topics delete {name} --yes")
+    rows = admin(f"backup restore {place} {name} --dry-run")
+    assert [(row["offsets"], row["needs_consent"]) for row in rows if row["effect"] == "revives"] == [(1, False)]
+    assert "revives" in admin.fails(f"backup restore {place} {name}", 0)
 
 
 def test_a_cluster_without_topics_is_backed_up(new_broker, place):
