@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flowstone_client::mirror::{MirrorState, marking};
+use flowstone_client::mirror::{MirrorState, marking, state_of};
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Acl, Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic};
 use flowstone_plan::{Access, Rule};
@@ -299,6 +299,15 @@ impl<N: Network + Clone> Flow<N> {
         let steps = Steps::new(original, fork, may_recreate);
         next(&steps, &topic.name)?;
         let (saving, configs) = if steps.is_recreating() {
+            // Each write must have the exact text of the mark, and an earlier release has written other fields.
+            let both =
+                [(&topic.name, Some(&topic.target_configs.own)), (&fork_name, of_fork.as_ref())];
+            for (name, own) in both.into_iter().filter_map(|(name, own)| Some((name, own?))) {
+                let text = Mark::of(own).1.to_string();
+                if matches!(state_of(own), (MirrorState::Following, stored) if stored != text) {
+                    clients.1.mark_mirror(name, &text).await?;
+                }
+            }
             let own = of_fork.unwrap_or_else(|| topic.target_configs.own.clone());
             (Mark::of(&own).1.at(Stage::Saving), own)
         } else {

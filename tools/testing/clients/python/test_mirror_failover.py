@@ -267,6 +267,21 @@ def test_a_return_that_continues_ends_with_the_warnings_of_its_plan(sites: Sites
     assert (a.read(name), a.read(f"mm2-fork.{name}.internal")) == (["one"], ["forked"])
 
 
+def test_a_return_that_0_3_0_has_begun_continues(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, fork = sites[0], f"mm2-fork.{name}.internal"
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --force")
+    a.write(name, "forked")
+    interrupt_return(a, mirror, name, "saving")
+    for topic in (name, fork):
+        mark = a.cli(f"topics describe {topic}")[0]["configs"]["flowstone.mirror.source"].replace(" {", ' {"original":true,"revoked":["0a"],')
+        subprocess.run([*a.cli.words, "configs", "set", "--topic", topic, f"flowstone.mirror.source={mark}"], check=True, capture_output=True)
+    mirror.rows("return --to a --all --yes")
+    assert (a.read(name), a.read(fork)) == (["one"], ["forked"])
+
+
 def test_an_original_is_not_deleted_while_its_fork_topic_lacks_its_first_records(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a = sites[0]
     a.cli(f"topics create {name}")
