@@ -1,6 +1,7 @@
 """`flowstone mirror` between two Flowstone clusters. kafka-tools/test_mirror_maker.py has Apache Kafka on one side."""
 
 import base64
+import contextlib
 import json
 import os
 import re
@@ -18,7 +19,7 @@ from harness import broker as brokers
 from harness import transactions
 from harness.certificates import Authority
 from harness.command import PATIENT, Command
-from harness.mirror import Mirror, Node, committed, produce
+from harness.mirror import Link, Mirror, Node, committed, produce
 from harness.places import REPO
 from harness.registry import USER_INFO, Registry
 from harness.secured import HOSTS, Secured, is_kafka
@@ -91,19 +92,38 @@ def test_failover_and_return(sites: Sites, new_mirror: NewMirror, name: str) -> 
     assert [row["equal_records"] for row in mirror.rows("verify")] == [4, 0]
 
 
+class StallingLink(Link):
+    """Its connections until `stall` stay open, and pass nothing any more."""
+
+    def __init__(self, target: int) -> None:
+        self.stalled: list[socket.socket] = []
+        super().__init__(target)
+
+    def stall(self) -> None:
+        self.stalled = list(self.clients)
+
+    def carry(self, source: socket.socket, sink: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                if source not in self.stalled:
+                    sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
+
+
 def test_a_promotion_is_no_loss_of_the_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    (a, b), keys = sites, {"mode": "exact", "refresh.topics.interval.seconds": "3600"}
+    a, b = sites
     a.cli(f"topics create {name}")
     produce(a, name, ["one"])
-    mirror = new_mirror(keys)
-    mirror.start()
-    until(mirror.has_caught_up)
-    # While it cannot reach the source, the mirror keeps the result of its last survey. Its lane connects again after the promotion.
-    with a.link.cut():
-        mirror.rows(f"promote a.{name} --force")
-    until(lambda: mirror.has_logged(f"{name} is no longer copied"))
+    with contextlib.closing(StallingLink(b.link.target)) as bootstrap:
+        mirror = new_mirror({"mode": "exact", "b.bootstrap.servers": f"127.0.0.1:{bootstrap.port}", "b.request.timeout.ms": "600000"})
+        mirror.start()
+        until(mirror.has_caught_up)
+        # The mirror gets no new metadata, and compares the logs when the promoted topic refuses a write.
+        bootstrap.stall()
+        mirror.rows("promote --all --keep-source-writable")
+        produce(a, name, ["two"])
+        until(lambda: mirror.has_logged("is stopped"))
     assert not mirror.has_logged("has lost records")
-    assert transactions.read(b.bootstrap, f"a.{name}") == ["one"]
 
 
 def test_a_return_opens_no_connection_for_each_topic(sites: Sites, new_mirror: NewMirror, name: str) -> None:
