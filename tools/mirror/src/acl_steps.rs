@@ -455,7 +455,7 @@ mod tests {
             ("", "", "+late:read", "", ""),
             ("+anna:read*", "+anna:read* +anna:read", "+anna:read*", "", ""),
             ("", "+new:all +shop:write", "+ops:read", "+new:read", ""),
-            ("+*:read", "+*:read -bob:all*", "+*:read", "-bob:all", ""),
+            ("+*:read", "+*:read -bob:read*", "+*:read", "-bob:read", ""),
             ("-bob:read", "+*:read -bob:read", "+ops:read", "+*:read -bob:read", ""),
             ("+anna:read", "", "+anna:read +ops:read", "", "+anna:read"),
             ("+anna:read", "", "+anna:all", "", "+anna:all"),
