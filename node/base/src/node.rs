@@ -98,6 +98,8 @@ pub struct Status {
     quorum_leader: AtomicI32,
     /// Whether it is the active controller, and there is no other one.
     is_only_controller: AtomicBool,
+    /// Whether this broker has begun its controlled shutdown.
+    is_leaving: AtomicBool,
     /// Whether no other copy of this broker uses the store of tiered storage.
     pub holds_store: AtomicBool,
     /// Whether that store may be newer than this cluster's metadata.
@@ -118,6 +120,18 @@ pub struct Status {
     pub record_flow: RecordFlow,
 }
 
+impl Status {
+    /// Whether this broker has begun its controlled shutdown.
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
+    }
+
+    /// This broker begins its controlled shutdown.
+    pub fn begin_to_leave(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+}
+
 impl Default for Status {
     fn default() -> Self {
         Self {
@@ -125,6 +139,7 @@ impl Default for Status {
             kraft_version: AtomicI16::new(0),
             quorum_leader: AtomicI32::new(NodeId::NONE.0),
             is_only_controller: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             holds_store: AtomicBool::new(false),
             is_shut_out: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),

@@ -1,8 +1,9 @@
 //! Planned moves of leaders: for balance, a drain, an election, a reassignment or a controlled shutdown.
 //!
-//! The leader still works, so it can prevent the loss of records. The controller asks it to [hand over](hand_over). The leader stops
-//! taking records, and waits until its followers have them. Its AlterPartition request then names the followers that do. A leader on
-//! a [slow disk](crate::slow_disks) does the same without being asked.
+//! The leader still works, so it can prevent the loss of records. The controller asks it to [hand over](hand_over), and names the
+//! possible successors. The leader stops taking records once one of them is a moment behind, and waits for that one. Its
+//! AlterPartition request then names the followers that have all records. A leader on a [slow disk](crate::slow_disks) hands over
+//! without being asked.
 //!
 //! Invariants:
 //!
@@ -20,12 +21,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use flowstone_metadata::records::{NO_LEADER_CHANGE, PartitionChangeRecord};
-use flowstone_metadata::{MetadataRecord, hand_over};
+use flowstone_metadata::{MetadataRecord, Partition, hand_over};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId};
 
 /// How often a leader is asked again, and a move without a successor is checked.
 const REPEAT: Duration = Duration::from_secs(1);
-/// A leader that has not answered so many requests is replaced without a hand-over. A leader answers within 6 s. Requests are
+/// A leader that has not answered so many requests is replaced without a hand-over. A leader answers within 7 s. Requests are
 /// counted and not seconds, because a controller whose disk hangs reaches nobody.
 const UNANSWERED_MAX: u32 = 10;
 /// How long an unhealthy leader waits for a successor whose disk is not slow. Under overload, all disks may be slow for good.
@@ -34,6 +35,9 @@ const QUICK_DISK_WAIT: Duration = Duration::from_secs(6);
 const CANCELLATION_MAX: Duration = Duration::from_secs(8);
 /// How long a broker may hand over before its controlled shutdown begins. Docker kills a container after 10 s.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(8);
+
+/// The number of values of [`Active::rank`].
+const RANKS: usize = 4;
 
 /// Why a leader moves. A later reason replaces an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -225,7 +229,9 @@ impl Active {
                 if *count == 0 || self.has_applied(before.leader, it.first_request_end.plus(-1)) {
                     *count += 1;
                 }
-                asked.push((*id, before.leader_epoch));
+                let successors = self.successors(*id, it, before, NodeId(record.leader));
+                let leader_epoch = before.leader_epoch;
+                asked.push((*id, hand_over::Request { leader_epoch, successors }));
             }
             true
         });
@@ -282,20 +288,44 @@ impl Active {
         if is_optional && !before.isr.iter().all(|it| self.has_current_metadata(*it)) {
             return None;
         }
+        (0..RANKS).find_map(|rank| {
+            let is_of_rank = |it| self.rank(it, planned, before) == Some(rank);
+            self.moved(id, planned.reason, |it| has_records(it) && is_of_rank(it))
+        })
+    }
+
+    /// `best`, and the other followers that would be as good a successor.
+    fn successors(
+        &self,
+        id: PartitionId,
+        planned: &Move,
+        before: &Partition,
+        best: NodeId,
+    ) -> Vec<NodeId> {
+        let standing = |it| (self.rank(it, planned, before), self.image.is_drained(it));
+        let is_as_good = |node: &NodeId| {
+            *node != best
+                && standing(*node) == standing(best)
+                && self.moved(id, planned.reason, |it| it == *node).is_some()
+        };
+        [best].into_iter().chain(before.replicas.iter().copied().filter(is_as_good)).collect()
+    }
+
+    /// How good a successor a replica would be, from 0 for the best. `None` if the move rather waits.
+    fn rank(&self, replica: NodeId, planned: &Move, before: &Partition) -> Option<usize> {
         // A slow disk may hang. It replaces no leader that works.
         let takes_slow = self.now.since(planned.since) >= QUICK_DISK_WAIT
             && !self.can_lead(before.leader, before);
         let takes_any = planned.reason == Reason::Shutdown || before.leader == NodeId::NONE;
-        let stays = |it| !self.moves.is_stopping(it);
-        let ranks: [&dyn Fn(NodeId) -> bool; 4] = [
-            &|it| stays(it) && self.can_lead(it, before),
-            &|it| takes_slow && stays(it) && self.has_current_metadata(it),
-            &|it| takes_any && self.has_current_metadata(it),
-            &|_| takes_any,
+        let (stays, is_current) =
+            (!self.moves.is_stopping(replica), self.has_current_metadata(replica));
+        let ranks: [bool; RANKS] = [
+            stays && self.can_lead(replica, before),
+            takes_slow && stays && is_current,
+            takes_any && is_current,
+            takes_any,
         ];
-        ranks.iter().find_map(|is_of_rank| {
-            self.moved(id, planned.reason, |it| has_records(it) && is_of_rank(it))
-        })
+        ranks.iter().position(|is_of_rank| *is_of_rank)
     }
 
     /// The change that gives the partition another leader, which passes `accepts`. `None` if `reason` does not call for one.

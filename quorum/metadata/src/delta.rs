@@ -1,11 +1,12 @@
 //! The changes between two images. They come from the records, or from a comparison of the images.
 
+use crate::hand_over;
 use crate::image::{ConfigResource, Image};
 use crate::records::AccessControlEntryRecord;
 use crate::topics::Topic;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
-use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
+use flowstone_types::{NodeId, PartitionId, Uuid};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
@@ -40,8 +41,8 @@ pub struct Delta {
     pub delegation_tokens: bool,
     /// Whether producer ids were allocated.
     pub producer_ids: bool,
-    /// The partitions whose leaders are asked to [hand over](crate::hand_over), with their leader epochs. Only records tell this.
-    pub hand_overs: BTreeMap<PartitionId, LeaderEpoch>,
+    /// The partitions whose leaders are asked to [hand over](hand_over). Only records tell this.
+    pub hand_overs: BTreeMap<PartitionId, hand_over::Request>,
 }
 
 impl Delta {

@@ -5,13 +5,14 @@
 
 use crate::record::MetadataRecord;
 use crate::records::NoOpRecord;
+use crate::{Image, Partition, raw};
 use alloc::vec;
 use alloc::vec::Vec;
 use flowstone_schema::extensions::HAND_OVER;
 use flowstone_schema::{Message, UnknownTags, schema};
-use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 
-/// The most partitions in one record: 25 KB.
+/// The most partitions in one record: about 40 KB.
 const PARTITIONS_MAX: usize = 1_000;
 
 schema! {
@@ -29,15 +30,51 @@ schema! {
         partition_index: i32,
         /// The epoch of the leader that is asked.
         leader_epoch: i32,
+        /// The followers that the controller would elect, the best first.
+        successors: Vec<i32> [tag(0)],
     }
 }
 
-/// The records that ask the leaders of these epochs.
-pub fn records(leaders: &[(PartitionId, LeaderEpoch)]) -> impl Iterator<Item = MetadataRecord> {
-    let partition = |(id, epoch): &(PartitionId, LeaderEpoch)| LedPartition {
+/// The request to one leader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Request {
+    /// The epoch of the leader that is asked.
+    pub leader_epoch: LeaderEpoch,
+    /// The followers that the controller would elect, the best first. A controller of Flowstone 0.3.0 names none.
+    pub successors: Vec<NodeId>,
+}
+
+impl Request {
+    /// The named successors, or else those that follow from the metadata. `shuts_down` is about the leader of `partition`.
+    pub fn possible_successors(
+        &self,
+        image: &Image,
+        partition: &Partition,
+        shuts_down: bool,
+    ) -> Vec<NodeId> {
+        if !self.successors.is_empty() {
+            return self.successors.clone();
+        }
+        let Partition { leader, adding, removing, .. } = partition;
+        let leaving = if adding.contains(leader) { adding } else { removing };
+        let mut replicas = partition.replicas.to_vec();
+        if shuts_down || leaving.contains(leader) || image.is_drained(*leader) {
+            replicas.retain(|it| it != leader);
+            replicas.sort_by_key(|it| (leaving.contains(it), image.is_drained(*it)));
+        } else {
+            replicas.truncate(1);
+        }
+        replicas
+    }
+}
+
+/// The records that ask the leaders of these partitions.
+pub fn records(leaders: &[(PartitionId, Request)]) -> impl Iterator<Item = MetadataRecord> {
+    let partition = |(id, request): &(PartitionId, Request)| LedPartition {
         topic_id: id.topic,
         partition_index: id.index,
-        leader_epoch: epoch.0,
+        leader_epoch: request.leader_epoch.0,
+        successors: raw(&request.successors),
         ..LedPartition::default()
     };
     leaders.chunks(PARTITIONS_MAX).map(move |leaders| {
@@ -49,13 +86,12 @@ pub fn records(leaders: &[(PartitionId, LeaderEpoch)]) -> impl Iterator<Item = M
 }
 
 /// The leaders that a record asks. A field that cannot be read counts as missing, as it does in Apache Kafka.
-pub fn asked(record: &NoOpRecord) -> impl Iterator<Item = (PartitionId, LeaderEpoch)> + use<> {
+pub fn asked(record: &NoOpRecord) -> impl Iterator<Item = (PartitionId, Request)> + use<> {
     let field = record.unknown_tags.0.iter().find(|(tag, _)| *tag == HAND_OVER);
     let field = field.and_then(|(_, bytes)| HandOverField::decode(0, bytes).ok());
     field.into_iter().flat_map(|field| field.partitions).map(|it| {
-        (
-            PartitionId { topic: it.topic_id, index: it.partition_index },
-            LeaderEpoch(it.leader_epoch),
-        )
+        let successors = it.successors.into_iter().map(NodeId).collect();
+        let request = Request { leader_epoch: LeaderEpoch(it.leader_epoch), successors };
+        (PartitionId { topic: it.topic_id, index: it.partition_index }, request)
     })
 }

@@ -84,7 +84,7 @@ pub async fn watch(broker: Rc<Broker>) {
             doubt.check(&broker);
         }
         let doubt = doubts.iter().find(|it| it.seen_at.is_some());
-        let while_leaving = membership.leaves.get().then_some(fetch_timeout);
+        let while_leaving = broker.node.status.is_leaving().then_some(fetch_timeout);
         let unconfirmed = doubt.map(|it| it.fetch_timeout).or(while_leaving);
         if unconfirmed != told {
             told = unconfirmed;

@@ -6,6 +6,7 @@
 
 use super::controller_link;
 use super::cordons;
+use super::hand_overs;
 use super::stalls::silent_followers;
 use crate::broker::Broker;
 use crate::daemon::log_filter;
@@ -173,6 +174,9 @@ fn follow(broker: &Rc<Broker>, before: &Image, image: &Arc<Image>, delta: &Delta
     for id in ids.into_iter().filter(|id| broker.owners.of(*id) == broker.index) {
         let Some(told) = image.topics.partition(id) else { continue };
         let open = replicas.find(id);
+        if let Some(partition) = &open {
+            hand_overs::report_if_missed(node, partition, told.leader);
+        }
         match open {
             Some(partition) if told.replicas.contains(&node.id) => {
                 apply(broker, &partition, told, image);
@@ -191,12 +195,7 @@ fn follow(broker: &Rc<Broker>, before: &Image, image: &Arc<Image>, delta: &Delta
             partition.brokers_changed(image);
         }
     }
-    for (id, epoch) in &delta.hand_overs {
-        // The controller asks again if the replica is not open, or is on its way to another shard.
-        if let Some(partition) = replicas.find(*id) {
-            partition.hand_over_leadership(*epoch);
-        }
-    }
+    hand_overs::begin(broker, image, delta);
     broker.coordinators().follow(&broker.replicas);
     to_open
 }

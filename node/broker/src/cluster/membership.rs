@@ -22,8 +22,6 @@ pub(super) fn session(node: &Node) -> Duration {
 pub struct Membership {
     /// Its logs are open, so it may lead.
     pub(super) is_ready: Cell<bool>,
-    /// It wants to shut down.
-    pub(super) leaves: Cell<bool>,
     /// It may shut down.
     pub(super) may_stop: Cell<bool>,
     /// Another process has registered with this node id.

@@ -395,12 +395,12 @@ async fn beat(broker: Rc<Broker>) {
                 witness::probe_voters(&broker, response.wants_reached_voters);
                 membership.answered.set(now());
                 failing = None;
-                if should_shut_down && membership.leaves.get() {
+                if should_shut_down && node.status.is_leaving() {
                     membership.may_stop.set(true);
                     membership.changed.notify_all();
                 }
                 // A broker that has just caught up is unfenced by its next heartbeat.
-                let waits = membership.leaves.get() || (is_fenced && membership.is_ready.get());
+                let waits = node.status.is_leaving() || (is_fenced && membership.is_ready.get());
                 let pause = if waits { wait } else { interval(node) };
                 wait = if waits { RETRY.min(2 * wait) } else { FIRST_WAIT };
                 pause
@@ -448,7 +448,7 @@ fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
         broker_epoch: node.broker_epoch(),
         current_metadata_offset: applied.0 - 1,
         want_fence: !membership.is_ready.get() || health::is_metadata_disk_full(broker),
-        want_shut_down: membership.leaves.get(),
+        want_shut_down: node.status.is_leaving(),
         offline_log_dirs: offline
             .map(LogDir::directory_id)
             .filter(|id| *id != Uuid::ZERO)
@@ -471,7 +471,7 @@ pub async fn leave(broker: &Rc<Broker>) {
         return;
     }
     info!("starting controlled shutdown: moving leaderships to other brokers");
-    membership.leaves.set(true);
+    broker.node.status.begin_to_leave();
     membership.connections_changed.notify_all();
     membership.changed.notify_all();
     let began = now();

@@ -3,6 +3,7 @@
 //! | direction | files |
 //! |---|---|
 //! | metadata comes in | `quorum_task` receives each image, and `image_changes` applies the image to the replicas, and with `cordons` to the log directories |
+//! | planned moves | `hand_overs` tells the leaders what the controller asks of them |
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
@@ -25,6 +26,7 @@ pub mod doubts;
 pub mod envelope;
 pub mod flushed_run;
 pub mod forward;
+mod hand_overs;
 pub mod health;
 pub mod ignored_settings;
 pub mod image_changes;

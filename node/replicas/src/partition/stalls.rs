@@ -2,8 +2,8 @@
 
 use super::Partition;
 use super::shell::{Core, EpochsOf};
-use flowstone_partition::On;
 use flowstone_partition::stalls::{Check, Hearing};
+use flowstone_partition::{HandOverRequest, On};
 use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId};
 use std::time::Duration;
@@ -37,8 +37,8 @@ impl Partition {
     }
 
     /// The controller asks the leader of `epoch` to hand over.
-    pub fn hand_over_leadership(&self, epoch: LeaderEpoch) {
-        self.shell.tell(move |replica, effects| replica.hand_over(epoch, now(), effects));
+    pub fn hand_over_leadership(&self, epoch: LeaderEpoch, request: HandOverRequest) {
+        self.shell.tell(move |replica, effects| replica.hand_over(epoch, request, now(), effects));
         self.shell.set_alarm();
     }
 

@@ -461,6 +461,7 @@ impl<A, W> Replica<A, W> {
     }
 
     fn start_behind(&mut self, log_start: Offset, base: Offset, effects: &mut Vec<Effect<A, W>>) {
+        self.waits.dismiss_above(Offset::ZERO, effects);
         self.log = LogEnds { start: log_start, end: base, durable: base };
         effects.push(Effect::StartAt { base, log_start });
         self.set_fetching(Fetching::Truncating);
@@ -490,6 +491,7 @@ impl<A, W> Replica<A, W> {
     }
 
     fn begin_anew(&mut self, base: Offset, effects: &mut Vec<Effect<A, W>>) {
+        self.waits.dismiss_above(Offset::ZERO, effects);
         self.log = LogEnds { start: base, end: base, durable: base };
         effects.push(Effect::StartAt { base, log_start: base });
         self.set_fetching(Fetching::Truncating);
@@ -527,6 +529,7 @@ impl<A, W> Replica<A, W> {
 
     /// The log is truncated to `to`.
     fn lower_high_watermark(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
+        self.waits.dismiss_above(to, effects);
         if self.high_watermark > to {
             self.set_high_watermark(to, effects);
         } else {
@@ -553,6 +556,7 @@ impl<A, W> Replica<A, W> {
         let high = high.min(self.log.durable);
         if high > self.high_watermark {
             self.set_high_watermark(high, effects);
+            self.waits.committed.release(high, effects); // It has appended them before its hand-over.
         }
         let start = start.min(self.high_watermark);
         if start > self.log.start && has_copies {

@@ -18,7 +18,7 @@ use crate::metadata::{Broker, Brokers, EpochCache, EpochEnd, LogEnds, Metadata, 
 use crate::progress::{LastFetch, Progress};
 use crate::replica::{Replica, Role};
 use crate::stalls::CutOff;
-use crate::step_down::StepDown;
+use crate::step_down::{HandOverRequest, StepDown};
 use crate::waits::On;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -55,6 +55,8 @@ pub struct Leader {
     pub(crate) cut_off: Option<CutOff>,
     /// Set while it tries to give up the partition.
     pub(crate) step_down: Option<StepDown>,
+    /// The controller's last request to hand over in this epoch.
+    pub(crate) hand_over: HandOverRequest,
     /// Whether it has taken a record with `acks=0` since this broker became the leader.
     pub(crate) has_acks_0: bool,
 }
@@ -127,6 +129,7 @@ impl Leader {
             began: now,
             cut_off: None,
             step_down: None,
+            hand_over: HandOverRequest::default(),
             has_acks_0: false,
         };
         leader.assign(told, me, brokers, rules, now);

@@ -65,6 +65,7 @@ pub use progress::Progress;
 pub use reads::{ConsumerAnswer, ConsumerRead, Isolation};
 pub use replica::{Replica, Role, WhyOffline};
 pub use rest::Changes;
+pub use step_down::{Afterwards, HandOverRequest};
 pub use throttle::{ReplicationQuota, ThrottledReplicas, ThrottledReplicasError};
 pub use tombstones::{Compacted, Expired};
 pub use waits::{On, WaitKey};

@@ -38,6 +38,7 @@ pub struct Replica<A, W> {
 
 /// The role of a replica.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "each produce and fetch reads the leader's state")]
 pub enum Role {
     /// Its log is not available. The controller's decisions have no effect.
     Offline(WhyOffline),
@@ -163,7 +164,7 @@ impl<A, W> Replica<A, W> {
             return;
         }
         let is_new_epoch = told.leader_epoch > self.leader_epoch;
-        self.acknowledge_handed_over(told, effects);
+        let kept = self.acknowledge_handed_over(told, effects);
         self.leader = told.leader;
         self.leader_epoch = told.leader_epoch;
         let leads = told.leader == Some(self.me);
@@ -185,7 +186,8 @@ impl<A, W> Replica<A, W> {
                 self.begin_to_lead(told, brokers, effects);
             }
             Role::Leader(_) => {
-                self.waits.dismiss(NotCommitted::NotLeader, effects);
+                self.waits.dismiss_above(kept.unwrap_or(Offset::ZERO), effects);
+                self.waits.ring_all(effects);
                 self.begin_to_follow(told.leader, epochs, effects);
             }
             Role::Follower(follower) => {

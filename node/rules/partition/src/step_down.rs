@@ -1,7 +1,11 @@
 //! A leader gives up its partition without losing or doubling a record: when the controller asks it, or when its disk is slow.
 //!
-//! It stops taking the records of producers, waits until its followers have them, and only then asks the controller for a
-//! successor. A refused batch was not appended, so its producer can send it to the successor. Each wait has a limit.
+//! It serves until one possible successor is a moment behind. Then it refuses producers, waits until that successor has all records,
+//! and answers the controller. A refused batch was not appended, so its producer can send it to the successor. Only a leader that
+//! shuts down refuses producers at once, and never takes their records again.
+//!
+//! Producers with `acks=all` may still wait for another follower then. The former leader acknowledges their records as a follower.
+//! If it is about to lose its replica, it cannot do that, and so waits for all followers while such producers write.
 //!
 //! Invariant: while a request for a successor may still take effect, each possible successor has every acknowledged record, whatever
 //! its `acks`. So if the leader takes records again without an answer, `acks=1` waits for the followers too.
@@ -18,23 +22,51 @@ use crate::replica::{Replica, Role};
 use crate::waits::On;
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{Instant, LeaderEpoch, Offset};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset};
 
-/// How long a leader waits for its followers before it stops. A follower that gets no record in this time is not waited for.
-const CATCH_UP_MAX: Duration = Duration::from_secs(2);
-/// How long it then waits for them while it refuses producers.
-const STOP_MAX: Duration = Duration::from_secs(4);
+/// How long a leader waits for the best successor, and for all acknowledgements. Afterwards, any possible successor is enough.
+const BEST_SUCCESSOR_WAIT: Duration = Duration::from_millis(200);
+/// A follower is a moment behind if it gets the leader's present records within this time.
+const MOMENT: Duration = Duration::from_secs(1);
+/// After this time without a successor, the leader answers that it has none. The controller replaces a leader that does not answer.
+const CATCH_UP_MAX: Duration = Duration::from_secs(4);
+/// How long it refuses producers for a successor that was a moment behind, and then stalls.
+const STOP_MAX: Duration = Duration::from_secs(2);
 /// How long it refuses producers while the controller does not answer. Another controller is active in less time.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// The controller's request that a leader hand over.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct HandOverRequest {
+    /// The followers that the controller would elect, the best first.
+    pub successors: Vec<NodeId>,
+    /// What becomes of the leader's replica.
+    pub afterwards: Afterwards,
+}
+
+/// What becomes of a replica after its hand-over.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Afterwards {
+    /// It follows the successor.
+    #[default]
+    Follows,
+    /// A reassignment or its cancellation may remove it.
+    IsRemoved,
+    /// Its broker shuts down.
+    ShutsDown,
+}
 
 /// A leader's attempt to give up its partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StepDown {
     stage: Stage,
+    began: Instant,
     /// The successor must have the records below this offset.
     end: Offset,
-    /// When the stage ends at the latest.
+    /// When it must have them. In later stages, when the stage ends at the latest.
     pub until: Instant,
+    /// Producers with `acks=all` wait for a follower that lags. The successor is not made to wait with them.
+    leaves_acks: bool,
     /// The broker asks the controller, in one request for the whole disk. Only the end of the leader epoch withdraws that request.
     is_for_slow_disk: bool,
 }
@@ -43,7 +75,7 @@ pub(crate) struct StepDown {
 enum Stage {
     /// It still takes records, so that producers do not wait for a follower that lags.
     CatchingUp,
-    /// It refuses producers, and waits for its followers.
+    /// It refuses producers, and waits for its successor.
     Stopped,
     /// It refuses producers, and waits for the controller.
     Asked,
@@ -52,10 +84,21 @@ enum Stage {
 }
 
 impl StepDown {
+    fn new(end: Offset, now: Instant) -> Self {
+        Self {
+            stage: Stage::CatchingUp,
+            began: now,
+            end,
+            until: now.after(BEST_SUCCESSOR_WAIT),
+            leaves_acks: false,
+            is_for_slow_disk: false,
+        }
+    }
+
     fn enter(&mut self, stage: Stage, now: Instant) {
         self.stage = stage;
         self.until = match stage {
-            Stage::CatchingUp => now.after(CATCH_UP_MAX),
+            Stage::CatchingUp => now.after(MOMENT),
             Stage::Stopped => now.after(STOP_MAX),
             Stage::Asked => now.after(ANSWER_MAX),
             Stage::Resumed => Instant::NEVER,
@@ -69,6 +112,11 @@ impl Leader {
         let members = self.followers.iter().filter(|it| self.isr.is_maximal_member(it.node));
         members.map(|it| end_of(it, high_watermark)).min().unwrap_or(Offset(i64::MAX))
     }
+
+    /// The in-sync followers that the controller would elect, the best first.
+    fn possible_successors(&self) -> impl Iterator<Item = &Progress> {
+        self.hand_over.successors.iter().filter_map(|it| self.in_sync().find(|f| f.node == *it))
+    }
 }
 
 /// The end of the records that a follower in the maximal ISR has. It need not have fetched in this epoch.
@@ -78,24 +126,48 @@ fn end_of(follower: &Progress, high_watermark: Offset) -> Offset {
 
 impl<A, W> Replica<A, W> {
     /// The controller asks the leader of `epoch` to hand over. The answer is an [`Effect::AlterPartition`].
-    pub fn hand_over(&mut self, epoch: LeaderEpoch, now: Instant, effects: &mut Vec<Effect<A, W>>) {
+    pub fn hand_over(
+        &mut self,
+        epoch: LeaderEpoch,
+        request: HandOverRequest,
+        now: Instant,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
         self.now = self.now.max(now);
         let Role::Leader(leader) = &mut self.role else { return };
-        if epoch == self.leader_epoch && leader.step_down.is_none() {
-            leader.step_down = Some(StepDown {
-                stage: Stage::CatchingUp,
-                end: self.log.end,
-                until: self.now.after(CATCH_UP_MAX),
-                is_for_slow_disk: false,
-            });
-            self.advance_step_down(effects);
+        if epoch != self.leader_epoch {
+            return;
         }
+        let attempt = leader.step_down.get_or_insert(StepDown::new(self.log.end, self.now));
+        if attempt.stage == Stage::CatchingUp {
+            leader.hand_over.successors = request.successors;
+        }
+        leader.hand_over.afterwards = request.afterwards;
+        self.advance_step_down(effects);
     }
 
     /// Whether this leader refuses producers that wait for an acknowledgement. [`On::Confirmation`] tells when that ends.
     #[inline]
     pub fn is_handing_over(&self) -> bool {
-        self.step_down().is_some_and(|it| matches!(it.stage, Stage::Stopped | Stage::Asked))
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.hand_over.afterwards == Afterwards::ShutsDown
+            || leader.step_down.is_some_and(|it| matches!(it.stage, Stage::Stopped | Stage::Asked))
+    }
+
+    /// Whether this replica leads, and is trying to give up its partition.
+    pub const fn is_stepping_down(&self) -> bool {
+        self.step_down().is_some()
+    }
+
+    /// Call this before the metadata with a new leader is applied. Unless this leader has handed over to `successor`, returns how
+    /// many of its records `successor` may lack.
+    pub fn lacks_without_hand_over(&self, successor: NodeId) -> Option<i64> {
+        let leader = self.leader_or_refused().ok()?;
+        let committed = self.high_watermark;
+        let end = leader.follower(successor).map_or(committed, |it| end_of(it, committed));
+        let is_handed_over =
+            leader.step_down.is_some_and(|it| it.stage >= Stage::Asked && end >= it.end);
+        (!is_handed_over).then_some(self.log.end.0 - end.0)
     }
 
     /// Refuses the batch of such a producer meanwhile.
@@ -135,12 +207,11 @@ impl<A, W> Replica<A, W> {
             Some(it) if it.stage >= Stage::Asked => return it.is_for_slow_disk,
             Some(it) if it.is_for_slow_disk => it,
             _ if leader.has_acks_0 => return false,
-            _ => StepDown {
-                stage: Stage::Stopped,
-                end: self.log.end,
-                until: self.now.after(STOP_MAX),
-                is_for_slow_disk: true,
-            },
+            _ => {
+                let mut it = StepDown::new(self.log.end, self.now);
+                it.enter(Stage::Stopped, self.now);
+                StepDown { is_for_slow_disk: true, ..it }
+            }
         };
         let is_prepared = leader.replicated_end(self.high_watermark) >= step_down.end;
         if is_prepared {
@@ -182,17 +253,18 @@ impl<A, W> Replica<A, W> {
     }
 
     /// Acknowledges the records that the successor in `told` keeps. Their producers would otherwise send them again.
+    /// Returns the end of the records whose producers may go on waiting here, until the successor has committed them.
     pub(crate) fn acknowledge_handed_over(
         &mut self,
         told: &Metadata<'_>,
         effects: &mut Vec<Effect<A, W>>,
-    ) {
-        let Role::Leader(leader) = &self.role else { return };
+    ) -> Option<Offset> {
+        let Role::Leader(leader) = &self.role else { return None };
         // After another leader in between, or an unclean election, the followers may have truncated their logs.
         let is_next = told.leader_epoch.0 == self.leader_epoch.0 + 1 && !told.recovering;
         let successor = told.leader.and_then(|node| leader.follower(node));
         let (Some(successor), Some(_), true) = (successor, leader.step_down, is_next) else {
-            return;
+            return None;
         };
         let end = |node| {
             if node == self.me { Some(self.log.durable) } else { leader.follower(node)?.end() }
@@ -202,9 +274,10 @@ impl<A, W> Replica<A, W> {
         {
             self.waits.committed.release(committed, effects);
         }
-        if let Some(end) = successor.end() {
-            self.waits.durable.release(end, effects);
-        }
+        let kept = successor.end()?;
+        self.waits.durable.release(kept, effects);
+        // A follower's high watermark does not pass its durable records, and the own disk may hang.
+        told.isr.contains(&self.me).then_some(kept.min(self.log.durable))
     }
 
     /// Takes the next steps that the followers, the controller or the time allow.
@@ -213,29 +286,15 @@ impl<A, W> Replica<A, W> {
         let is_over = self.now >= it.until;
         let is_settled = leader.isr.is_settled();
         match it.stage {
-            Stage::CatchingUp if is_over || self.is_drained(leader, it.end) => {
-                it.end = self.log.end;
-                it.enter(Stage::Stopped, self.now);
-                self.set_step_down(Some(it), effects);
-                self.advance_step_down(effects);
-            }
+            Stage::CatchingUp => self.await_catch_up(it, effects),
             Stage::Stopped if is_over && (it.is_for_slow_disk || !is_settled) => {
                 self.set_step_down(None, effects);
             }
             Stage::Stopped if it.is_for_slow_disk => self.waits.ring(On::Confirmation, effects),
-            Stage::Stopped if is_settled && (is_over || self.is_drained(leader, it.end)) => {
+            Stage::Stopped if is_settled && (is_over || self.is_drained(leader, it)) => {
                 let has_all = |node: &&Progress| end_of(node, self.high_watermark) >= it.end;
-                let successors: Vec<_> =
-                    leader.in_sync().filter(has_all).map(|it| it.node).collect();
-                let members = leader.members(self.me, leader.isr.committed().iter().copied());
-                it.enter(Stage::Asked, self.now);
-                self.set_step_down(Some(it).filter(|_| !successors.is_empty()), effects);
-                let has_waiting = self.waits.has_acks_up_to(it.end);
-                self.send_alter_partition(
-                    members,
-                    Some(HandOver { successors, has_waiting }),
-                    effects,
-                );
+                let successors = leader.in_sync().filter(has_all).map(|it| it.node).collect();
+                self.answer_controller(it, successors, effects);
             }
             // The partition epoch of the request is over, or the controller has refused the request.
             Stage::Asked | Stage::Resumed if is_settled && !it.is_for_slow_disk => {
@@ -249,16 +308,68 @@ impl<A, W> Replica<A, W> {
                 }
             }
             Stage::Resumed => self.acknowledge_durable(effects),
-            Stage::CatchingUp | Stage::Stopped | Stage::Asked => {}
+            Stage::Stopped | Stage::Asked => {}
         }
     }
 
-    /// Whether the records below `end` are acknowledged, and at each follower that works.
-    fn is_drained(&self, leader: &Leader, end: Offset) -> bool {
-        let is_awaited = |it: &Progress| {
-            end_of(it, self.high_watermark) < end && it.makes_progress(self.now, CATCH_UP_MAX)
-        };
-        !self.waits.has_acks_up_to(end) && !leader.in_sync().any(is_awaited)
+    /// Stops once a possible successor has reached `it.end` in time. If none has, the next moment begins with a new end.
+    fn await_catch_up(&mut self, mut it: StepDown, effects: &mut Vec<Effect<A, W>>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let (waited, afterwards) = (self.now.since(it.began), leader.hand_over.afterwards);
+        let wants_best = waited < BEST_SUCCESSOR_WAIT;
+        let successor = leader
+            .possible_successors()
+            .take(if wants_best { 1 } else { usize::MAX })
+            .find(|follower| end_of(follower, self.high_watermark) >= it.end)
+            .map(|follower| follower.node);
+        let acks_lag =
+            !self.waits.committed.is_empty() && leader.replicated_end(self.high_watermark) < it.end;
+        let may_leave_acks = afterwards == Afterwards::Follows && !wants_best;
+        let is_near = successor.is_some() && (may_leave_acks || !acks_lag);
+        let gives_up = waited >= CATCH_UP_MAX && self.now >= it.until;
+        let is_settled = leader.isr.is_settled();
+        if is_settled && (is_near || (gives_up && afterwards == Afterwards::ShutsDown)) {
+            leader.hand_over.successors.retain(|node| successor.is_none_or(|it| it == *node));
+            (it.end, it.leaves_acks) = (self.log.end, acks_lag && may_leave_acks);
+            it.enter(Stage::Stopped, self.now);
+            self.set_step_down(Some(it), effects);
+            self.advance_step_down(effects);
+        } else if is_settled && gives_up {
+            self.answer_controller(it, Vec::new(), effects);
+        } else if self.now >= it.until {
+            it.end = self.log.end;
+            it.enter(Stage::CatchingUp, self.now);
+            leader.step_down = Some(it);
+        }
+    }
+
+    /// Whether the successor has the records below `it.end`, and a move would fail no producer.
+    fn is_drained(&self, leader: &Leader, it: StepDown) -> bool {
+        let has_all = |follower| end_of(follower, self.high_watermark) >= it.end;
+        leader.possible_successors().any(has_all)
+            && !self.would_fail_producers(it.end, it.leaves_acks)
+    }
+
+    /// Whether a producer of records below `end` would get an error if another replica led now. `follows` says that this replica
+    /// goes on as a follower.
+    fn would_fail_producers(&self, end: Offset, follows: bool) -> bool {
+        self.waits.has_acks_up_to(end) && !(follows && self.log.durable >= end)
+    }
+
+    /// Names the followers that may lead. Without any, the attempt is over, and the controller may ask again.
+    fn answer_controller(
+        &mut self,
+        mut it: StepDown,
+        successors: Vec<NodeId>,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        let Role::Leader(leader) = &self.role else { return };
+        let members = leader.members(self.me, leader.isr.committed().iter().copied());
+        let follows = leader.hand_over.afterwards == Afterwards::Follows;
+        it.enter(Stage::Asked, self.now);
+        self.set_step_down(Some(it).filter(|_| !successors.is_empty()), effects);
+        let has_waiting = self.would_fail_producers(it.end, follows);
+        self.send_alter_partition(members, Some(HandOver { successors, has_waiting }), effects);
     }
 
     const fn step_down(&self) -> Option<StepDown> {

@@ -85,6 +85,15 @@ impl<A, W> Waits<A, W> {
         self.ring_all(effects);
     }
 
+    /// Fails the acknowledgements of a replica that no longer leads. Those with `acks=all` go on waiting if their records are below
+    /// `end`, and they have a deadline.
+    pub fn dismiss_above(&mut self, end: Offset, effects: &mut Vec<Effect<A, W>>) {
+        let why = NotCommitted::NotLeader;
+        let stays = |wanted, deadline| wanted <= end && deadline != Instant::NEVER;
+        self.committed.dismiss_unless(stays, why, effects);
+        self.durable.dismiss(why, effects);
+    }
+
     /// Wakes all waiting requests.
     pub fn ring_all(&mut self, effects: &mut Vec<Effect<A, W>>) {
         for on in [On::HighWatermark, On::LogEnd, On::LowWatermark, On::Confirmation] {
@@ -132,6 +141,10 @@ impl<A> Acknowledgements<A> {
         Acknowledgements { waiting: waiting.collect(), earliest: self.earliest }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     pub fn push(&mut self, end: Offset, deadline: Instant, ack: A) {
         self.earliest = self.earliest.min(deadline);
         if self.waiting.back().is_none_or(|(last, ..)| *last <= end) {
@@ -159,6 +172,23 @@ impl<A> Acknowledgements<A> {
         effects.extend(all.map(|(_, _, ack)| Effect::Acknowledge { ack, outcome: Err(why) }));
     }
 
+    /// Fails the requests whose offset and deadline do not pass `stays`.
+    fn dismiss_unless<W>(
+        &mut self,
+        stays: impl Fn(Offset, Instant) -> bool,
+        why: NotCommitted,
+        effects: &mut Vec<Effect<A, W>>,
+    ) {
+        for (end, deadline, ack) in core::mem::take(&mut self.waiting) {
+            if stays(end, deadline) {
+                self.waiting.push_back((end, deadline, ack));
+            } else {
+                effects.push(Effect::Acknowledge { ack, outcome: Err(why) });
+            }
+        }
+        self.earliest = self.next_deadline();
+    }
+
     fn expire<W>(&mut self, now: Instant, effects: &mut Vec<Effect<A, W>>) {
         if now < self.earliest {
             return;
@@ -168,17 +198,10 @@ impl<A> Acknowledgements<A> {
         {
             effects.push(Effect::Acknowledge { ack, outcome: Err(NotCommitted::TimedOut) });
         }
-        if self.next_deadline() <= now {
-            for (end, deadline, ack) in core::mem::take(&mut self.waiting) {
-                if deadline <= now {
-                    let outcome = Err(NotCommitted::TimedOut);
-                    effects.push(Effect::Acknowledge { ack, outcome });
-                } else {
-                    self.waiting.push_back((end, deadline, ack));
-                }
-            }
-        }
         self.earliest = self.next_deadline();
+        if self.earliest <= now {
+            self.dismiss_unless(|_, deadline| deadline > now, NotCommitted::TimedOut, effects);
+        }
     }
 
     fn next_deadline(&self) -> Instant {

@@ -94,7 +94,7 @@ pub struct Cluster {
     /// The records of the last decision.
     pub last: Vec<MetadataRecord>,
     /// The requests to hand over that no test has taken.
-    pub hand_overs: usize,
+    pub hand_overs: Vec<hand_over::Request>,
     /// Brokers that send heartbeats while time passes.
     alive: Vec<NodeId>,
     end: Offset,
@@ -121,7 +121,8 @@ impl Cluster {
         let (now, end) = (Instant(0), Offset(100));
         let controller = Controller::new(now, image, false, end, settings());
         let leader_changes = LeaderChanges::default();
-        Self { controller, now, last: vec![], hand_overs: 0, alive, end, leader_changes, drawn: 0 }
+        let (last, hand_overs) = (vec![], vec![]);
+        Self { controller, now, last, hand_overs, alive, end, leader_changes, drawn: 0 }
     }
 
     /// Another controller becomes active, which has applied the whole log.
@@ -164,7 +165,7 @@ impl Cluster {
                 for record in &append.records {
                     self.leader_changes.note(record, append.base);
                     if let MetadataRecord::NoOpRecord(record) = record {
-                        self.hand_overs += hand_over::asked(record).count();
+                        self.hand_overs.extend(hand_over::asked(record).map(|(_, it)| it));
                     }
                 }
                 self.last.extend(append.records);

@@ -6,7 +6,7 @@ use flowstone_controller::{
     Decision, Effect, ElectionType, ErrorKind, HandOver, Heartbeat, HeartbeatAnswer, IsrAlteration,
 };
 use flowstone_metadata::records::{ConfigRecord, PartitionChangeRecord, RegisterBrokerRecord};
-use flowstone_metadata::{Image, MetadataRecord, features};
+use flowstone_metadata::{Image, MetadataRecord, features, hand_over};
 use flowstone_types::{NodeId, Offset, Uuid};
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ fn shut_down(cluster: &mut Cluster, broker: i32) -> HeartbeatAnswer {
 
 /// Whether the leader was asked to hand over since the last call.
 fn is_asked(cluster: &mut Cluster) -> bool {
-    std::mem::take(&mut cluster.hand_overs) > 0
+    !std::mem::take(&mut cluster.hand_overs).is_empty()
 }
 
 fn answer_of(cluster: &Cluster, t: Uuid, successors: &[i32], has_waiting: bool) -> IsrAlteration {
@@ -132,6 +132,35 @@ fn each_move_waits_for_the_leader() {
         cluster.pass(SECOND);
         assert!(!is_asked(&mut cluster));
     }
+}
+
+#[test]
+fn the_leader_learns_its_possible_successors_also_from_a_controller_that_names_none() {
+    let successors = |begin: fn(&mut Cluster), shuts_down| {
+        let (mut cluster, t) = imbalanced();
+        begin(&mut cluster);
+        let named = cluster.hand_overs.pop().unwrap();
+        let unnamed = hand_over::Request { successors: Vec::new(), ..named };
+        let (image, partition) = (cluster.controller.image(), cluster.partition(t, 0));
+        assert_eq!(unnamed.possible_successors(image, &partition, shuts_down), named.successors);
+        named.successors
+    };
+    let expected: [&[i32]; 4] = [&[1], &[1], &[1, 3], &[1, 3]];
+    assert_eq!(MOVES.map(|begin| successors(begin, false)), expected.map(nodes));
+    assert_eq!(successors(|it| assert!(!shut_down(it, 2).is_fenced), true), nodes(&[1, 3]));
+}
+
+#[test]
+fn a_follower_that_would_have_to_hand_over_again_is_named_only_if_there_is_no_other() {
+    let named = |drained: &[i32]| {
+        let (mut cluster, _) = imbalanced();
+        for broker in drained {
+            drain(&mut cluster, *broker);
+        }
+        shut_down(&mut cluster, 2);
+        cluster.hand_overs.pop().unwrap().successors
+    };
+    assert_eq!([named(&[1]), named(&[1, 3])], [nodes(&[3]), nodes(&[1, 3])]);
 }
 
 #[test]

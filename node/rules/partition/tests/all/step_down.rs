@@ -18,10 +18,56 @@ fn leading() -> Sut {
     sut
 }
 
-fn ask(sut: &mut Sut) -> Effects {
+/// The controller asks for a hand-over to one of `successors`.
+fn ask_for(sut: &mut Sut, successors: &[i32], afterwards: Afterwards) -> Effects {
     let mut effects = Vec::new();
-    sut.replica.hand_over(EPOCH, sut.now, &mut effects);
+    let request = HandOverRequest { successors: nodes(successors), afterwards };
+    sut.replica.hand_over(EPOCH, request, sut.now, &mut effects);
     effects
+}
+
+fn ask(sut: &mut Sut) -> Effects {
+    ask_for(sut, &[2, 3], Afterwards::Follows)
+}
+
+/// The leader takes 100 records each half second, and these followers copy one. Returns its first answer.
+fn outrun(sut: &mut Sut, slow: &[i32]) -> (Vec<i32>, bool) {
+    for step in 1..=12 {
+        assert!(!sut.replica.is_handing_over(), "it refuses producers in step {step}");
+        let end = sut.replica.log().end.0 + 100;
+        sut.append(end);
+        let mut effects = sut.tick(SECOND / 2);
+        for node in [2, 3] {
+            effects.extend(sut.fetch(node, if slow.contains(&node) { 10 } else { end }));
+        }
+        if let Some(answer) = answer(&effects) {
+            return answer;
+        }
+    }
+    panic!("the controller would replace a leader that does not answer");
+}
+
+/// A leader that has handed over to broker 2, while a producer with `acks=all` waits for broker 3 to get record 10.
+fn following_with_a_producer() -> Sut {
+    let mut sut = leading();
+    sut.wait_until(11, sut.now.after(30 * SECOND), 7);
+    sut.wait(Acks::All, 11, 8); // Without a deadline, as a coordinator waits.
+    sut.fetch(2, 11);
+    assert_eq!(answer(&ask(&mut sut)), None);
+    assert!(!sut.replica.is_handing_over());
+    assert_eq!(answer(&sut.tick(SECOND / 5)), Some((vec![2], false)));
+    assert_eq!(sut.replica.lacks_without_hand_over(NodeId(2)), None);
+    let effects = sut.apply(&told(2, 6, 21, ALL, ALL));
+    assert_eq!(acks(&effects), [(8, Err(NotCommitted::NotLeader))]);
+    sut
+}
+
+/// The new leader answers a fetch without records.
+fn hear(sut: &mut Sut, high_watermark: i64, diverging: Option<EpochEnd>) -> Effects {
+    let (high_watermark, log_start) = (Offset(high_watermark), Offset(0));
+    let expired = Expired::Untold { has_old_gaps: false };
+    let answer = Fetched { diverging, high_watermark, log_start, expired, batches: None };
+    sut.fetched(&sut.position(), &answer)
 }
 
 /// The successors in the answer to the controller, and whether producers wait.
@@ -71,7 +117,7 @@ fn a_leader_answers_once_everything_is_replicated_and_acknowledged() {
 #[test]
 fn an_idle_leader_answers_at_once_and_only_for_its_epoch() {
     let (mut sut, mut effects) = (Sut::leading(ALL), Vec::new());
-    sut.replica.hand_over(LeaderEpoch(4), sut.now, &mut effects);
+    sut.replica.hand_over(LeaderEpoch(4), HandOverRequest::default(), sut.now, &mut effects);
     assert_eq!(answer(&effects), None);
     assert_eq!(answer(&ask(&mut sut)), Some((vec![2, 3], false)));
     assert_eq!(answer(&ask(&mut sut)), None, "the controller repeats its request");
@@ -88,22 +134,117 @@ fn a_leader_that_stays_takes_records_again() {
 }
 
 #[test]
-fn a_follower_that_hangs_is_no_successor_and_does_not_stop_acks_1() {
-    let mut sut = leading();
-    ask(&mut sut);
-    sut.fetch(2, 11);
-    assert_eq!(sut.replica.next_deadline(), sut.now.after(2 * SECOND));
-    sut.tick(SECOND);
-    assert!(!sut.replica.is_handing_over());
-    assert_eq!(answer(&sut.tick(SECOND * 11 / 10)), Some((vec![2], false)));
+fn the_best_successor_has_a_short_time_to_catch_up() {
+    let answer_after = |time: Duration| {
+        let mut sut = leading();
+        ask(&mut sut);
+        assert_eq!(answer(&sut.fetch(3, 11)), None);
+        assert_eq!(sut.replica.next_deadline(), sut.now.after(SECOND / 5));
+        assert!(!sut.replica.is_handing_over());
+        let effects = sut.tick(time);
+        answer(&effects).or_else(|| answer(&sut.fetch(2, 11)))
+    };
+    assert_eq!(answer_after(SECOND / 10), Some((vec![2, 3], false)));
+    assert_eq!(answer_after(SECOND / 5), Some((vec![3], false)));
 }
 
 #[test]
-fn a_leader_without_a_successor_says_so_and_goes_on() {
+fn a_leader_waits_for_its_successor_alone() {
+    let mut sut = leading();
+    sut.append(1000);
+    sut.fetch(3, 11);
+    ask_for(&mut sut, &[2], Afterwards::Follows);
+    sut.append(1001);
+    sut.fetch(2, 1000);
+    assert!(sut.replica.is_handing_over());
+    sut.fetch(3, 12);
+    assert_eq!(answer(&sut.fetch(2, 1001)), Some((vec![2], false)));
+}
+
+#[test]
+fn a_leader_serves_while_no_possible_successor_is_a_moment_behind() {
+    for (successors, slow) in [(&[2, 3][..], &[2, 3][..]), (&[2], &[2])] {
+        let mut sut = leading();
+        ask_for(&mut sut, successors, Afterwards::Follows);
+        assert_eq!(outrun(&mut sut, slow), (vec![], false));
+        assert!(!sut.replica.is_handing_over());
+    }
+}
+
+#[test]
+fn a_successor_that_stalls_after_the_stop_costs_two_seconds() {
     let mut sut = leading();
     ask(&mut sut);
-    assert_eq!(answer(&sut.tick(3 * SECOND)), Some((vec![], false)));
+    sut.append(12);
+    sut.fetch(2, 11);
+    assert_eq!(answer(&sut.tick(SECOND)), None);
+    assert!(sut.replica.is_handing_over());
+    assert_eq!(answer(&sut.tick(SECOND)), Some((vec![], false)));
     assert!(!sut.replica.is_handing_over());
+}
+
+#[test]
+fn a_former_leader_acknowledges_what_its_successor_commits() {
+    let mut sut = following_with_a_producer();
+    assert_eq!(acks(&hear(&mut sut, 10, None)), []);
+    assert_eq!(acks(&hear(&mut sut, 11, None)), [(7, Ok(()))]);
+
+    let mut sut = following_with_a_producer();
+    assert_eq!(acks(&sut.tick(30 * SECOND)), [(7, Err(NotCommitted::TimedOut))]);
+}
+
+#[test]
+fn a_former_leader_acknowledges_no_record_that_it_has_lost() {
+    let lost = [(7, Err(NotCommitted::NotLeader))];
+    let mut sut = following_with_a_producer();
+    sut.apply(&told(3, 7, 22, ALL, &[1, 3]));
+    let diverging = EpochEnd { epoch: LeaderEpoch(4), end: Offset(10) };
+    assert_eq!(acks(&hear(&mut sut, 20, Some(diverging))), lost);
+
+    let mut sut = following_with_a_producer();
+    sut.apply(&told(3, 7, 22, ALL, &[3]));
+    assert_eq!(acks(&sut.leader_range(20, 30)), lost);
+}
+
+#[test]
+fn a_leader_that_loses_its_replica_serves_while_acks_all_waits_for_a_follower_that_lags() {
+    let mut sut = leading();
+    sut.wait(Acks::All, 11, 7);
+    ask_for(&mut sut, &[2, 3], Afterwards::IsRemoved);
+    assert_eq!(outrun(&mut sut, &[3]), (vec![], true));
+
+    let mut sut = leading();
+    ask_for(&mut sut, &[2, 3], Afterwards::IsRemoved);
+    assert_eq!(outrun(&mut sut, &[3]), (vec![2], false));
+}
+
+#[test]
+fn a_leader_that_shuts_down_stops_at_once_and_does_not_resume() {
+    let mut sut = leading();
+    ask_for(&mut sut, &[2, 3], Afterwards::ShutsDown);
+    assert!(sut.replica.is_handing_over());
+    sut.tick(4 * SECOND);
+    let effects = sut.tick(2 * SECOND);
+    assert_eq!(answer(&effects), Some((vec![], false)));
+    sut.applied(&wished(&effects));
+    assert!(sut.replica.is_handing_over());
+    assert_eq!(sut.replica.lacks_without_hand_over(NodeId(2)), Some(1));
+
+    ask_for(&mut sut, &[2, 3], Afterwards::ShutsDown);
+    assert_eq!(answer(&sut.fetch(2, 11)), Some((vec![2], false)));
+    assert_eq!([2, 3].map(|it| sut.replica.lacks_without_hand_over(NodeId(it))), [None, Some(1)]);
+    sut.tick(5 * SECOND);
+    assert!(sut.replica.is_handing_over(), "nor if the controller does not answer");
+}
+
+#[test]
+fn a_leader_that_shuts_down_names_its_successor_although_acks_all_still_waits() {
+    let mut sut = leading();
+    sut.wait(Acks::All, 11, 7);
+    sut.fetch(2, 11);
+    ask_for(&mut sut, &[2, 3], Afterwards::ShutsDown);
+    assert_eq!(answer(&sut.tick(4 * SECOND)), None);
+    assert_eq!(answer(&sut.tick(2 * SECOND)), Some((vec![2], true)));
 }
 
 #[test]
@@ -126,8 +267,7 @@ fn a_leader_whose_disk_hangs_acknowledges_what_its_successor_keeps() {
         ask(&mut sut);
         sut.fetch(2, 13);
         sut.fetch(3, 13);
-        sut.tick(2 * SECOND);
-        assert_eq!(answer(&sut.tick(4 * SECOND)), Some((vec![2, 3], true)));
+        assert_eq!(answer(&sut.tick(2 * SECOND)), Some((vec![2, 3], true)));
         let mut acks = acks(&sut.apply(next));
         acks.sort_by_key(|(ack, _)| *ack);
         acks.iter().map(|(_, outcome)| outcome.is_ok()).collect::<Vec<_>>()

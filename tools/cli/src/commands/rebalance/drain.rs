@@ -310,7 +310,7 @@ fn hand_over(cluster: &mut Cluster, id: i32, by_state: bool) -> anyhow::Result<(
         if is_settled || began.elapsed() > cluster.timeout.max(HAND_OVER_WAIT) {
             if !can_move.is_empty() {
                 let why = facts.stuck.get(&id).map_or(
-                    "it does not answer the controller, no follower has all records and a disk that works, or a move is in progress",
+                    "it does not answer the controller, no follower with a working disk is less than a second behind, or a move is in progress",
                     String::as_str,
                 );
                 bail!(

@@ -9,6 +9,7 @@
 //! - Afterwards, all replicas are in sync again.
 
 mod faults;
+pub mod histories;
 pub mod moves;
 pub mod redirects;
 mod without_acks;

@@ -181,7 +181,7 @@ async fn move_leader(cluster: &Cluster, operator: &Operator, kind: Kind) {
     until(cluster, "full ISR", |it| it.isr.len() == 3 && it.replicas.len() == 3).await;
 }
 
-async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&Partition) -> bool) {
+pub(super) async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&Partition) -> bool) {
     let limit = now().after(MOVE_MAX);
     loop {
         let (_, partition) = cluster.partition().expect("it was created");
@@ -193,7 +193,7 @@ async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&Partition) -> bool
     }
 }
 
-async fn set_drained(cluster: &Cluster, broker: &Member, value: Option<&str>) {
+pub(super) async fn set_drained(cluster: &Cluster, broker: &Member, value: Option<&str>) {
     let name = broker.id.to_string();
     let resource = (ResourceKind::Broker, &*name);
     let response = ask(cluster, broker, 0, &alteration(resource, Image::DRAINED, value)).await;

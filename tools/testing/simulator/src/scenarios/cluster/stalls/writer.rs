@@ -36,6 +36,8 @@ pub struct Writer {
     failed: RefCell<Vec<Bytes>>,
     last_at: Cell<Option<Instant>>,
     gap: Cell<Duration>,
+    /// The acknowledgements that [`Self::take_count`] has counted.
+    counted: Cell<usize>,
     stops: Cell<bool>,
 }
 
@@ -66,6 +68,12 @@ impl Writer {
             sleep(BACKOFF).await;
         }
         self.gap.take()
+    }
+
+    /// The number of acknowledgements since the last call.
+    pub fn take_count(&self) -> usize {
+        let count = self.acknowledged.borrow().len();
+        count - self.counted.replace(count)
     }
 
     /// Stops in the pause after an acknowledgement.

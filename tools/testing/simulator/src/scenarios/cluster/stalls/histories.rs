@@ -1,0 +1,134 @@
+//! Fixed histories of one partition, whose producers write without idempotence, with `acks=all` and with `acks=1`.
+//!
+//! In each, no acknowledged record is lost, and no record is stored that its producer would send again.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flowstone_runtime::sim::{MachineId, World};
+use flowstone_runtime::{now, sleep};
+use flowstone_types::NodeId;
+
+use super::faults::FETCHERS;
+use super::moves::{set_drained, until};
+use super::writer::Writer;
+use super::{Cluster, DEFAULTS};
+use crate::scenarios::cluster::member::{Layout, Member};
+use crate::scenarios::cluster::operator::Operator;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A cluster of one controller and three brokers, under load.
+struct Scene {
+    cluster: Cluster,
+    operator: Rc<Operator>,
+    /// The producers with `acks=all` and with `acks=1`.
+    writers: [Rc<Writer>; 2],
+    /// The leader, and then its followers.
+    replicas: Vec<NodeId>,
+}
+
+impl Scene {
+    fn machine(&self, replica: usize) -> MachineId {
+        self.cluster.member(self.replicas[replica]).machine
+    }
+
+    fn leader(&self) -> NodeId {
+        self.cluster.partition().expect("it was created").1.leader
+    }
+
+    /// Whether a replica gets no records from any leader. It still answers, and so stays in the ISR.
+    fn set_lagging(&self, replica: usize, lags: bool) {
+        let (control, to) = (&self.cluster.control, self.machine(replica));
+        for from in (0..3).filter(|it| *it != replica).map(|it| self.machine(it)) {
+            if lags {
+                control.delay(from, to, FETCHERS);
+            } else {
+                control.release(from, to, FETCHERS);
+            }
+        }
+    }
+
+    async fn drain_leader(&self) {
+        set_drained(&self.cluster, self.cluster.member(self.replicas[0]), Some("true")).await;
+    }
+
+    async fn assert_acks_1_was_served(&self) {
+        let gap = self.writers[1].next_gap().await;
+        assert!(gap < SECOND, "a producer has waited too long: {gap:?}");
+    }
+}
+
+fn play(world: &World, history: impl AsyncFnOnce(&Scene) + 'static) {
+    let layout = Layout { controllers: 1, combined: false, dynamic: false, has_spares: false };
+    let properties =
+        format!("{DEFAULTS}default.replication.factor=3\nauto.leader.rebalance.enable=false\n");
+    let members: Rc<[Member]> = layout.members(world, &properties, || 2).into();
+    let operator = Operator::new(world.control(), Rc::clone(&members), false);
+    let (cluster, desk) = (Cluster { control: world.control(), members }, world.machine("clients"));
+    world.run(async move {
+        cluster.control.set_time_limit(now().after(120 * SECOND));
+        let brokers = cluster.start(&operator).await;
+        let writers = [-1, 1].map(|acks| Rc::new(Writer::new(acks, brokers.clone())));
+        for writer in &writers {
+            cluster.control.spawn_on(desk, Rc::clone(writer).run());
+            writer.next_gap().await;
+        }
+        let replicas = cluster.partition().expect("it was created").1.replicas.to_vec();
+        let scene = Scene { cluster, operator, writers, replicas };
+        history(&scene).await;
+        for writer in &scene.writers {
+            writer.stop().await;
+        }
+        sleep(SECOND).await; // A record may be on its way.
+        let log = scene.cluster.settled_log(&scene.operator).await;
+        for writer in &scene.writers {
+            writer.check(&log);
+            writer.check_no_duplicates(&log);
+        }
+    });
+}
+
+/// The leader is drained, while the follower that is next in line lags, and a record with `acks=all` waits for it.
+pub fn drain_beside_a_lagging_follower(world: &World) {
+    play(world, async |scene| {
+        scene.set_lagging(1, true);
+        sleep(SECOND).await;
+        scene.drain_leader().await;
+        sleep(2 * SECOND).await;
+        assert_eq!(scene.leader(), scene.replicas[2]);
+        scene.assert_acks_1_was_served().await;
+        scene.set_lagging(1, false);
+    });
+}
+
+/// The leader is drained, while both followers lag for longer than the controller waits for an answer.
+pub fn drain_without_a_successor(world: &World) {
+    play(world, async |scene| {
+        (1..3).for_each(|it| scene.set_lagging(it, true));
+        sleep(SECOND).await;
+        scene.drain_leader().await;
+        sleep(12 * SECOND).await;
+        assert_eq!(scene.leader(), scene.replicas[0]);
+        scene.assert_acks_1_was_served().await;
+        (1..3).for_each(|it| scene.set_lagging(it, false));
+        until(&scene.cluster, "other leader", |it| it.leader != scene.replicas[0]).await;
+    });
+}
+
+/// The leader gets SIGTERM, while both followers lag for almost as long as the controller waits.
+pub fn shut_down_before_lagging_followers(world: &World) {
+    play(world, async |scene| {
+        let control = &scene.cluster.control;
+        (1..3).for_each(|it| scene.set_lagging(it, true));
+        sleep(SECOND).await;
+        control.terminate(scene.machine(0));
+        sleep(SECOND).await;
+        scene.writers[1].take_count();
+        sleep(SECOND * 11 / 2).await;
+        assert_eq!(scene.writers[1].take_count(), 0, "a leader that shuts down takes records");
+        (1..3).for_each(|it| scene.set_lagging(it, false));
+        control.ended(scene.machine(0)).await;
+        scene.operator.boot(scene.cluster.member(scene.replicas[0]));
+    });
+}
