@@ -182,6 +182,15 @@ impl Active {
         self.replay.in_transaction()
     }
 
+    /// Notes the time of an input. A controller that runs has one at least each `metadata.max.idle.interval.ms`.
+    fn advance_to(&mut self, now: Instant) {
+        let due = self.settings.idle_interval.map_or(Instant::NEVER, |idle| self.now.after(idle));
+        if now > due {
+            self.sessions.stood_still(now.since(due));
+        }
+        self.now = self.now.max(now);
+    }
+
     /// Applies the records of a decision.
     fn apply(&mut self, records: &[MetadataRecord]) {
         for record in records {
@@ -312,7 +321,7 @@ impl<A> Controller<A> {
 
     /// Notes a heartbeat without a decision: see [`Active::heard`]. One of an earlier registration is ignored.
     pub fn heard(&mut self, now: Instant, heartbeat: &Heartbeat) {
-        self.active.now = self.active.now.max(now);
+        self.active.advance_to(now);
         let _ = self.active.heard(heartbeat);
     }
 
@@ -353,7 +362,7 @@ impl<A> Controller<A> {
 
     /// Notes that a connection has ended, and not by this node.
     pub fn disconnected(&mut self, now: Instant, connection: ConnectionId) {
-        self.active.now = self.active.now.max(now);
+        self.active.advance_to(now);
         let Active { sessions, settings, now, .. } = &mut self.active;
         sessions.disconnected(connection, *now, settings.disconnect_grace);
     }
@@ -379,7 +388,7 @@ impl<A> Controller<A> {
 
     /// Notes that another controller refuses connections. If that node is a broker, too, its process has probably ended.
     pub fn refused(&mut self, now: Instant, id: NodeId) {
-        self.active.now = self.active.now.max(now);
+        self.active.advance_to(now);
         let Active { sessions, settings, now, .. } = &mut self.active;
         sessions.refused(id, *now, settings.disconnect_grace);
     }
@@ -451,7 +460,7 @@ impl<A> Controller<A> {
 
     fn at(&mut self, now: Instant, next_offset: Offset) {
         assert!(next_offset >= self.active.end, "the log never loses what its leader appended");
-        self.active.now = self.active.now.max(now);
+        self.active.advance_to(now);
         self.active.end = next_offset;
     }
 

@@ -172,15 +172,18 @@ impl Active {
             && self.drained_leaders().next().is_some()
     }
 
-    /// Whether this record, which is applied, may have ended a drain, or has changed an ISR that has a preferred replica that
-    /// does not lead.
+    /// Whether this record, which is applied, may have ended a drain, or has set an ISR that has a preferred replica that does
+    /// not lead.
     pub(crate) fn invites_preferred_leader(&self, record: &MetadataRecord) -> bool {
-        if let MetadataRecord::ConfigRecord(config) = record {
-            return config.name == Image::DRAINED;
-        }
-        let MetadataRecord::PartitionChangeRecord(change) = record else { return false };
-        let id = PartitionId { topic: change.topic_id, index: change.partition_id };
-        let partition = self.image.topics.partition(id).filter(|_| change.isr.is_some());
+        let (topic, index) = match record {
+            MetadataRecord::ConfigRecord(config) => return config.name == Image::DRAINED,
+            MetadataRecord::PartitionRecord(new) => (new.topic_id, new.partition_id),
+            MetadataRecord::PartitionChangeRecord(change) if change.isr.is_some() => {
+                (change.topic_id, change.partition_id)
+            }
+            _ => return false,
+        };
+        let partition = self.image.topics.partition(PartitionId { topic, index });
         partition.is_some_and(|it| {
             it.replicas.first().is_some_and(|first| *first != it.leader && it.isr.contains(first))
         })

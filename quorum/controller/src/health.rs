@@ -1,17 +1,19 @@
 //! Whether a broker works, beyond sending heartbeats: its metadata must advance, and its disks must take writes.
 //!
-//! Separate because elections, moves of leaders, the placement of new partitions and the witness must agree on it.
+//! Separate because elections, moves of leaders, the ISRs of new partitions and the witness must agree on it.
 //!
 //! Invariants:
 //!
 //! - A broker counts as healthy until there is evidence against it. A new controller has only the elections in the log.
-//! - Bad health never takes a partition offline. It only decides between replicas that may lead.
+//! - Bad health never takes a partition offline. It only decides between replicas that may lead, and changes no assignment.
+//! - The time in which this controller did not run is no evidence against a broker.
 
 use crate::active::Active;
 use crate::change::{Mover, is_known, is_online};
 use crate::leader_changes::LeaderChanges;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::fmt;
 use core::time::Duration;
 use flowstone_metadata::{MetadataRecord, Partition};
 use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
@@ -21,6 +23,33 @@ use flowstone_types::{Instant, NodeId, Offset, PartitionId, Uuid};
 const STUCK_AFTER: Duration = Duration::from_millis(1_500);
 /// How long a directory counts as slow after a report. Its broker repeats the report each second.
 const REPORT_LASTS: Duration = Duration::from_secs(5);
+
+/// Why the controller avoids a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ailment {
+    /// Its heartbeats show no progress in the metadata log.
+    StuckMetadata,
+    /// It reports this log directory as slow.
+    SlowDirectory(Uuid),
+}
+
+impl fmt::Display for Ailment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StuckMetadata => f.write_str("it has stopped applying the metadata log"),
+            Self::SlowDirectory(id) => write!(f, "it reports its log directory {id} as slow"),
+        }
+    }
+}
+
+/// A change of the controller's verdict on a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// Other replicas are elected if possible.
+    Avoided(Ailment),
+    /// That has ended.
+    Recovered,
+}
 
 /// How far a broker has applied the metadata log, by its heartbeats.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +74,11 @@ impl MetadataProgress {
         self.behind_since = is_behind.then(|| earlier.unwrap_or(now));
         self.stuck_for = self.behind_since.map_or(Duration::ZERO, |since| now.since(since));
     }
+
+    /// This controller has not run for `time`, and so has sent no metadata.
+    pub fn excuse(&mut self, time: Duration) {
+        self.behind_since = self.behind_since.map(|since| since.after(time));
+    }
 }
 
 /// What the controller knows beside the sessions.
@@ -52,6 +86,8 @@ impl MetadataProgress {
 pub(crate) struct Health {
     /// When each log directory was last reported as slow.
     slow_directories: BTreeMap<Uuid, Instant>,
+    /// The avoided brokers, as [`Active::new_verdict`] has last told.
+    told: BTreeMap<NodeId, Ailment>,
     /// The leader epochs that an active broker may not know yet.
     pub leader_changes: LeaderChanges,
     /// The offset of the last record with which this controller has fenced a broker.
@@ -97,6 +133,23 @@ impl Active {
         let is_healthy = |id| self.has_current_metadata(id) && self.has_quick_directory(id);
         let brokers = self.image.brokers.keys().copied();
         brokers.filter(|id| self.image.is_active(*id) && !is_healthy(*id)).collect()
+    }
+
+    /// The verdict on a broker, if that has changed since the last call. It is for the log: ask after each heartbeat and each report
+    /// of slow directories.
+    pub fn new_verdict(&mut self, broker: NodeId) -> Option<Verdict> {
+        let registered = self.image.brokers.get(&broker)?;
+        let ailment = if self.has_current_metadata(broker) {
+            let slow = registered.log_dirs.iter().copied().find(|it| self.is_slow(*it));
+            slow.map(Ailment::SlowDirectory)
+        } else {
+            Some(Ailment::StuckMetadata)
+        };
+        let before = match ailment {
+            Some(ailment) => self.health.told.insert(broker, ailment),
+            None => self.health.told.remove(&broker),
+        };
+        (ailment != before).then(|| ailment.map_or(Verdict::Recovered, Verdict::Avoided))
     }
 
     /// Notes which of its log directories a registered broker reports as slow.

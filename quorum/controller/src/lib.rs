@@ -66,6 +66,7 @@ pub use directories::{Assigned, told_directory};
 pub use elections::{Elected, ElectionType};
 pub use error::{ApiError, ErrorKind};
 pub use features::{FeatureUpdate, Quorum, UpgradeType, update_features};
+pub use health::{Ailment, Verdict};
 pub use heartbeats::{Heartbeat, HeartbeatAnswer, LastRun, unclean_enabled};
 pub use ids::{PRODUCER_ID_BLOCK_LEN, allocate_producer_ids};
 pub use isr::{AlteredIsr, IsrAlteration};

@@ -7,7 +7,6 @@ use crate::mutations::Allowance;
 use crate::placement::{UsableBroker, place};
 use crate::topics::named_twice;
 use crate::{Decision, Random, repeated};
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -57,20 +56,6 @@ impl<'a> Placer<'a> {
         }
         let directories = replicas.iter().map(|id| default_directory(image, *id)).collect();
         Partition::new(replicas, directories, isr)
-    }
-
-    /// Leaves out the unhealthy brokers, if the others are enough and have as many racks as a partition can use.
-    fn avoid_unhealthy(&self, brokers: &mut Vec<UsableBroker>, replication_factor: usize) {
-        let is_healthy = |broker: &UsableBroker| !self.unhealthy.contains(&broker.id);
-        let racks = |brokers: &[&UsableBroker]| {
-            brokers.iter().map(|it| &it.rack).collect::<BTreeSet<_>>().len().min(replication_factor)
-        };
-        let mut unfenced: Vec<_> = brokers.iter().filter(|it| !it.fenced).collect();
-        let racks_before = racks(&unfenced);
-        unfenced.retain(|it| is_healthy(it));
-        if unfenced.len() >= replication_factor && racks(&unfenced) == racks_before {
-            brokers.retain(is_healthy);
-        }
     }
 }
 
@@ -172,7 +157,7 @@ fn add_partitions(
         }
         None => {
             check_room(records.len(), added)?;
-            place_partitions(placer, added, replication_factor, random)?
+            place_partitions(image, added, replication_factor, random)?
         }
     };
     allowance.take(added)?;
@@ -186,14 +171,14 @@ fn add_partitions(
 }
 
 /// Places partitions on the brokers that accept new replicas. Brokers in controlled shutdown do not, until they
-/// are fenced: a broker that restarts must not prevent new topics.
+/// are fenced: a broker that restarts must not prevent new topics. Health does not count here, because the
+/// assignment outlasts a slow disk.
 pub(crate) fn place_partitions(
-    placer: &Placer<'_>,
+    image: &Image,
     partitions: usize,
     replication_factor: usize,
     random: &mut Random<'_>,
 ) -> Result<Vec<Vec<NodeId>>, ApiError> {
-    let image = placer.image;
     let refuse = |why: String| {
         let mut sentences = alloc::vec![format!(
             "Unable to replicate the partition {replication_factor} time(s): {why}"
@@ -204,9 +189,8 @@ pub(crate) fn place_partitions(
         ApiError::new(ErrorKind::InvalidReplicationFactor, sentences.join(" "))
     };
     let stays = |broker: &&RegisterBrokerRecord| why_unusable(broker).is_none();
-    let mut brokers: Vec<UsableBroker> =
+    let brokers: Vec<UsableBroker> =
         image.brokers.values().map(|broker| &**broker).filter(stays).map(usable).collect();
-    placer.avoid_unhealthy(&mut brokers, replication_factor);
     // The first replica is active, so no ISR is empty.
     place(&brokers, partitions, replication_factor, random).map_err(refuse)
 }

@@ -186,6 +186,11 @@ impl Sessions {
         session.metadata.report(metadata_offset, committed_end, now);
     }
 
+    /// This controller has not run for `time`.
+    pub fn stood_still(&mut self, time: Duration) {
+        self.brokers.values_mut().for_each(|session| session.metadata.excuse(time));
+    }
+
     /// Notes that a broker may shut down once all others have read up to `offset`. Later calls count only if partitions
     /// of the broker have moved.
     pub fn shuts_down(&mut self, id: NodeId, offset: Offset, has_moved: bool) {

@@ -250,7 +250,7 @@ fn placed_by_us(
         }
     };
     check_room(records, partitions as usize)?;
-    place_partitions(placer, partitions as usize, replication_factor as usize, random)
+    place_partitions(placer.image, partitions as usize, replication_factor as usize, random)
 }
 
 fn assigned(image: &Image, topic: &NewTopic) -> Result<Vec<Vec<NodeId>>, ApiError> {

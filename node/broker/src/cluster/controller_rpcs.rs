@@ -14,7 +14,7 @@ use flowstone_controller::messages::{
 };
 use flowstone_controller::{
     Active, ApiError, BrokerRegistration, ControllerRegistration, Decision, HandOver, Heartbeat,
-    IsrAlteration, LastRun, allocate_producer_ids, end_kept, register_controller,
+    IsrAlteration, LastRun, Verdict, allocate_producer_ids, end_kept, register_controller,
 };
 use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
@@ -140,6 +140,7 @@ impl ToController for BrokerHeartbeatRequest {
         }
         let beat = |active: &mut Active| {
             let decision = active.heartbeat(&heartbeat)?;
+            log_verdict(active, id);
             let was_fenced = active.image().brokers.get(&id).is_none_or(|broker| broker.fenced);
             if decision.response.is_fenced && !was_fenced {
                 let why = if heartbeat.want_shut_down {
@@ -169,6 +170,16 @@ impl ToController for BrokerHeartbeatRequest {
                 }
             }
         }
+    }
+}
+
+fn log_verdict(active: &mut Active, id: NodeId) {
+    match active.new_verdict(id) {
+        Some(Verdict::Avoided(why)) => {
+            info!("avoiding broker {id} in elections and in the ISRs of new partitions: {why}");
+        }
+        Some(Verdict::Recovered) => info!("no longer avoiding broker {id}"),
+        None => {}
     }
 }
 
@@ -286,7 +297,12 @@ impl ToController for AssignReplicasToDirsRequest {
         if !(self.slow_directories.is_empty() && self.may_leave.is_empty() && self.leave.is_empty())
         {
             let mut response = AssignReplicasToDirsResponse::default();
-            match decide(broker.quorum().replica(), |it| it.relieve_slow_disks(&self)).await {
+            let relieve = |active: &mut Active| {
+                let decision = active.relieve_slow_disks(&self)?;
+                log_verdict(active, NodeId(self.broker_id));
+                Ok(decision)
+            };
+            match decide(broker.quorum().replica(), relieve).await {
                 Ok(granted) => response.granted = granted,
                 Err(refusal) => response.error_code = refusal.code as i16,
             }

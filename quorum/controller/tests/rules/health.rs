@@ -2,7 +2,9 @@
 
 use crate::common::{self, Cluster, nodes, topic};
 use flowstone_controller::messages::{AssignReplicasToDirsRequest, SlowReplica};
-use flowstone_controller::{Decision, ElectionType, ErrorKind, Heartbeat, NewTopic};
+use flowstone_controller::{
+    Ailment, Decision, ElectionType, ErrorKind, Heartbeat, NewTopic, Verdict,
+};
 use flowstone_metadata::records::{ConfigRecord, NoOpRecord, RegisterBrokerRecord};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_types::{NodeId, Uuid};
@@ -177,22 +179,69 @@ fn a_controlled_shutdown_does_not_wait_for_a_broker_with_stuck_metadata() {
 }
 
 #[test]
-fn new_partitions_avoid_a_slow_disk_and_stuck_metadata() {
+fn new_partitions_keep_unhealthy_brokers_out_of_their_isrs_but_not_out_of_their_assignments() {
     let mut cluster = Cluster::new(&[1, 2, 3, 4]);
     let stuck = stop_metadata(&mut cluster, 1);
     repeat(&mut cluster, &stuck, 2);
     report_slow_disk(&mut cluster, 2);
     let (narrow, wide) = (placed(&mut cluster, "narrow", 2), placed(&mut cluster, "wide", 4));
     for index in 0..6 {
-        let mut used =
-            [cluster.partition(narrow, index).replicas, cluster.partition(wide, index).isr];
-        for brokers in &mut used {
-            brokers.sort();
-        }
-        assert_eq!(used.map(|it| it.to_vec()), [nodes(&[3, 4]), nodes(&[3, 4])]);
+        let mut isr = cluster.partition(wide, index).isr;
+        isr.sort();
+        assert_eq!(*isr, *nodes(&[3, 4]));
     }
-    let prefers_it = |index| cluster.partition(wide, index).replicas[0] == NodeId(2);
-    assert!((0..6).any(prefers_it), "the leaders are even again once the disk works");
+    for broker in nodes(&[1, 2]) {
+        assert!((0..6).any(|index| cluster.partition(narrow, index).replicas[0] == broker));
+    }
+}
+
+#[test]
+fn a_preferred_replica_that_a_new_partition_has_avoided_leads_once_it_is_healthy() {
+    let mut cluster = Cluster::new(&[1, 2]);
+    report_slow_disk(&mut cluster, 1);
+    let t = cluster.create(topic("t", &[&[1, 2]]));
+    for _ in 0..8 {
+        cluster.pass(Duration::from_secs(1));
+        report_slow_disk(&mut cluster, 1);
+    }
+    assert_eq!(cluster.led(t, 0).0, 2);
+    cluster.pass(Duration::from_secs(6));
+    assert_eq!(cluster.led(t, 0).0, 1);
+}
+
+fn new_verdict(cluster: &mut Cluster, broker: i32) -> Option<Verdict> {
+    cluster.decide(|it| Decision::read(it.new_verdict(NodeId(broker))))
+}
+
+#[test]
+fn each_change_of_a_verdict_is_told_once() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let stuck = stop_metadata(&mut cluster, 1);
+    repeat(&mut cluster, &stuck, 2);
+    report_slow_disk(&mut cluster, 2);
+    let all = |cluster: &mut Cluster| [1, 2, 3].map(|it| new_verdict(cluster, it));
+    let [old, slow] = [Ailment::StuckMetadata, Ailment::SlowDirectory(Uuid(1002))];
+    assert_eq!(
+        all(&mut cluster),
+        [Some(Verdict::Avoided(old)), Some(Verdict::Avoided(slow)), None]
+    );
+    assert_eq!(all(&mut cluster), [None; 3]);
+    cluster.start(1);
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(all(&mut cluster), [Some(Verdict::Recovered), Some(Verdict::Recovered), None]);
+}
+
+#[test]
+fn a_pause_of_the_controller_is_no_evidence_of_stuck_metadata() {
+    let mut cluster = Cluster::new(&[1, 2]);
+    cluster.controller.set_idle_interval(Some(Duration::from_millis(500)));
+    let stuck = stop_metadata(&mut cluster, 1);
+    cluster.now = cluster.now.after(Duration::from_secs(4));
+    cluster.heartbeat(&stuck);
+    assert_eq!(new_verdict(&mut cluster, 1), None);
+    (0..2).for_each(|_| cluster.pass(Duration::from_millis(500)));
+    cluster.heartbeat(&stuck);
+    assert_eq!(new_verdict(&mut cluster, 1), Some(Verdict::Avoided(Ailment::StuckMetadata)));
 }
 
 #[test]
