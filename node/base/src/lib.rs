@@ -10,6 +10,7 @@ pub mod memory_plan;
 pub mod node;
 pub mod own_rights;
 pub mod owners;
+pub mod pause;
 pub mod peer_log;
 pub mod per_minute;
 pub mod record_flow;

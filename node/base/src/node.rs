@@ -2,6 +2,7 @@
 
 use crate::memory_balance::MemoryBalance;
 use crate::memory_plan::MemoryPlan;
+use crate::pause::Pause;
 use crate::record_flow::RecordFlow;
 use crate::session_room::SessionRoom;
 use crate::throttles::Throttles;
@@ -118,6 +119,8 @@ pub struct Status {
     pub users: Users,
     /// Whether records flow through this broker.
     pub record_flow: RecordFlow,
+    /// Whether this process has just been paused.
+    pub pause: Pause,
 }
 
 impl Status {
@@ -149,6 +152,7 @@ impl Default for Status {
             references: std::sync::Mutex::default(),
             users: Users::default(),
             record_flow: RecordFlow::default(),
+            pause: Pause::default(),
         }
     }
 }

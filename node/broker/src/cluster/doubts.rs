@@ -3,10 +3,11 @@
 //! Invariant: a doubt outlasts its cause until the broker has new metadata. Only that shows whether it was fenced meanwhile.
 
 use super::health;
-use super::membership::session;
+use super::membership::{interval, session};
 use super::stalls::cut_off;
 use crate::broker::Broker;
-use flowstone_quorum::MetadataQuorum;
+use flowstone_base::node::Node;
+use flowstone_partition::stalls::FetchTimeouts;
 use flowstone_runtime::{deadline, now};
 use flowstone_types::{Instant, millis};
 use std::rc::Rc;
@@ -49,9 +50,11 @@ impl Doubt {
 
 /// Checks the causes until the node stops. A controlled shutdown counts too, because the controller then moves the leaders.
 pub async fn watch(broker: Rc<Broker>) {
-    let membership = broker.membership();
-    let fetch_timeout =
-        millis(broker.node.config.settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX;
+    let (node, membership) = (&broker.node, broker.membership());
+    let fetch_timeout = fetch_timeout(node);
+    // A cut that has cost the controller's answers for a session has cost the followers' fetches for at least this long.
+    let of_one = session(node).saturating_sub(interval(node)).max(fetch_timeout);
+    let timeouts = FetchTimeouts { of_all: fetch_timeout, of_one };
     // The first one that holds decides.
     let mut doubts = [
         Doubt::new(
@@ -75,7 +78,7 @@ pub async fn watch(broker: Rc<Broker>) {
             "this broker has old metadata, and would not learn of a successor",
         ),
     ];
-    let mut told = None;
+    let (mut told, mut paused_at) = (None, None);
     let mut leaders = cut_off::Leaders::default();
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         let left = session_left(&broker);
@@ -84,7 +87,7 @@ pub async fn watch(broker: Rc<Broker>) {
             doubt.check(&broker);
         }
         let doubt = doubts.iter().find(|it| it.seen_at.is_some());
-        let while_leaving = broker.node.status.is_leaving().then_some(fetch_timeout);
+        let while_leaving = node.status.is_leaving().then_some(fetch_timeout);
         let unconfirmed = doubt.map(|it| it.fetch_timeout).or(while_leaving);
         if unconfirmed != told {
             told = unconfirmed;
@@ -97,10 +100,20 @@ pub async fn watch(broker: Rc<Broker>) {
             broker.on_all(tell).await;
         }
         let [no_controller, ..] = &doubts;
-        leaders.check(&broker, no_controller.seen_at.map(|_| fetch_timeout)).await;
+        if node.status.pause.is_suspected(now()) {
+            paused_at = Some(now());
+        }
+        let is_lost = no_controller.seen_at.is_some()
+            && paused_at.is_none_or(|at| now().since(at) >= session(node));
+        leaders.check(&broker, is_lost.then_some(timeouts)).await;
         let pause = if told.is_some() { SHORT_POLL_INTERVAL } else { left.min(POLL_INTERVAL) };
         deadline(now().after(pause), changed).await;
     }
+}
+
+/// How long a follower that works may take for its next fetch.
+pub(super) fn fetch_timeout(node: &Node) -> Duration {
+    millis(node.config.settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX
 }
 
 /// The time until the controller has answered no heartbeat for a session.
@@ -109,11 +122,13 @@ fn session_left(broker: &Broker) -> Duration {
 }
 
 /// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.
-/// If this node is the active controller, it cannot tell whether the other voters elect another one.
 fn is_cut_off(broker: &Broker) -> bool {
     let membership = broker.membership();
-    let may_be_replaced = |quorum: &MetadataQuorum| quorum.is_active() && !quorum.is_only_voter();
     membership.has_lost_all_neighbours()
-        && (membership.lost_controller.get()
-            || broker.quorum().replica().is_some_and(may_be_replaced))
+        && (membership.lost_controller.get() || may_be_replaced_as_controller(broker))
+}
+
+/// Whether this node is the active controller, and cannot tell whether the other voters elect another one.
+pub(super) fn may_be_replaced_as_controller(broker: &Broker) -> bool {
+    broker.quorum().replica().is_some_and(|it| it.is_active() && !it.is_only_voter())
 }

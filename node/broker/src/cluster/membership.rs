@@ -36,9 +36,11 @@ pub struct Membership {
     pub(super) changed: Notify,
     /// The brokers that it watches, and whether the connection to each is lost.
     pub(super) neighbours: RefCell<BTreeMap<NodeId, bool>>,
+    /// Those to which it has had a connection. A broker listens only once it is unfenced, so the first attempts may be refused.
+    pub(super) met_neighbours: RefCell<BTreeSet<NodeId>>,
     /// The connection for heartbeats has ended, or the answer to a heartbeat is late.
     pub(super) lost_controller: Cell<bool>,
-    /// One of these two has changed, or the controlled shutdown has begun.
+    /// One of these has changed, or the controlled shutdown has begun.
     pub(super) connections_changed: Notify,
     /// The voters that it reaches, for a witness that is the active controller.
     pub(super) reached_voters: RefCell<BTreeSet<NodeId>>,
@@ -85,17 +87,19 @@ impl Membership {
             .collect()
     }
 
-    /// Whether it has neighbours, and a connection to none of them.
+    /// Whether it has had a connection to one of its neighbours, and has none now.
     pub fn has_lost_all_neighbours(&self) -> bool {
-        let neighbours = self.neighbours.borrow();
-        !neighbours.is_empty() && neighbours.values().all(|is_lost| *is_lost)
+        !self.met_neighbours.borrow().is_empty()
+            && self.neighbours.borrow().values().all(|is_lost| *is_lost)
     }
 
     /// Notes whether the connection to a neighbour is lost. `None` if the broker is no neighbour any more.
     pub fn note_neighbour(&self, id: NodeId, is_lost: Option<bool>) {
-        let before = match is_lost {
-            Some(is_lost) => self.neighbours.borrow_mut().insert(id, is_lost),
-            None => self.neighbours.borrow_mut().remove(&id),
+        let before = if let Some(is_lost) = is_lost {
+            self.neighbours.borrow_mut().insert(id, is_lost)
+        } else {
+            self.met_neighbours.borrow_mut().remove(&id);
+            self.neighbours.borrow_mut().remove(&id)
         };
         if before != is_lost {
             self.connections_changed.notify_all();

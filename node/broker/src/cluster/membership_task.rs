@@ -6,7 +6,9 @@ use super::controller_rpcs::ToController;
 use super::membership::interval;
 use super::stalls::slow_disks;
 use super::witness;
-use super::{controller_link, doubts, flushed_run, health, kept_logs, neighbours, quorum_task};
+use super::{
+    controller_link, doubts, flushed_run, health, kept_logs, neighbours, pauses, quorum_task,
+};
 use crate::broker::Broker;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -361,6 +363,7 @@ fn start_beating(broker: &Rc<Broker>) {
         broker.membership().answered.set(now());
         spawn(beat(Rc::clone(broker)));
         spawn(doubts::watch(Rc::clone(broker)));
+        spawn(pauses::watch(Rc::clone(broker)));
         spawn(neighbours::watch(Rc::clone(broker)));
         spawn(slow_disks::watch(Rc::clone(broker)));
     }

@@ -7,7 +7,7 @@
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
-//! | when others may lead in its place | `doubts` lists the causes, and tells the leaders on all shards |
+//! | when others may lead in its place | `doubts` lists the causes, and tells the leaders on all shards. `pauses` notices that this process did not run |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
 //! | for health checks | `health` finds the disks, replicas and metadata that do not work |
 //! | for the log | `ignored_settings` finds the keys of the file that the metadata overrides |
@@ -38,6 +38,7 @@ pub mod neighbours;
 pub mod node_apis;
 pub mod node_requests;
 pub mod own_produce;
+mod pauses;
 pub mod peers;
 pub mod pending_topics;
 pub mod producer_ids;

@@ -79,6 +79,7 @@ async fn keep_connected(broker: &Broker, id: NodeId, link: &Link) {
     let mut lost_at = now();
     loop {
         if link.connect(TIMEOUT).await.is_ok() {
+            broker.membership().met_neighbours.borrow_mut().insert(id);
             note(false);
             link.lost().await;
             lost_at = now();

@@ -1,12 +1,11 @@
-//! What a leader does about silent followers, its slow disk, a lost controller, and the request to hand over.
+//! What a leader does about silent followers, its slow disk, a lost controller, its own pause, and the request to hand over.
 
 use super::Partition;
 use super::shell::{Core, EpochsOf};
-use flowstone_partition::stalls::{Check, Hearing};
-use flowstone_partition::{HandOverRequest, On};
+use flowstone_partition::stalls::{Check, FetchTimeouts, Hearing};
+use flowstone_partition::{Confirmation, HandOverRequest, On};
 use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId};
-use std::time::Duration;
 
 impl Partition {
     /// The partition was taken from the list of those that wait for followers. It returns to the list if it still waits.
@@ -20,20 +19,31 @@ impl Partition {
         self.shell.run(|replica, effects| replica.remove_silent(hearing, check, effects))
     }
 
-    /// Tells a leader whether the controller is lost, and then how long a follower may take for its next fetch. Returns whether the
+    /// Tells a leader whether the controller is lost, and then how long its followers may take to fetch. Returns whether the
     /// leader sends its clients away.
-    pub fn check_cut_off(&self, patience: Option<Duration>) -> bool {
+    pub fn check_cut_off(&self, timeouts: Option<FetchTimeouts>) -> bool {
         if !self.has_followers() {
             return false;
         }
         self.shell.hear_sessions();
         self.shell.run(|replica, effects| {
-            match patience {
-                Some(patience) => replica.controller_is_lost(patience, now(), effects),
+            match timeouts {
+                Some(timeouts) => replica.controller_is_lost(timeouts, now(), effects),
                 None => replica.controller_is_back(),
             }
             replica.is_cut_off()
         })
+    }
+
+    /// Asks the followers whether they still follow. `None` if this replica does not lead.
+    pub fn ask_followers(&self) -> Option<Confirmation> {
+        self.ask(Core::ask_followers).ok()
+    }
+
+    /// Waits until an in-sync follower has confirmed, or the leader epoch is over. Returns false if `until` comes first.
+    pub async fn await_follower(&self, asked: Confirmation, until: Instant) -> bool {
+        let is_over = |replica: &Core| Ok((replica.is_followed(asked) != Ok(false)).then_some(()));
+        self.wait_for(On::Confirmation, until, is_over).await.is_ok()
     }
 
     /// The controller asks the leader of `epoch` to hand over.

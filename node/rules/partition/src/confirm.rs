@@ -82,6 +82,14 @@ impl<A, W> Replica<A, W> {
         Ok(!members.any(|member| member.rounds.owes(asked.round)))
     }
 
+    /// Whether an in-sync follower has confirmed, or there is no other replica. A successor may still exist, but that follower has not
+    /// heard of one.
+    pub fn is_followed(&self, asked: Confirmation) -> Result<bool, Refused> {
+        self.check_leader_epoch(Some(asked.epoch))?;
+        let leader = self.leader_or_refused()?;
+        Ok(leader.followers.is_empty() || leader.in_sync().any(|it| !it.rounds.owes(asked.round)))
+    }
+
     /// Whether a confirmation counts on a broker that may have been fenced without its knowledge. Below the minimum ISR it does
     /// not: an eligible leader replica outside the ISR may lead by now.
     pub fn may_read_unconfirmed(&self) -> Result<(), Refused> {

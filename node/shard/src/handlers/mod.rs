@@ -11,5 +11,6 @@ mod produce_checks;
 pub mod produce_errors;
 mod produce_mirror;
 mod produce_moved;
+mod produce_paused;
 mod produce_room;
 mod produce_tiered;

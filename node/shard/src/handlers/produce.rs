@@ -8,7 +8,7 @@
 use super::call::{Answering, Call};
 use super::produce_checks::{TimeSlice, check, check_with_codec};
 use super::produce_errors::counted;
-use super::{produce_mirror, produce_moved, produce_room, produce_tiered};
+use super::{produce_mirror, produce_moved, produce_paused, produce_room, produce_tiered};
 use crate::connections::client::Client;
 use crate::connections::replies::{Pending, Reply};
 use crate::connections::shares::Share;
@@ -284,6 +284,10 @@ impl Begun {
     /// Appends checked batches, once their logs are open and their transaction is verified.
     async fn submit(&mut self, call: Call<'_>, transactional_id: &str, mut entries: Vec<Entry>) {
         let Call { shard, client, .. } = call;
+        if shard.node.status.pause.is_suspected(call.began) {
+            Box::pin(produce_paused::wait(shard, entries.iter().map(|entry| entry.id))).await;
+            self.until = self.until.max(now().after(COMMIT_TIMEOUT_MIN));
+        }
         if shard.new_logs.has_any() {
             Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
             self.until = self.until.max(now().after(COMMIT_TIMEOUT_MIN));

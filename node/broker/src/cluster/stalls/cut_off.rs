@@ -2,6 +2,7 @@
 
 use super::timing::in_force;
 use flowstone_metadata::Image;
+use flowstone_partition::stalls::FetchTimeouts;
 use flowstone_runtime::now;
 use flowstone_security::software::Software;
 use flowstone_shard::connections::client::Client;
@@ -29,20 +30,20 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// While no controller has answered for a session, `patience` is how long a follower may take for its next fetch.
-    pub async fn check(&mut self, shard: &Rc<Shard>, patience: Option<Duration>) {
-        let patience = patience.filter(|_| in_force(&shard.view).is_some());
-        match (self.told_at, patience) {
+    /// While no controller has answered for a session, `timeouts` says how long the followers may take to fetch.
+    pub async fn check(&mut self, shard: &Rc<Shard>, timeouts: Option<FetchTimeouts>) {
+        let timeouts = timeouts.filter(|_| in_force(&shard.view).is_some());
+        match (self.told_at, timeouts) {
             (None, None) => return,
             (Some(at), Some(_)) if now().since(at) < CHECKS_APART => return,
-            _ => self.told_at = patience.map(|_| now()),
+            _ => self.told_at = timeouts.map(|_| now()),
         }
         let check = move |shard: Rc<Shard>| {
             let mut count = 0;
             shard
                 .replicas
-                .for_each(|partition| count += u64::from(partition.check_cut_off(patience)));
-            shard.replicas.work.stalls.cut_off.set(patience.map(|_| count));
+                .for_each(|partition| count += u64::from(partition.check_cut_off(timeouts)));
+            shard.replicas.work.stalls.cut_off.set(timeouts.map(|_| count));
             ready(count)
         };
         let count: u64 = shard.on_all(check).await.into_iter().sum();

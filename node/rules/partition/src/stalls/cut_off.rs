@@ -1,6 +1,8 @@
 //! A leader that hears neither the controller nor an in-sync follower can commit nothing, and has probably been replaced. It answers
 //! NOT_LEADER_OR_FOLLOWER, so that its clients ask other brokers for the leader.
 //!
+//! One follower that pauses while the controllers are down is no sign of that. So a short wait counts only for all followers together.
+//!
 //! The loss of all other nodes looks the same. So committed records can always be read, and a consumer at the end is refused only
 //! now and then.
 
@@ -14,6 +16,15 @@ use flowstone_types::Instant;
 /// Consumers are refused in the first of each so many seconds.
 const CONSUMERS_REFUSED_EVERY: u64 = 3;
 
+/// How long a leader without a controller waits for fetches before it takes itself for cut off.
+#[derive(Clone, Copy, Debug)]
+pub struct FetchTimeouts {
+    /// If no in-sync follower fetches.
+    pub of_all: Duration,
+    /// If one does not.
+    pub of_one: Duration,
+}
+
 /// The state of a leader that sends its clients away.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CutOff {
@@ -22,16 +33,18 @@ pub(crate) struct CutOff {
 }
 
 impl<A, W> Replica<A, W> {
-    /// Call it twice a second while no controller has answered for a session. A follower has `patience` for each fetch.
+    /// Call it twice a second while no controller has answered for a session.
     pub fn controller_is_lost(
         &mut self,
-        patience: Duration,
+        timeouts: FetchTimeouts,
         now: Instant,
         effects: &mut Vec<Effect<A, W>>,
     ) {
         let refused_consumers = self.sends_consumers_away();
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.in_sync().all(|follower| leader.has_heard(follower, now, patience)) {
+        let heard = |time| leader.in_sync().filter(|it| leader.has_heard(it, now, time)).count();
+        let count = leader.in_sync().count();
+        if heard(timeouts.of_one) == count && heard(timeouts.of_all) >= count.min(1) {
             leader.cut_off = None;
             return;
         }

@@ -18,6 +18,7 @@ mod silent_followers;
 mod timing;
 
 pub(crate) use cut_off::CutOff;
+pub use cut_off::FetchTimeouts;
 pub use disk::{DiskSample, DiskSpeed, DiskWatch, TestWrite};
 pub use silence::{Hearing, Silence};
 pub use timing::{Check, Lateness, Timing};

@@ -1,13 +1,14 @@
 //! What a leader does about silent followers, other racks, and a lost controller.
 
 use crate::support::*;
-use flowstone_partition::stalls::{Hearing, Lateness, Timing};
+use flowstone_partition::stalls::{FetchTimeouts, Hearing, Lateness, Timing};
 use flowstone_partition::*;
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 const EPOCH: LeaderEpoch = LeaderEpoch(5);
+const TIMEOUTS: FetchTimeouts = FetchTimeouts { of_all: SECOND, of_one: Duration::from_secs(7) };
 
 /// Leads one replica for each letter, which is its rack. All have fetched, and then record 10 was appended.
 fn leading(racks: &str, min_insync_replicas: usize) -> Sut {
@@ -161,7 +162,7 @@ fn a_leader_that_is_cut_off_sends_its_clients_away() {
     let mut sut = leading("---", 2);
     let lost_for = |sut: &mut Sut, seconds: u32| {
         let mut effects = sut.tick(SECOND * seconds);
-        sut.replica.controller_is_lost(SECOND, sut.now, &mut effects);
+        sut.replica.controller_is_lost(TIMEOUTS, sut.now, &mut effects);
         effects
     };
     let reads = |sut: &Sut| {
@@ -187,4 +188,27 @@ fn a_leader_that_is_cut_off_sends_its_clients_away() {
     assert_eq!(reads(&sut), [true, true], "a consumer that finds no other leader sees the end");
     sut.replica.controller_is_back();
     assert_eq!(sut.replica.may_append(Some(Acks::All)), Ok(EPOCH));
+}
+
+#[test]
+fn a_short_pause_of_one_follower_is_no_cut() {
+    let is_cut_off = |seconds: u32| {
+        let mut sut = leading("---", 2);
+        sut.tick(SECOND * seconds);
+        sut.fetch(2, 11);
+        sut.replica.controller_is_lost(TIMEOUTS, sut.now, &mut Vec::new());
+        sut.replica.is_cut_off()
+    };
+    assert_eq!([4, 8].map(is_cut_off), [false, true]);
+}
+
+#[test]
+fn a_fetch_that_has_waited_through_a_pause_of_the_leader_confirms_nothing() {
+    let mut sut = leading("---", 2);
+    let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
+    let is_followed = [2, 3, 2].map(|node| {
+        sut.fetch(node, 10);
+        sut.replica.is_followed(asked)
+    });
+    assert_eq!(is_followed, [Ok(false), Ok(false), Ok(true)]);
 }

@@ -86,6 +86,21 @@ fn a_leader_that_is_cut_off_sends_away_only_the_producers_that_it_refuses() {
     stalls::redirects::play(&World::new(1));
 }
 
+#[test]
+fn a_paused_leader_that_was_replaced_acknowledges_nothing() {
+    stalls::histories::pause_leader(&World::new(1));
+}
+
+#[test]
+fn a_paused_leader_does_not_take_itself_for_cut_off() {
+    stalls::histories::pause_all_brokers(&World::new(1));
+}
+
+#[test]
+fn a_paused_follower_does_not_make_a_leader_without_a_controller_fail_its_producers() {
+    stalls::histories::pause_follower_without_controller(&World::new(1));
+}
+
 /// One of the three is the active controller.
 #[test]
 fn a_combined_node_is_replaced_before_its_session_ends() {

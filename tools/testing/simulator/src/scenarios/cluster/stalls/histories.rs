@@ -12,7 +12,7 @@ use flowstone_types::NodeId;
 use super::faults::FETCHERS;
 use super::moves::{set_drained, until};
 use super::writer::Writer;
-use super::{Cluster, DEFAULTS};
+use super::{Cluster, DEFAULTS, LOOK};
 use crate::scenarios::cluster::member::{Layout, Member};
 use crate::scenarios::cluster::operator::Operator;
 
@@ -31,6 +31,10 @@ struct Scene {
 impl Scene {
     fn machine(&self, replica: usize) -> MachineId {
         self.cluster.member(self.replicas[replica]).machine
+    }
+
+    fn controller(&self) -> MachineId {
+        self.cluster.members[0].machine
     }
 
     fn leader(&self) -> NodeId {
@@ -130,5 +134,48 @@ pub fn shut_down_before_lagging_followers(world: &World) {
         (1..3).for_each(|it| scene.set_lagging(it, false));
         control.ended(scene.machine(0)).await;
         scene.operator.boot(scene.cluster.member(scene.replicas[0]));
+    });
+}
+
+/// The leader is paused for longer than its session, and finds produces in its sockets. Its metadata comes a moment later.
+pub fn pause_leader(world: &World) {
+    play(world, async |scene| {
+        let (control, controller) = (&scene.cluster.control, scene.controller());
+        while !scene.writers.iter().all(|it| it.rests()) {
+            sleep(LOOK).await;
+        }
+        control.pause(scene.machine(0), 13 * SECOND);
+        control.cut(controller, scene.machine(0));
+        sleep(13 * SECOND + SECOND / 2).await;
+        assert_ne!(scene.leader(), scene.replicas[0]);
+        control.heal(controller, scene.machine(0));
+    });
+}
+
+/// All brokers are paused while the controller is down, and the followers wake a moment after their leader.
+pub fn pause_all_brokers(world: &World) {
+    play(world, async |scene| {
+        let control = &scene.cluster.control;
+        scene.set_lagging(1, true);
+        sleep(SECOND / 2).await; // A record with acks=all waits.
+        control.crash(scene.controller());
+        for (replica, seconds) in [15, 16, 16].into_iter().enumerate() {
+            control.pause(scene.machine(replica), seconds * SECOND);
+        }
+        scene.set_lagging(1, false);
+        sleep(18 * SECOND).await;
+        scene.operator.boot(&scene.cluster.members[0]);
+    });
+}
+
+/// A follower is paused for 4 s, after the controller has been down for a session.
+pub fn pause_follower_without_controller(world: &World) {
+    play(world, async |scene| {
+        let control = &scene.cluster.control;
+        control.crash(scene.controller());
+        sleep(10 * SECOND).await;
+        control.pause(scene.machine(1), 4 * SECOND);
+        sleep(5 * SECOND).await;
+        scene.operator.boot(&scene.cluster.members[0]);
     });
 }

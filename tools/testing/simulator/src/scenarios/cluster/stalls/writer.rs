@@ -76,6 +76,12 @@ impl Writer {
         count - self.counted.replace(count)
     }
 
+    /// Whether it is in the middle of a pause: its last record has had time to be replicated, and the next one is not sent yet.
+    pub fn rests(&self) -> bool {
+        let middle = self.pause / 8..self.pause * 7 / 8;
+        self.last_at.get().is_some_and(|at| middle.contains(&now().since(at)))
+    }
+
     /// Stops in the pause after an acknowledgement.
     pub async fn stop(&self) {
         self.next_gap().await;
