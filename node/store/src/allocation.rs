@@ -1,4 +1,4 @@
-//! Gives the active segment its disk space, ahead of the batches where that is possible.
+//! Gives the active segment its disk space: ahead of the batches, as far as the owner of the space (`space.rs`) allows.
 //!
 //! Invariant: space is allocated before a batch is acknowledged, so a full disk refuses batches and loses none.
 
@@ -10,23 +10,40 @@ use flowstone_runtime::{PAGE_BYTES, spawn};
 
 use crate::error::{Action, StorageError};
 use crate::log::{Health, Inner, State, Writer};
+use crate::space::Recall;
 
-/// First piece of disk a segment takes, and the largest step in which it grows by doubling: little
-/// for a log that trickles, few extents for one that streams.
-const GROW_BYTES_MIN: u64 = 16 << 10;
-const GROW_BYTES_MAX: u64 = 32 << 20;
-/// The first piece of a log that is committed apart. The metadata log can go on for hours in it after the disk is full, so
-/// the node still learns who leads its partitions.
-const GROW_APART_BYTES_MIN: u64 = 4 << 20;
+const PAGE: u64 = PAGE_BYTES as u64;
+/// The least and the most that a segment wants ahead: little for a log that trickles, few extents for one that streams.
+const AHEAD_BYTES_MIN: u64 = 16 << 10;
+const AHEAD_BYTES_MAX: u64 = 32 << 20;
+/// What a log that is committed apart has ahead. The metadata log can go on for hours in it after the disk is full, so the node
+/// still learns who leads its partitions.
+const AHEAD_APART_BYTES: u64 = 4 << 20;
 /// A segment begins with one in this many bytes of the segment before it.
 const FIRST_SHARE: u64 = 8;
-/// The next step is taken when one in this many of its bytes is left.
-const AHEAD_SHARE: u64 = 4;
+/// The next step is taken when one in this many bytes of the last step is left.
+const LEFT_SHARE: u64 = 4;
+/// [`Writer::allocated`] on a file system without fallocate: writes extend the file, page by page, zeros included.
+const UNLIMITED: u64 = u64::MAX;
 
 impl State {
     /// Whether the segment has a file with space for `bytes` more.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         self.writer.created && self.writer.built + bytes <= self.writer.allocated
+    }
+
+    /// The bytes that the segment has ahead of its batches.
+    fn ahead(&self) -> u64 {
+        let Writer { built, allocated, .. } = self.writer;
+        if allocated == UNLIMITED { 0 } else { allocated - built }
+    }
+
+    /// The bytes that the segment wants ahead: as many as this writer has put into it, and the page that they end in.
+    fn wanted_ahead(&self) -> u64 {
+        let Writer { base, began_at, built, .. } = self.writer;
+        let before = self.core.sealed_before(base).filter(|_| began_at == 0);
+        let first = before.map_or(0, |segment| segment.bytes / FIRST_SHARE);
+        ((built - began_at).max(first) + PAGE).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
     }
 }
 
@@ -37,36 +54,42 @@ impl Inner {
             return Ok(());
         }
         let _allocating = self.tasks.begin(Activity::Allocate).await;
-        let Writer { base, built, allocated, created, .. } = self.state.borrow().writer;
-        if !created {
-            self.shard.file(self, base, true).await?;
-            self.keep_names().await?;
-            self.state.borrow_mut().writer.created = true;
-        }
-        if built + bytes <= allocated {
+        if self.state.borrow().has_space_for(bytes) {
             return Ok(());
         }
-        let is_lent = self.log_dir().reserve().is_lent();
-        if is_lent && !self.is_apart() && !self.state.borrow().truncations.is_cutting() {
+        self.hold(0); // These bytes take what is ahead.
+        let (dir, Writer { base, built, created, .. }) =
+            (self.log_dir(), self.state.borrow().writer);
+        if !created {
+            let create = async || {
+                self.shard.file(self, base, true).await?;
+                self.keep_names().await
+            };
+            dir.with_space(create).await?;
+            self.state.borrow_mut().writer.created = true;
+        }
+        let may_borrow = self.is_apart() || self.state.borrow().truncations.is_cutting();
+        if !may_borrow && !dir.may_grow().await {
             return Err(StorageError::DiskFull(self.log_path(base)));
         }
-        let (end, step_end) =
-            ((built + bytes).next_multiple_of(PAGE_BYTES as u64), self.step_end());
-        if !is_lent && step_end > end {
-            match self.allocate_step(step_end).await {
-                Err(StorageError::DiskFull(_)) => {} // There may be space for these bytes alone.
-                done => return done,
-            }
+        let end = (built + bytes).next_multiple_of(PAGE);
+        self.step_beyond(end).await?;
+        if self.state.borrow().has_space_for(bytes) {
+            return Ok(());
         }
-        self.allocate(end).await
+        self.hold(0);
+        dir.with_space(async || self.allocate(end).await).await
     }
 
     /// Begins the next step if the space ends soon. The log has just committed `bytes`.
     pub fn allocate_ahead(self: &Rc<Self>, state: &State, bytes: u64) {
-        let writer = &state.writer;
-        if state.has_space_for(bytes.max(writer.allocated.min(GROW_BYTES_MAX) / AHEAD_SHARE))
-            || writer.allocated >= u64::from(state.core.config().segment_bytes)
-            || writer.is_space_short
+        let left = if self.is_apart() {
+            AHEAD_APART_BYTES / 2 // A full disk leaves it at least this much.
+        } else {
+            state.claim.held() / LEFT_SHARE
+        };
+        if state.has_space_for(bytes.max(left))
+            || state.writer.allocated >= u64::from(state.core.config().segment_bytes)
         {
             return;
         }
@@ -76,10 +99,10 @@ impl Inner {
             let _permit = log.committer().allocating.acquire().await;
             let is_wanted = matches!(log.state.borrow().health, Health::Online)
                 && !log.shard.closed.get()
-                && !log.log_dir().reserve().is_lent()
                 && log.dir_failure().is_none();
+            let allocated = log.state.borrow().writer.allocated;
             if is_wanted
-                && let Err(error) = log.allocate_step(log.step_end()).await
+                && let Err(error) = log.step_beyond(allocated).await
                 && !error.may_pass()
             {
                 log.fail(&error);
@@ -88,40 +111,97 @@ impl Inner {
         });
     }
 
-    /// The size of the file after its next step.
-    fn step_end(&self) -> u64 {
-        let state = self.state.borrow();
-        let Writer { base, allocated, .. } = state.writer;
-        let before = state.core.sealed_before(base).map_or(0, |segment| segment.bytes);
-        let least = if self.is_apart() { GROW_APART_BYTES_MIN } else { GROW_BYTES_MIN };
-        let step = allocated.max(before / FIRST_SHARE).clamp(least, GROW_BYTES_MAX);
-        let end = (allocated + step).min(u64::from(state.core.config().segment_bytes));
-        end.next_multiple_of(PAGE_BYTES as u64)
+    /// Cuts the segment's file to what it may keep ahead of its batches.
+    pub async fn give_back(self: Rc<Self>, recall: Recall) {
+        // A log that waits for space itself holds none, unless it is suspended.
+        let may_wait = |state: &State| state.claim.held() > 0 && !self.is_suspended();
+        self.until(|state| self.tasks.may_begin(Activity::Allocate) || !may_wait(state)).await;
+        let Some(_allocating) = self.tasks.try_begin(Activity::Allocate) else { return };
+        let space = self.log_dir().space();
+        let kept = space.kept_after(recall, self.state.borrow().claim);
+        let Writer { built, allocated, .. } = self.state.borrow().writer;
+        let end = whole_pages(built + kept).max(built.next_multiple_of(PAGE));
+        let is_open = self.state.borrow().goes_on() && !self.shard.closed.get();
+        if is_open && end < allocated && allocated != UNLIMITED {
+            self.state.borrow_mut().writer.allocated = end; // Before the first wait: commits go on.
+            match self.cut_to_allocated().await {
+                Ok(()) => space.returned(),
+                Err(error) if error.may_pass() => {}
+                Err(error) => self.fail(&error),
+            }
+        }
+        let ahead = self.state.borrow().ahead();
+        self.hold(kept.min(ahead));
     }
 
-    async fn allocate_step(&self, to: u64) -> Result<(), StorageError> {
-        let allocated = self.allocate(to).await;
-        self.state.borrow_mut().writer.is_space_short = allocated.is_err();
-        allocated
+    /// Takes the log out of the accounts of its directory.
+    pub fn release_space(&self) {
+        self.log_dir().space().release(&mut self.state.borrow_mut().claim);
+    }
+
+    /// Allocates what is granted ahead, if that reaches beyond `least`. A full disk is no error.
+    async fn step_beyond(&self, least: u64) -> Result<(), StorageError> {
+        let (dir, built) = (self.log_dir(), self.state.borrow().writer.built);
+        if dir.reserve().is_lent() {
+            return Ok(());
+        }
+        let granted = if self.is_apart() {
+            AHEAD_APART_BYTES.min(dir.space().free() / 2)
+        } else {
+            let mut state = self.state.borrow_mut();
+            let (wanted, left) = (state.wanted_ahead(), state.claim.held().min(state.ahead()));
+            dir.space().grant(&mut state.claim, wanted, left)
+        };
+        let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);
+        let end = whole_pages(built + granted).min(segment_bytes.next_multiple_of(PAGE));
+        let mut done = if end > least { self.allocate(end).await } else { Ok(()) };
+        if matches!(done, Err(StorageError::DiskFull(_))) {
+            dir.space().refused();
+            done = self.cut_to_allocated().await; // ext4 and XFS keep the part that fitted.
+            dir.space().returned();
+        }
+        let ahead = self.state.borrow().ahead();
+        self.hold(ahead);
+        match done {
+            Err(StorageError::DiskFull(_)) => Ok(()),
+            done => done,
+        }
+    }
+
+    /// Notes that the log has at most `bytes` ahead.
+    fn hold(&self, bytes: u64) {
+        self.log_dir().space().reduce(&mut self.state.borrow_mut().claim, bytes);
+        self.tasks.notify();
+    }
+
+    async fn cut_to_allocated(&self) -> Result<(), StorageError> {
+        let Writer { base, allocated, .. } = self.state.borrow().writer;
+        let file = self.shard.file(self, base, false).await?;
+        let cut = file.set_len(allocated.next_multiple_of(PAGE)).await;
+        cut.map_err(StorageError::io(Action::Cut, &self.log_path(base)))
     }
 
     async fn allocate(&self, to: u64) -> Result<(), StorageError> {
         let Writer { base, allocated: from, .. } = self.state.borrow().writer;
         if to <= from {
-            return Ok(()); // `segment.bytes` was lowered meanwhile.
+            return Ok(());
         }
         let file = self.shard.file(self, base, false).await?;
         let allocated = match file.allocate(from, to - from).await {
             Ok(()) => to,
-            // A file system without fallocate: writes extend the file, page by page, zeros included.
-            Err(error) if error.kind() == ErrorKind::Unsupported => u64::MAX,
+            Err(error) if error.kind() == ErrorKind::Unsupported => UNLIMITED,
             Err(error) => {
                 return Err(StorageError::io(Action::Allocate, &self.log_path(base))(error));
             }
         };
+        self.log_dir().space().taken(to - from);
         let writer = &mut self.state.borrow_mut().writer;
         assert_eq!((writer.base, writer.allocated), (base, from), "the writer waits for its space");
         writer.allocated = allocated;
         Ok(())
     }
+}
+
+const fn whole_pages(bytes: u64) -> u64 {
+    bytes - bytes % PAGE
 }

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use flowstone_log::{Activity, Sealed};
-use flowstone_runtime::{fs, now, wall_clock};
+use flowstone_runtime::{now, wall_clock};
 use flowstone_types::millis;
 
 use crate::disk::AT_ONCE;
-use crate::error::{Action, StorageError};
+use crate::error::StorageError;
 use crate::gather::gather_bounded;
 use crate::log::{Health, Inner, Log, State};
 use crate::store::Store;
@@ -60,17 +60,18 @@ impl Store {
         let delay = millis(log.config().file_delete_delay_ms);
         let dir = inner.log_dir();
         dir.forget(&inner.topic, inner.partition.index);
-        let retired = dir.retired_path(&inner.topic, inner.partition.index);
-        if let Err(error) = fs::rename(&inner.path(), &retired).await {
-            dir.adopt(&inner.topic, inner.partition.index); // The next of its name finds it, and puts it aside.
-            return Err(StorageError::io(Action::Rename, &inner.path())(error));
-        }
+        let retired = dir.retire(&inner.path(), &inner.topic, inner.partition.index).await;
+        // The next of its name finds it, and puts it aside.
+        let retired = retired.inspect_err(|_| dir.adopt(&inner.topic, inner.partition.index))?;
         if let Err(error) = dir.sync().await {
             shard.fail_dir(inner.dir(), &error);
             return Err(error);
         }
         inner.disk().checkpoint_due.set(true);
-        inner.disk().retired.borrow_mut().push((now().after(delay), retired));
+        match retired {
+            Some(path) => inner.disk().retired.borrow_mut().push((now().after(delay), path)),
+            None => inner.committer().journal.segments_removed(),
+        }
         Ok(())
     }
 
@@ -111,6 +112,7 @@ impl Inner {
         let _closing = self.tasks.begin(Activity::Close).await;
         let _suspended = self.tasks.begin(Activity::Suspend).await;
         let _exclusive = self.tasks.begin(Activity::Exclusive).await;
+        self.release_space();
         let unwritten = self.state.borrow_mut().give_up_built();
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.disk().write_back.forget(self);

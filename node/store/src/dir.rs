@@ -22,6 +22,7 @@ use crate::load::remove;
 use crate::progress::Progress;
 use crate::redo::redo;
 use crate::reserve::{Reserve, with_space_at_start};
+use crate::space::SpaceOwner;
 use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
 use partitions::PartitionTable;
@@ -47,6 +48,7 @@ struct Shared {
     cordoned: AtomicBool,
     drive: Drive,
     journal_sizes: JournalSizes,
+    space: SpaceOwner,
     reserve: Reserve,
     progress: Progress,
     kept: KeptLogs,
@@ -101,6 +103,7 @@ impl LogDir {
             partitions: Mutex::new(PartitionTable::among(&entries, clean, redone.offline)),
             ..Shared::default()
         }));
+        let _ = dir.measure_space().await; // Nothing is allocated ahead until a tick has measured it.
         info!(path = %dir.path().display(), clean, partitions = dir.partition_count(), "log directory opened");
         Ok(dir)
     }
@@ -131,6 +134,11 @@ impl LogDir {
     /// The space that its journals take.
     pub(crate) fn journal_sizes(&self) -> &JournalSizes {
         &self.0.journal_sizes
+    }
+
+    /// The owner of its free space.
+    pub(crate) fn space(&self) -> &SpaceOwner {
+        &self.0.space
     }
 
     /// The space that it holds back.

@@ -1,9 +1,9 @@
 //! Partition directories that no log uses: those that a crash left of deleted topics, and future directories.
 //!
-//! Separate from [`crate::Store::delete`], which has a log to close.
+//! Separate from [`crate::Store::delete`], which first has a log to close.
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use flowstone_log::names;
 use flowstone_runtime::{fs, random_bytes, spawn};
@@ -12,12 +12,33 @@ use tracing::warn;
 
 use crate::dir::{FoundPartition, LogDir};
 use crate::error::{Action, StorageError};
+use crate::load::remove;
 
 impl LogDir {
     /// A new name here for a partition's directory that is given up. A start removes what has such a name.
     pub(crate) fn retired_path(&self, topic: &str, index: i32) -> PathBuf {
         let unique = u128::from_be_bytes(random_bytes());
         self.path().join(names::retired_dir(topic, index, unique, names::DELETE_DIR))
+    }
+
+    /// Renames the partition directory at `path` for its removal, not flushed. Returns its new path, or `None` if it is gone:
+    /// a disk that has no space for the longer name gets some this way.
+    pub(crate) async fn retire(
+        &self,
+        path: &Path,
+        topic: &str,
+        index: i32,
+    ) -> Result<Option<PathBuf>, StorageError> {
+        let to = self.retired_path(topic, index);
+        let rename = async || match fs::rename(path, &to).await {
+            Ok(()) => Ok(Some(to.clone())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(StorageError::io(Action::Rename, path)(error)),
+        };
+        match self.with_reserve(rename).await {
+            Err(StorageError::DiskFull(_)) => remove_in_place(path).await.map(|()| None),
+            renamed => renamed,
+        }
     }
 
     /// When `partition.metadata` in this directory was last written. A broker writes the file only for a replica that is
@@ -51,18 +72,7 @@ impl LogDir {
             let future = names::parse_future_dir(name);
             let (topic, index) =
                 future.or_else(|| names::parse_partition_dir(name)).expect("a partition's name");
-            let path = self.path().join(name);
-            let to = self.retired_path(topic, index);
-            match fs::rename(&path, &to).await {
-                Ok(()) => retired.push(to),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                // The disk has no space for another name, and gets it back this way.
-                Err(error) if error.kind() == ErrorKind::StorageFull => {
-                    let removed = fs::remove_dir_all(&path).await;
-                    removed.map_err(StorageError::io(Action::Remove, &path))?;
-                }
-                Err(error) => return Err(StorageError::io(Action::Rename, &path)(error)),
-            }
+            retired.extend(self.retire(&self.path().join(name), topic, index).await?);
             match future {
                 Some(_) => self.forget_future(name),
                 None => self.forget(topic, index),
@@ -79,4 +89,13 @@ impl LogDir {
         });
         Ok(())
     }
+}
+
+/// Removes a directory that still has its partition's name. The topic id goes last: after a crash, the next topic of this name
+/// would adopt segments that have none.
+async fn remove_in_place(path: &Path) -> Result<(), StorageError> {
+    let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
+    let files = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name);
+    remove(path, &files.filter(|it| it != names::PARTITION_METADATA).collect::<Vec<_>>()).await?;
+    fs::remove_dir_all(path).await.map_err(StorageError::io(Action::Remove, path))
 }

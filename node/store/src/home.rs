@@ -27,7 +27,7 @@ pub(crate) async fn create(
     // A deleted partition of this name may have left offsets. With a log start above this log's end, recovery
     // would delete the log.
     dir.forget_offsets(topic, index);
-    let made = async {
+    let create = async || {
         if !dir.is_forgotten() {
             dir.checkpoint().await?;
         }
@@ -37,7 +37,7 @@ pub(crate) async fn create(
         };
         dir.drive().turn(class, 0).await.run(make).await
     };
-    let made = made.await;
+    let made = dir.with_space(create).await;
     if made.is_err() {
         dir.forget(topic, index); // The next attempt may choose another directory.
     }

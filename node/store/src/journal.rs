@@ -114,12 +114,14 @@ struct JournalFile {
     generation: u64,
     frames: u64,
     position: u64,
-    /// Its size.
+    /// Its size. 0 once it has given its space back.
     bytes: u64,
     /// The end of the frames of this use and of earlier ones. Zeros follow.
     used: u64,
     /// Its frames are to be overwritten with zeros before its next use.
     is_to_erase: bool,
+    /// It gives its space back when it is next emptied.
+    is_to_give_back: bool,
     /// The logs with batches in this file, and up to which offset.
     logs: BTreeMap<u64, (Rc<Inner>, Offset)>,
     /// The oldest segment of each log that a frame of this use may name, also one whose write failed.
@@ -434,40 +436,54 @@ impl Journal {
 
     /// Begins a new use of a file, all of which is flushed in its segments; `false` where there was no space for it.
     async fn use_again(&self, at: usize) -> bool {
-        let of_file =
-            |file: &JournalFile| (file.file.clone(), file.is_to_erase.then_some(file.used));
-        let file = self.books.borrow().files.get(at).map(of_file);
-        let Some((file, erase_to)) = file else { return true }; // Closed.
-        let mut begun = begin(&file).await;
-        // Behind the new first frame, which makes the old frames void: a gap among them would look like damage.
-        if let (Ok(generation), Some(to)) = (&begun, erase_to) {
-            let generation = *generation;
-            begun =
-                self.write_zeros(&file, &zeros(), PAGE_BYTES as u64, to).await.map(|()| generation);
-        }
-        self.changed.notify_all();
-        let mut books = self.books.borrow_mut();
-        match (begun, books.files.get_mut(at)) {
-            (Ok(generation), Some(file)) => {
-                file.logs.clear();
-                file.oldest_segments.clear();
-                (file.generation, file.frames, file.is_awaited) = (generation, 1, false);
-                file.position = PAGE_BYTES as u64;
-                if erase_to.is_some() {
-                    (file.used, file.is_to_erase) = (file.position, false);
-                }
-                let Books { files, deleted, .. } = &mut *books;
-                deleted.retain(|_, log| files.iter().any(|file| file.logs.contains_key(log)));
-            }
-            (Err(error), _) if passes(&error) => return false,
-            (Err(error), _) => {
-                books.closed = true;
-                drop(books);
+        let file = self.books.borrow().files.get(at).map(|file| file.file.clone());
+        let Some(file) = file else { return true }; // Closed.
+        let begun = async {
+            self.begin_use(at, &file).await?;
+            // Behind the new first frame, which makes the old frames void: a gap among them would look like damage.
+            self.clear(at, &file).await
+        };
+        match begun.await {
+            Err(error) if passes(&error) => return false,
+            Err(error) => {
+                self.books.borrow_mut().closed = true;
+                self.changed.notify_all();
                 self.give_way(error);
             }
-            (Ok(_), None) => {} // Closed.
+            Ok(()) => {}
         }
         true
+    }
+
+    async fn begin_use(&self, at: usize, file: &File) -> io::Result<()> {
+        let generation = begin(file).await?;
+        let Books { files, deleted, .. } = &mut *self.books.borrow_mut();
+        if let Some(file) = files.get_mut(at) {
+            file.logs.clear();
+            file.oldest_segments.clear();
+            (file.generation, file.frames, file.is_awaited) = (generation, 1, false);
+            file.position = PAGE_BYTES as u64;
+        }
+        deleted.retain(|_, log| files.iter().any(|file| file.logs.contains_key(log)));
+        self.changed.notify_all();
+        Ok(())
+    }
+
+    /// Removes the frames of earlier uses, if the file is to give its space back or to be erased.
+    async fn clear(&self, at: usize, file: &File) -> io::Result<()> {
+        let plan = |file: &JournalFile| (file.is_to_give_back, file.is_to_erase, file.used);
+        let plan = self.books.borrow().files.get(at).map(plan);
+        match plan {
+            Some((true, ..)) => self.shrink(at, file).await?,
+            Some((false, true, used)) => {
+                self.write_zeros(file, &zeros(), PAGE_BYTES as u64, used).await?;
+                if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
+                    (file.used, file.is_to_erase) = (file.position, false);
+                }
+            }
+            Some((false, false, _)) | None => {}
+        }
+        Ok(())
     }
 }
 

@@ -49,6 +49,7 @@ mod retention;
 mod room;
 mod scan;
 mod seal;
+mod space;
 mod store;
 mod tail;
 mod tails;

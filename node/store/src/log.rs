@@ -275,6 +275,9 @@ impl Log {
         }
         let dir = self.0.log_dir();
         dir.with_reserve(async || dir.checkpoint().await).await?;
+        if dir.is_full() {
+            self.0.disk().next_retention.set(flowstone_runtime::now());
+        }
         Ok(start)
     }
 }

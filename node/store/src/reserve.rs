@@ -1,7 +1,7 @@
 //! Disk space that a log directory holds back for steps that free space, but need a little first.
 //!
-//! A truncation writes checkpoints before it removes anything, and a move renames a directory. On a full disk, the reserve
-//! is emptied for such a step and filled again after it. Meanwhile, other logs of the directory take no space.
+//! Retention and a truncation write small files before they remove anything, and a deletion or a move renames a directory. On a
+//! full disk, the reserve is emptied for such a step and filled again after it. Meanwhile, other logs of the directory take no space.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -31,6 +31,8 @@ pub(crate) struct Reserve {
     borrowers: AtomicUsize,
     /// The file has its size, or is getting it, or cannot get it on this file system.
     is_kept: AtomicBool,
+    /// The directory is to have one.
+    is_wanted: AtomicBool,
 }
 
 impl Reserve {
@@ -44,6 +46,7 @@ impl LogDir {
     /// Makes the reserve, or fills it, unless it is whole. Call it again and again: the disk may have no space now.
     pub async fn keep_reserve(&self) {
         let reserve = self.reserve();
+        reserve.is_wanted.store(true, SeqCst);
         if self.failure().is_some() || reserve.is_lent() || reserve.is_kept.swap(true, SeqCst) {
             return;
         }
@@ -65,17 +68,25 @@ impl LogDir {
         match StorageError::io(Action::Allocate, &path)(error) {
             error if error.may_pass() => reserve.is_kept.store(false, SeqCst),
             error => {
-                warn!(%error, "no disk space is reserved: on a full disk, a truncation waits for space");
+                warn!(%error, "no disk space is reserved: on a full disk, retention and truncations wait for space");
             }
         }
     }
 
-    /// Does a step. If the disk is full and has a reserve, does it once more with that space.
+    /// Whether a log may take more space now. The reserve is filled first, so new records do not use it up over time.
+    pub(crate) async fn may_grow(&self) -> bool {
+        if self.reserve().is_wanted.load(SeqCst) {
+            self.keep_reserve().await;
+        }
+        !self.reserve().is_lent()
+    }
+
+    /// [`LogDir::with_space`] for a step that leads to free space. If the disk stays full, does the step once more with the reserve.
     pub(crate) async fn with_reserve<T>(
         &self,
         step: impl AsyncFn() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let done = step().await;
+        let done = self.with_space(&step).await;
         if !matches!(done, Err(StorageError::DiskFull(_))) {
             return done;
         }

@@ -9,7 +9,7 @@ use flowstone_runtime::{fs, now, yield_now};
 use flowstone_types::{Instant, Offset, Timestamp, millis};
 use tracing::{info, warn};
 
-use crate::error::{Action, ReadError, StorageError};
+use crate::error::{Action, ReadError, StorageError, out_of_space};
 use crate::home::{flush_names, write_file};
 use crate::log::{Health, Inner, Log, Pending};
 use crate::store::Store;
@@ -79,7 +79,14 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
             if !state.goes_on() || log.shard.closed.get() || log.is_suspended() {
                 return Ok(());
             }
-            state.core.expired(now, state.committed(), may_roll)
+            // As in Kafka, DeleteRecords leaves the active segment. But a full disk needs its space.
+            let is_deleted =
+                state.core.active().bytes > 0 && state.core.start() >= state.core.end();
+            if may_roll && is_deleted && log.log_dir().is_full() {
+                Expired::Active
+            } else {
+                state.core.expired(now, state.committed(), may_roll)
+            }
         };
         if may_roll && is_stuck(log) {
             if roll_before_waiting(log, expired == Expired::Active, now) {
@@ -238,7 +245,7 @@ pub async fn retire_file(
         Ok(()) => log.disk().retired.borrow_mut().push((due, retired.into())),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         // The disk has no space for the longer name, and gets it back this way.
-        Err(error) if error.kind() == ErrorKind::StorageFull => {
+        Err(error) if out_of_space(&error) => {
             fs::remove_file(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
             log.committer().journal.segments_removed();
         }

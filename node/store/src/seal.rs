@@ -51,8 +51,11 @@ impl Inner {
         if writer.created || self.is_closed() {
             return Ok(());
         }
-        self.shard.file(self, writer.base, true).await?;
-        flush_names(&self.path()).await
+        let make = async || {
+            self.shard.file(self, writer.base, true).await?;
+            flush_names(&self.path()).await
+        };
+        self.log_dir().with_reserve(make).await
     }
 
     /// Starts to store the segments that the writer has left, unless that is under way.

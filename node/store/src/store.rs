@@ -94,7 +94,7 @@ impl Store {
             |dir: &LogDir| Journal::new(dir.clone(), config.direct_io, config.journal_bytes);
         let start = |dir: &LogDir| Committer::start(journal(dir), Meter::new(dir.clone()), &config);
         let committers = config.dirs.iter().map(start).collect();
-        Self(Rc::new(Shard {
+        let shard = Rc::new(Shard {
             committers,
             disks: config.dirs.iter().map(|_| Disk::new(config.waiting_bytes_max)).collect(),
             unwritten: Cell::default(),
@@ -117,7 +117,9 @@ impl Store {
             producer_expiration_ms: Cell::new(config.producer_expiration_ms),
             closed: Cell::new(false),
             config,
-        }))
+        });
+        shard.answer_recalls();
+        Self(shard)
     }
 
     /// Has the kernel provide the memory of tails and read-ahead, so that the first records do not wait for it.

@@ -3,7 +3,8 @@
 //! Each log directory has its own housekeeping: one whose disk hangs holds up no other. When something is
 //! due again goes by the monotonic clock.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ const DISK_PATIENCE: Duration = Duration::from_secs(10);
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
 /// The removal of a file is late after `log.retention.check.interval.ms`, but not before this time.
 const REMOVE_LATE_MIN: Duration = Duration::from_secs(10);
+/// The files of a deleted partition from this size on are removed one by one, so each can be late.
+const LARGE_FILE_BYTES: u64 = 1 << 20;
 
 impl Store {
     /// Does what is due; the shard calls it about once a second. `time` is [`flowstone_runtime::guarded_clock`]. Returns when it is
@@ -34,6 +37,7 @@ impl Store {
         let (shard, began) = (self.shard(), now());
         for at in 0..shard.config.dirs.len() {
             shard.follow_dir(at);
+            shard.config.dirs[at].follow_space();
         }
         for log in self.changed_logs() {
             flush_if_late(&log.0, began);
@@ -135,8 +139,6 @@ impl Store {
 }
 
 /// Removes what was given up, once its time has come. Returns whether there was anything.
-///
-/// On a saturated drive, each step waits behind the producers' writes, and the disk would fill up. So a late file goes at once.
 async fn remove_retired(disk: &Disk, dir: &LogDir, late_after: Duration) -> bool {
     let began = now();
     let due: Vec<_> = disk.retired.borrow_mut().extract_if(.., |(at, _)| *at <= began).collect();
@@ -145,12 +147,11 @@ async fn remove_retired(disk: &Disk, dir: &LogDir, late_after: Duration) -> bool
         let is_dir = path
             .extension()
             .is_none_or(|extension| extension.to_string_lossy().ends_with("-delete"));
+        let late_at = at.after(late_after);
         let removed = if is_dir {
-            fs::remove_dir_in_steps(&path, dir.deletion_pause()).await
-        } else if now().since(at) > late_after {
-            fs::remove_file(&path).await
+            remove_dir(dir, &path, late_at).await
         } else {
-            fs::remove_in_steps(&path, dir.deletion_pause()).await
+            remove_file(dir, &path, late_at).await
         };
         if let Err(error) = removed
             && error.kind() != ErrorKind::NotFound
@@ -160,6 +161,25 @@ async fn remove_retired(disk: &Disk, dir: &LogDir, late_after: Duration) -> bool
         }
     }
     is_any
+}
+
+async fn remove_dir(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<()> {
+    for entry in fs::read_dir(path).await? {
+        if !entry.is_dir && entry.len >= LARGE_FILE_BYTES {
+            remove_file(dir, &path.join(entry.name), late_at).await?;
+        }
+    }
+    fs::remove_dir_in_steps(path, dir.deletion_pause()).await
+}
+
+/// On a saturated drive, each step waits behind the producers' writes, and the disk would fill up. So a file goes at once if it is
+/// late, or if the disk is full.
+async fn remove_file(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<()> {
+    if now() > late_at || dir.is_full() {
+        fs::remove_file(path).await
+    } else {
+        fs::remove_in_steps(path, dir.deletion_pause()).await
+    }
 }
 
 /// `flush.ms`, in the modes that do not flush each group.

@@ -162,7 +162,8 @@ impl Inner {
             };
             let mut state = self.state.borrow_mut();
             let count = batches(&state.pending, count).count();
-            if count > 0 {
+            // Its space may have been recalled during the read.
+            if count > 0 && state.has_space_for(bytes as u64) {
                 let run = state.new_run(&before, count);
                 self.note_built(&mut state, &run, count);
                 return Ok(Some(run));

@@ -13,7 +13,7 @@ use Activity::{
 pub enum Activity {
     /// Makes waiting batches durable, in a group commit.
     Commit,
-    /// Extends the file of the active segment, or ends that segment.
+    /// Changes the size of the active segment's file, or ends that segment.
     Allocate,
     /// Writes to the active segment.
     Write,

@@ -28,6 +28,7 @@ mod scan;
 pub mod scheduling;
 mod search;
 mod segment;
+pub mod space;
 mod transactions;
 pub mod windows;
 

@@ -94,7 +94,7 @@ pub const FLUSHED: &str = "flowstone-flushed";
 pub const KEPT: &str = "flowstone-kept";
 /// Locked in each log directory while a node runs, as in Kafka. Two processes on one directory would destroy its data.
 pub const LOCK: &str = ".lock";
-/// Holds disk space in a log directory for a truncation on a full disk. Kafka has no such file.
+/// Holds disk space in a log directory for the steps that free a full disk. Kafka has no such file.
 pub const RESERVE: &str = "flowstone-reserve";
 /// Begins the name of a journal's file (our own: see [`crate::journal`]); a number follows.
 pub const JOURNAL: &str = "flowstone-journal-";

@@ -175,8 +175,8 @@ async fn watch_for_others(broker: Rc<Broker>, quorum: MetadataQuorum) {
 async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
     let node = &broker.node;
     let patience = node.config.settings.initial_registration_timeout_ms.max(0) as u64;
-    let until = now().after(Duration::from_millis(patience));
-    let mut told = String::new();
+    let mut until = now().after(Duration::from_millis(patience));
+    let (mut told, mut is_disk_told) = (String::new(), false);
     let epoch = loop {
         if broker.membership().is_replaced.get() {
             bail!("another process has registered with this node id");
@@ -186,7 +186,9 @@ async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
             Err(why) if why == OUTDATED_STATE_FILE => bail!(why),
             Err(why) => why,
         };
-        if now() >= until {
+        if waits_for_disk(broker, &mut is_disk_told) {
+            until = now().after(Duration::from_millis(patience));
+        } else if now() >= until {
             bail!(
                 "this broker could not register within initial.broker.registration.timeout.ms ({patience}): {why}{}",
                 troubles(broker)
@@ -202,7 +204,7 @@ async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
     if let Some(quorum) = broker.quorum().replica() {
         quorum.set_broker_epoch(epoch);
     }
-    let registered_at = now();
+    let mut since = now();
     loop {
         let (image, applied) = broker.view.image_at();
         let own = |broker: &Arc<RegisterBrokerRecord>| {
@@ -220,8 +222,10 @@ async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
             );
         }
         // A long metadata log may take any time, as long as it keeps coming.
-        let fetched = broker.quorum().replica().map_or(registered_at, MetadataQuorum::last_fetched);
-        if now().since(fetched.max(registered_at)) >= Duration::from_millis(patience) {
+        let fetched = broker.quorum().replica().map_or(since, MetadataQuorum::last_fetched);
+        if waits_for_disk(broker, &mut is_disk_told) {
+            since = now();
+        } else if now().since(fetched.max(since)) >= Duration::from_millis(patience) {
             bail!(
                 "this broker has registered, but has got no metadata after offset {applied} for \
                  initial.broker.registration.timeout.ms ({patience}){}",
@@ -230,6 +234,18 @@ async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
         }
         deadline(now().after(RETRY), broker.membership().brokers_changed.notified()).await;
     }
+}
+
+/// Whether the metadata log waits for disk space. A broker waits for that without a time limit, and logs it once.
+fn waits_for_disk(broker: &Broker, is_told: &mut bool) -> bool {
+    let is_full = health::is_metadata_disk_full(broker);
+    if is_full && !std::mem::replace(is_told, true) {
+        let dir = broker.node.metadata_dir.path().display();
+        warn!(
+            "the disk of the metadata log is full: this broker joins the cluster once {dir} has free space"
+        );
+    }
+    is_full
 }
 
 /// Why requests to the metadata quorum fail, for the end of a message.

@@ -5,13 +5,6 @@ use flowstone_runtime::spawn;
 use flowstone_shard::shard::Shard;
 use flowstone_store::LogState;
 
-/// A start on a full disk may have used the reserve. If producers took its space, local retention could never free any.
-pub fn prepare_for_clients(shard: &Shard) {
-    if shard.replicas.tier.is_some() {
-        keep_reserves(shard);
-    }
-}
-
 /// Called once a second.
 pub fn look_after(shard: &Shard) {
     keep_reserves(shard);
@@ -26,13 +19,10 @@ pub fn look_after(shard: &Shard) {
     }
 }
 
-fn keep_reserves(shard: &Shard) {
-    let dirs = &shard.node.dirs;
-    // A single broker with a single directory neither truncates nor moves a log. But local retention writes before it frees space.
-    let needs_reserve =
-        dirs.len() > 1 || shard.view.image().brokers.len() > 1 || shard.replicas.tier.is_some();
-    if shard.index == CONTROLLER_SHARD && needs_reserve {
-        for dir in dirs {
+/// Also called before clients are served: a start on a full disk may have used the reserve, and producers must not take its space.
+pub fn keep_reserves(shard: &Shard) {
+    if shard.index == CONTROLLER_SHARD {
+        for dir in &shard.node.dirs {
             let dir = dir.clone();
             spawn(async move { dir.keep_reserve().await });
         }

@@ -360,7 +360,7 @@ impl Boot {
             return Ok(None);
         }
         usage_file::start(broker).await;
-        full_disks::prepare_for_clients(broker);
+        full_disks::keep_reserves(broker);
         for (listener, plan) in for_clients {
             let shown = shown(plan);
             listener.socket.listen().with_context(|| format!("cannot listen on {shown}"))?;

@@ -1,22 +1,23 @@
-//! Adds files to a journal, as `flowstone_log::journal::size` decides.
+//! Adds files to a journal, as `flowstone_log::journal::size` decides. On a full disk, the files give their space back.
 //!
 //! Invariant: a file has its whole size before its first frame. Extending it would lock the file against commits, and make each
 //! of them flush the file system's own log.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use flowstone_log::journal::size::Limits;
 use flowstone_log::names;
+use flowstone_log::space::limit;
 use flowstone_runtime::{
     File, OpenOptions, PAGE_BYTES, deadline, fs, now, random_u64, shard_count, shard_index, spawn,
 };
 
-use super::{Journal, JournalFile, PREPARE_RETRY, ZERO_STEP_BYTES, begin, remove, zeros};
+use super::{Books, Journal, JournalFile, PREPARE_RETRY, ZERO_STEP_BYTES, begin, remove, zeros};
 use crate::dir::lock;
 
 /// Zeros are written this many times as fast as frames. The journal doubles when half of it is left, so 2 would be just in time.
@@ -31,6 +32,11 @@ const UNFLUSHED_BYTES_MAX: u64 = 32 * ZERO_STEP_BYTES;
 pub(crate) struct JournalSizes(Mutex<BTreeMap<usize, u64>>);
 
 impl JournalSizes {
+    /// The bytes of all journals.
+    pub fn total(&self) -> u64 {
+        lock(&self.0).values().sum()
+    }
+
     /// Counts the next file of this shard's journal, which has `bytes`. Returns the file's size.
     fn next_file(&self, limits: Limits, bytes: u64) -> Option<u64> {
         let mut sizes = lock(&self.0);
@@ -60,24 +66,59 @@ impl Journal {
             self.give_way(error);
             None
         });
-        if made.is_none() {
-            remove(&path).await;
+        let unused = if let Some(made) = made {
+            self.books.borrow_mut().add(made)
+        } else {
             self.books.borrow_mut().prepare_at = now().after(PREPARE_RETRY);
+            Some(path)
+        };
+        if let Some(path) = unused {
+            remove(&path).await;
         }
-        let mut books = self.books.borrow_mut();
-        books.files.extend(made);
-        books.preparing = false;
-        lock(&self.dir.journal_sizes().0).insert(shard_index(), books.bytes());
+        self.books.borrow_mut().preparing = false;
+        self.note_size();
         self.changed.notify_all();
     }
 
-    /// `None` if the journal is at its limit, or closes.
+    /// Has all files emptied and cut to their first frame. Groups go to their segments until the journal grows again.
+    pub fn give_back(self: &Rc<Self>) {
+        let mut books = self.books.borrow_mut();
+        books.prepare_at = now().after(PREPARE_RETRY);
+        let mut going: Vec<usize> =
+            (0..books.files.len()).filter(|at| books.files[*at].bytes > 0).collect();
+        going.sort_by_key(|at| books.files[*at].logs.len()); // Unused files need no flush.
+        for at in &going {
+            (books.files[*at].is_to_give_back, books.files[*at].is_awaited) = (true, true);
+        }
+        drop(books);
+        for at in going {
+            self.empty_soon(at);
+        }
+    }
+
+    /// Cuts a file whose new use has just begun. Its first frame stays: without that, old frames that a power cut brings back would
+    /// look like damage.
+    pub(super) async fn shrink(&self, at: usize, file: &File) -> io::Result<()> {
+        file.set_len(PAGE_BYTES as u64).await?;
+        if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
+            (file.bytes, file.used) = (0, file.position);
+            (file.is_to_give_back, file.is_to_erase) = (false, false);
+        }
+        self.note_size();
+        Ok(())
+    }
+
+    fn note_size(&self) {
+        self.dir.space().returned(); // Steps that wait for this journal try again.
+        lock(&self.dir.journal_sizes().0).insert(shard_index(), self.books.borrow().bytes());
+    }
+
+    /// `None` if the journal is at its limit, closes, or gives its space back.
     async fn make_file(&self, path: &Path) -> io::Result<Option<JournalFile>> {
-        let space = fs::space(self.dir()).await?;
+        let space = self.dir.measure_space().await?;
         let limits = Limits::new(self.dir_bytes_max, space.total, shard_count());
         let bytes = self.dir.journal_sizes().next_file(limits, self.books.borrow().bytes());
-        // Segments need the last of the space.
-        let Some(bytes) = bytes.filter(|bytes| *bytes <= space.usable / 2) else { return Ok(None) };
+        let Some(bytes) = bytes.filter(|it| *it <= limit(space.usable)) else { return Ok(None) };
         let options = OpenOptions {
             create: true,
             write: true,
@@ -92,7 +133,7 @@ impl Journal {
         let (zeros, appended) = (zeros(), self.books.borrow().appended_bytes);
         for from in (0..bytes).step_by(ZERO_STEP_BYTES as usize) {
             self.pause_until_appended(appended + from / ZEROS_FACTOR).await;
-            if self.books.borrow().closed {
+            if self.books.borrow().closed || now() < self.books.borrow().prepare_at {
                 return Ok(None);
             }
             let to = bytes.min(from + ZERO_STEP_BYTES);
@@ -114,6 +155,7 @@ impl Journal {
             bytes,
             used: PAGE_BYTES as u64,
             is_to_erase: false,
+            is_to_give_back: false,
             logs: BTreeMap::new(),
             oldest_segments: HashMap::default(),
             emptying: false,
@@ -129,5 +171,16 @@ impl Journal {
             books.had_room && books.appended_bytes < bytes
         };
         while is_early() && deadline(until, self.changed.notified()).await.is_some() {}
+    }
+}
+
+impl Books {
+    /// Adds a file. If it takes the place of one that has given its space back, returns the path of that one.
+    fn add(&mut self, made: JournalFile) -> Option<PathBuf> {
+        let Some(old) = self.files.iter_mut().find(|file| file.bytes == 0 && !file.emptying) else {
+            self.files.push(made);
+            return None;
+        };
+        Some(std::mem::replace(old, made).path)
     }
 }

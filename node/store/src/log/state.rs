@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
+use flowstone_log::space::Claim;
 use flowstone_log::{Durability, Log as Core, Sealed};
 use flowstone_types::{Instant, Offset};
 
@@ -38,8 +39,8 @@ pub(crate) struct Writer {
     pub built: u64,
     /// Bytes of disk it has.
     pub allocated: u64,
-    /// The disk has refused the last step, so nothing is allocated ahead.
-    pub is_space_short: bool,
+    /// Bytes that it had when it was opened or truncated.
+    pub began_at: u64,
     /// Whether its file is there, durably.
     pub created: bool,
 }
@@ -51,14 +52,7 @@ impl Writer {
 
     /// At the end of a file of `bytes`.
     pub const fn at(base: Offset, bytes: u64, created: bool) -> Self {
-        Self {
-            base,
-            position: bytes,
-            built: bytes,
-            allocated: bytes,
-            is_space_short: false,
-            created,
-        }
+        Self { base, position: bytes, built: bytes, allocated: bytes, began_at: bytes, created }
     }
 }
 
@@ -80,6 +74,8 @@ pub(crate) struct Unflushed {
 pub(crate) struct Portable {
     pub core: Core,
     pub writer: Writer,
+    /// Its part of the space that the log directory allocates ahead.
+    pub claim: Claim,
     /// The topic's id and the directory's name are on stable storage: they were before anything was acknowledged.
     pub is_home_durable: bool,
     /// How far it is written and durable.
@@ -138,6 +134,7 @@ impl State {
             core,
             is_home_durable: writer.created,
             writer,
+            claim: Claim::default(),
             high_watermark: None,
             cleaning: Cleaning::default(),
             unretired: Vec::new(),

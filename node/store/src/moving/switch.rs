@@ -145,6 +145,7 @@ async fn change_names(
 
 /// Has the log use its files at `path`. They are flushed, and end with their batches.
 fn go_on_in(log: &Rc<Inner>, to: usize, path: &Path) {
+    log.release_space();
     log.committer().forget(log);
     log.disk().write_back.forget(log);
     log.shard.files.borrow_mut().forget(|(id, _)| *id == log.id);

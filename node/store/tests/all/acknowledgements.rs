@@ -174,7 +174,9 @@ fn the_shards_of_a_directory_share_its_checkpoints() {
         }
         let trace = control.trace();
         let written = |name| trace.matches(&format!("-> {DATA}/{name}")).count();
-        assert_eq!([names::HIGH_WATERMARKS, names::LOG_STARTS].map(written), [7, 1]);
+        // One in five seconds. The last one is due just when the loop ends.
+        let counts = [names::HIGH_WATERMARKS, names::LOG_STARTS].map(written);
+        assert!(matches!(counts, [6 | 7, 1]), "{counts:?}");
     });
 }
 

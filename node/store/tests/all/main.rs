@@ -24,6 +24,7 @@ mod reserve;
 mod retention;
 mod routes;
 mod sim;
+mod space;
 mod stale;
 mod store;
 mod tiered;

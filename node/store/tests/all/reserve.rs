@@ -27,6 +27,8 @@ fn a_log_is_truncated_on_a_full_disk() {
             control.set_capacity(machine, Some(control.disk_used(machine)));
             append(&other, batch(0, 500_000));
             other_ear.until(|ear| ear.stalled.get()).await;
+            // Other files take what the first log has given back.
+            control.set_capacity(machine, Some(control.disk_used(machine)));
             let done = deadline(now().after(Duration::from_secs(5)), log.truncate(Offset(3))).await;
             assert_eq!(done.is_some_and(|done| done.is_ok()), has_reserve);
             if has_reserve {

@@ -96,6 +96,8 @@ pub enum DiskOperation {
     /// Writing a file fails for lack of space (ENOSPC), even into allocated space. Thin pools and btrfs do
     /// that.
     Space,
+    /// Renaming fails for lack of space (ENOSPC). The new path counts.
+    Rename,
     /// Flushing a file or a directory.
     Sync,
 }

@@ -180,7 +180,9 @@ impl Open {
         let faults = &machine.disk_faults;
         let (index, probability) = match operation {
             DiskOperation::Read => (0, faults.read_error),
-            DiskOperation::Write | DiskOperation::Space => (1, faults.write_error),
+            DiskOperation::Write | DiskOperation::Space | DiskOperation::Rename => {
+                (1, faults.write_error)
+            }
             DiskOperation::Sync => (2, faults.sync_error),
         };
         let fails = planned || file.broken[index] || rng.chance(probability);
@@ -486,6 +488,10 @@ pub mod fs {
     pub async fn rename(from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (from.to_path_buf(), to.to_path_buf());
         happen(move |state, machine| {
+            let home = &mut state.machines[machine];
+            if told_to_fail(home, DiskOperation::Rename, &to.to_string_lossy()) {
+                return Err(error(libc::ENOSPC));
+            }
             state.moment(machine);
             state.machines[machine].disk.rename(&from, &to)?;
             state.event(machine, Kind::Name, [1, 0, 0]);

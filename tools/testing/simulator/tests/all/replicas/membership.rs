@@ -33,6 +33,28 @@ fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
     });
 }
 
+#[test]
+fn a_broker_that_starts_with_a_full_metadata_disk_names_it_and_waits() {
+    Cluster::with(|cluster, _| async move {
+        let (control, member) = (&cluster.control, &cluster.members[3]);
+        control.terminate(member.machine);
+        control.ended(member.machine).await;
+        control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
+        let replicas: Vec<_> = (0..3_000).map(|index| format!("{index}:100")).collect();
+        let (key, value) = ("leader.replication.throttled.replicas", replicas.join(","));
+        cluster.until("it changes", async |it| it.configure(2, key, &value).await).await;
+        control.keep_trace(usize::MAX);
+        member.boot(control);
+        sleep(Duration::from_secs(5)).await;
+        assert!(control.trace().contains("joins the cluster once /data has free space"));
+        control.keep_trace(100);
+        sleep(Duration::from_secs(65)).await; // Beyond `initial.broker.registration.timeout.ms`.
+        assert!(control.is_running(member.machine));
+        control.set_capacity(member.machine, None);
+        cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
+    });
+}
+
 /// Its partition without another replica is offline meanwhile.
 #[test]
 fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
