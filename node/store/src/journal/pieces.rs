@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_log::journal::{
-    Entry, FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len,
-};
+use flowstone_log::journal::{Entry, FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
 use flowstone_runtime::{Buffer, File, OpenOptions};
 use flowstone_types::{Offset, Uuid};
 use tracing::warn;
@@ -74,7 +72,7 @@ async fn walk(file: &JournalFile) -> Result<Walk, StorageError> {
         match walk.found(found) {
             Next::Read => {}
             Next::Look if frames.look_behind(&mut walk).await? => {}
-            Next::Look | Next::End => break,
+            Next::Look => break,
         }
     }
     Ok(walk)
@@ -133,10 +131,9 @@ impl Frames<'_> {
         Ok(Frame::parse(self.bytes(at, len).await?))
     }
 
-    /// Looks for a frame of the same use behind one that is not there, as far as that may have reached.
+    /// Looks for a frame of the same use behind one that is not there.
     async fn look_behind(&mut self, walk: &mut Walk) -> Result<bool, StorageError> {
-        let from = walk.at() + FRAME_ALIGN_BYTES as u64;
-        for at in (from..from + FRAME_BYTES_MAX as u64).step_by(FRAME_ALIGN_BYTES) {
+        for at in walk.places_behind(self.file.len) {
             if self.frame(at).await?.is_some_and(|frame| walk.behind(at, frame)) {
                 return Ok(true);
             }

@@ -350,6 +350,21 @@ fn damage_that_does_not_tell_whose_it_is_refuses_the_directory() {
     }
 }
 
+/// Zeros at the start of a file, as in one that was never used. The frames behind them show that it was.
+#[test]
+fn a_journal_whose_head_is_lost_refuses_the_directory() {
+    for pages in [2, 20] {
+        let world = World::new(3);
+        let machine = world.machine("node");
+        let (path, _) = killed(&world, machine);
+        world.corrupt(machine, &path, 0, &vec![0; pages * FRAME_ALIGN_BYTES]);
+        let before = world.files(machine);
+        let started = next_life(&world, machine);
+        assert!(matches!(started, Err(StorageError::DamagedJournal { .. })), "{started:?}");
+        assert_eq!(world.files(machine), before);
+    }
+}
+
 /// Without recovery points, only the journal tells what was acknowledged: a segment that is damaged later would be cut.
 #[test]
 fn on_a_full_disk_the_journal_stays_until_the_recovery_points_are_written() {

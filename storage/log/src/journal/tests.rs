@@ -143,14 +143,11 @@ fn walk(file: &[Vec<u8>]) -> Contents {
         match walk.found(read(walk.at())) {
             Next::Read => {}
             Next::Look => {
-                let from = walk.at() / FRAME_ALIGN_BYTES as u64 + 1;
-                let mut later =
-                    (from..file.len() as u64).map(|page| page * FRAME_ALIGN_BYTES as u64);
+                let mut later = walk.places_behind((file.len() * FRAME_ALIGN_BYTES) as u64);
                 if !later.any(|at| read(at).is_some_and(|frame| walk.behind(at, frame))) {
                     return walk.end();
                 }
             }
-            Next::End => return walk.end(),
         }
     }
 }
@@ -253,4 +250,16 @@ fn what_a_later_append_speaks_of_is_told_or_told_to_be_lost() {
     let mut file = whole.clone();
     file[0] = bend(file[0].clone(), 20);
     assert_eq!(told(&file), ((1..8).collect(), None));
+}
+
+#[test]
+fn frames_behind_a_lost_head_show_that_the_file_was_used() {
+    let zeros = |pages: usize| vec![vec![0; FRAME_ALIGN_BYTES]; pages];
+    let without_head = |pages: usize, file: &[Vec<u8>]| [&zeros(pages), &file[pages..]].concat();
+    let lost = Some(FRAME_ALIGN_BYTES as u64);
+    assert_eq!(told(&without_head(2, &used(2, &[1; 4]))), (vec![2, 3, 4], lost));
+    let far = 2 * FRAME_BYTES_MAX / FRAME_ALIGN_BYTES;
+    assert_eq!(told(&without_head(far, &used(2, &vec![1; far]))), (vec![far as u64], lost));
+    assert_eq!(told(&zeros(10)), (vec![], None), "it was being prepared");
+    assert_eq!(told(&without_head(2, &used(2, &[4]))), (vec![], None), "its only append is torn");
 }

@@ -8,7 +8,7 @@
 
 use alloc::vec::Vec;
 
-use super::{FRAME_ALIGN_BYTES, Frame};
+use super::{FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, Frame};
 
 /// A walk under way.
 #[derive(Default)]
@@ -33,10 +33,8 @@ struct Seen {
 pub enum Next {
     /// Read at [`Walk::at`].
     Read,
-    /// Look behind [`Walk::at`] for a frame that [`Walk::behind`] takes; where there is none, this was the end.
+    /// Look at [`Walk::places_behind`] for a frame that [`Walk::behind`] takes; where there is none, this was the end.
     Look,
-    /// There is no more.
-    End,
 }
 
 /// What a file brings.
@@ -62,10 +60,6 @@ impl Walk {
                 self.take(frame);
                 Next::Read
             }
-            (Some(_), _) => {
-                self.seen.push(Seen { at: self.at, number: self.number, frame: None });
-                Next::Look
-            }
             (None, Some(frame)) if self.at == 0 || frame.stamp.settled == 1 => {
                 self.generation = Some(frame.stamp.generation);
                 self.take(frame);
@@ -76,15 +70,28 @@ impl Walk {
                 (self.at, self.number) = (FRAME_ALIGN_BYTES as u64, 1);
                 Next::Read
             }
-            (None, _) => Next::End,
+            _ => {
+                self.seen.push(Seen { at: self.at, number: self.number, frame: None });
+                Next::Look
+            }
         }
+    }
+
+    /// Where to look behind a missing frame, in a file of `len` bytes: as far as one frame may reach. Without its first frames, a
+    /// file counts as unused only if it has no frame anywhere.
+    pub fn places_behind(&self, len: u64) -> impl Iterator<Item = u64> + use<> {
+        let from = self.at + FRAME_ALIGN_BYTES as u64;
+        let to = self.generation.map_or(len, |_| len.min(from + FRAME_BYTES_MAX as u64));
+        (from..to).step_by(FRAME_ALIGN_BYTES)
     }
 
     /// Takes a frame that was found at `at`, behind one that is not there; whether it is of this use, and the walk goes on behind
     /// it.
     pub fn behind(&mut self, at: u64, frame: Frame) -> bool {
         let is_later = at > self.at && frame.stamp.number > self.number;
-        if !is_later || self.generation != Some(frame.stamp.generation) {
+        // Each use overwrites the file from its start, so the first frame that is left is of the latest use.
+        let generation = frame.stamp.generation;
+        if !is_later || *self.generation.get_or_insert(generation) != generation {
             return false;
         }
         (self.at, self.number) = (at, frame.stamp.number);

@@ -8,9 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use flowstone_log::journal::{
-    Contents, FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len,
-};
+use flowstone_log::journal::{Contents, FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
 use flowstone_log::names;
 use flowstone_types::{Offset, Uuid};
 use serde_json::json;
@@ -74,14 +72,13 @@ fn read(path: &Path) -> io::Result<Contents> {
         match walk.found(frame(&file, walk.at())?) {
             Next::Read => {}
             Next::Look if look_behind(&file, &mut walk)? => {}
-            Next::Look | Next::End => return Ok(walk.end()),
+            Next::Look => return Ok(walk.end()),
         }
     }
 }
 
 fn look_behind(file: &File, walk: &mut Walk) -> io::Result<bool> {
-    let from = walk.at() + FRAME_ALIGN_BYTES as u64;
-    for at in (from..from + FRAME_BYTES_MAX as u64).step_by(FRAME_ALIGN_BYTES) {
+    for at in walk.places_behind(file.metadata()?.len()) {
         if let Some(frame) = frame(file, at)?
             && walk.behind(at, frame)
         {
