@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write {{ $value }} of its partitions"
           action: "Their disk is full or failed, their files are damaged, or the metadata is older than their logs: the node's log says which."
+      - alert: FlowstoneDamagedSegment
+        expr: flowstone_log_damaged_segments{job="flowstone"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read some records of {{ $labels.topic }}-{{ $labels.partition }}"
+          action: "If another replica is in sync, stop the broker, create flowstone-cut-allowed in the partition's directory, and start the broker. Otherwise see docs/repair.md. `flowstone doctor` names the file."
       - alert: FlowstoneUncleanablePartitions
         expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job="flowstone"} > 0
         for: 5m

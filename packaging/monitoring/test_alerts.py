@@ -55,6 +55,7 @@ REASONS = {
     "FlowstoneOfflinePartitions": {("flowstone_cluster_offline_partitions", ""): gauge(0, 7)},
     "FlowstoneOfflineLogDirectory": {("kafka_log_logmanager_logdirectoryoffline", 'logDirectory="/data"'): gauge(0, 1)},
     "FlowstoneOfflineReplicas": {("kafka_server_replicamanager_offlinereplicacount", ""): gauge(0, 7)},
+    "FlowstoneDamagedSegment": {("flowstone_log_damaged_segments", 'topic="orders", partition="3"'): gauge(0, 1)},
     "FlowstoneUncleanablePartitions": {("kafka_log_logcleanermanager_uncleanable_partitions_count", 'logDirectory="/data"'): gauge(0, 1)},
     "FlowstoneHangingTransaction": {("kafka_server_replicamanager_partitionswithlatetransactionscount", ""): gauge(0, 1)},
     "FlowstoneDeadLettersDropped": {("flowstone_share_dead_letters_dropped_total", 'group="jobs"'): counter(0, 1)},

@@ -14,7 +14,23 @@ use crate::store::Store;
 #[derive(Default)]
 pub(crate) struct LogSet(RefCell<BTreeSet<u64>>);
 
+impl LogSet {
+    /// Adds a log, or takes it out.
+    pub fn set(&self, id: u64, is_in: bool) {
+        if is_in {
+            self.0.borrow_mut().insert(id);
+        } else {
+            self.0.borrow_mut().remove(&id);
+        }
+    }
+}
+
 impl Store {
+    /// The logs with known damage: see [`Log::damage`].
+    pub fn damaged_logs(&self) -> Vec<Log> {
+        self.open_of(&self.shard().damaged)
+    }
+
     /// The logs that may have changed since the last checkpoint.
     pub(crate) fn changed_logs(&self) -> Vec<Log> {
         self.open_of(&self.shard().changed)
@@ -79,12 +95,8 @@ impl Inner {
 
     /// Has the cleaner look at this log if, and only if, it is compacted.
     pub fn follow_cleanup_policy(&self) {
-        let mut compacted = self.shard.compacted.0.borrow_mut();
-        if self.state.borrow().core.config().compaction.is_some() {
-            compacted.insert(self.id);
-        } else {
-            compacted.remove(&self.id);
-        }
+        let is_compacted = self.state.borrow().core.config().compaction.is_some();
+        self.shard.compacted.set(self.id, is_compacted);
     }
 
     /// Its offsets have just been noted. They stay as they are until the next write, if all is flushed.

@@ -86,6 +86,7 @@ impl Store {
         self.0.logs.borrow_mut().insert(log.0.id, log.clone());
         log.0.disk().room.take(room_waiting);
         log.0.follow_cleanup_policy();
+        log.0.follow_damage();
         log.0.count_traffic(traffic);
         self.0.tail_used(log.0.id, memory);
         log

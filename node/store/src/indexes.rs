@@ -148,7 +148,12 @@ impl Inner {
         let next = self.state.borrow().core.locate(base).next;
         let is_whole = segment.bytes == bytes
             || (scan.ended().0 == End::Clean && next == Some(scan.next_offset()));
-        if is_whole { Ok(segment) } else { Err(self.corrupt(base, segment.bytes, base)) }
+        if is_whole {
+            return Ok(segment);
+        }
+        let error = self.corrupt(base, segment.bytes, scan.next_offset());
+        self.read_failed(scan.next_offset(), &error);
+        Err(error)
     }
 
     /// The time index of a located segment, with its largest timestamp as the last entry.

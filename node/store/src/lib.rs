@@ -17,6 +17,7 @@ mod closing;
 mod commit;
 mod config;
 mod copy;
+mod damage;
 mod dir;
 mod discard;
 mod disk;
@@ -69,6 +70,7 @@ pub use cleaning::{Cleaner, CleanerSettings, CleanerStats, CleaningUsage, Compac
 pub use commit::CommitStats;
 pub use config::{LogSpec, StoreConfig, Whereabouts, segment_files};
 pub use copy::{Copied, CopyError};
+pub use damage::Damage;
 pub use dir::{FoundPartition, LogDir, is_cut_allowed};
 pub use download::Download;
 pub use error::{Action, AppendError, ReadError, StorageError};

@@ -218,7 +218,10 @@ impl Log {
             let stored = Wanted { below: wanted.below.min(written), ..wanted };
             match self.0.read_disk(stored).await {
                 Ok(Some(out)) => break Ok(out),
-                Err(error) => break Err(error),
+                Err(error) => {
+                    self.0.read_failed(from, &error);
+                    break Err(error);
+                }
                 Ok(None) if stored.below == wanted.below => {
                     break Ok(ReadOut::nothing(wanted.below));
                 }
@@ -304,7 +307,7 @@ impl Inner {
     }
 
     /// `None` where the disk has no batch from there on, below `wanted.below`.
-    async fn read_disk(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
+    pub async fn read_disk(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
         if let Some(out) = self.read_ahead(wanted).await {
             return Ok(Some(out));
         }
@@ -460,7 +463,7 @@ impl Inner {
         let path = self.log_path(base);
         if self.has_segment(base) {
             self.damage.tell(|left_out| {
-                tracing::error!(path = %path.display(), position, %offset, left_out, "corrupt batch: it is not served, and consumers stop there");
+                tracing::error!(path = %path.display(), position, %offset, left_out, "corrupt batch: it is not served, and consumers stop there. See \"Damaged files\" in docs/repair.md");
             });
         }
         ReadError::Corrupt { path, position, offset }

@@ -51,6 +51,8 @@ pub(crate) struct Shard {
     pub visits: Cell<u64>,
     /// Logs that are compacted.
     pub compacted: LogSet,
+    /// Logs with known damage.
+    pub damaged: LogSet,
     /// Logs that wait for their turn to be opened. Sending lets one go first.
     pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
@@ -108,6 +110,7 @@ impl Store {
             with_traffic: RefCell::default(),
             visits: Cell::new(0),
             compacted: LogSet::default(),
+            damaged: LogSet::default(),
             to_open: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),
             tails: RefCell::default(),

@@ -42,6 +42,7 @@ impl Store {
         for log in self.changed_logs() {
             flush_if_late(&log.0, began);
         }
+        self.check_damage();
         let mut begun = Vec::new();
         for at in 0..shard.disks.len() {
             if shard.disks[at].is_kept.replace(true) {

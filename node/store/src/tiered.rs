@@ -179,6 +179,10 @@ impl SegmentReader {
     /// The next whole batches, read as background work of the drive. Empty at the segment's end.
     pub async fn read(&mut self, Log(log): &Log) -> Result<Bytes, ReadError> {
         let _reading = log.tasks.begin(Activity::Read).await;
+        self.read_checked(log).await.inspect_err(|it| log.read_failed(self.scanner.next(), it))
+    }
+
+    async fn read_checked(&mut self, log: &Inner) -> Result<Bytes, ReadError> {
         let (from, bytes) = (self.scanner.position(), self.scanner.file_bytes());
         let (segment, end) = log.state.borrow().sealed_at(self.base)?;
         if (segment.bytes, end) != (self.file_bytes, self.end) {

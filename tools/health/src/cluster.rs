@@ -179,7 +179,19 @@ pub fn availability(cluster: &ClusterFacts) -> Vec<Finding> {
 
 fn of_brokers(cluster: &ClusterFacts) -> Vec<Finding> {
     let always = [fenced, advertised, leaderless, refusing, lagging_replicas];
-    always.into_iter().map(|rule| rule(cluster)).chain(stuck_metadata(cluster)).collect()
+    let reported = [stuck_metadata(cluster), damaged_segments(cluster)].into_iter().flatten();
+    always.into_iter().map(|rule| rule(cluster)).chain(reported).collect()
+}
+
+/// `None` without evidence, because only Flowstone brokers report it, and only of the records that were read.
+fn damaged_segments(cluster: &ClusterFacts) -> Option<Finding> {
+    let damaged = cluster.symptoms.iter().filter(|it| it.kind == Kind::DamagedSegment as i8);
+    let lines = damaged.map(|it| format!("{}: {}", it.subject, it.text));
+    let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
+    let advice = "Consumers of this replica stop at that offset. If another replica is in sync, stop the broker, create an empty file \
+         flowstone-cut-allowed in the partition's directory, and start the broker: it copies the records again. Without another \
+         replica, see \"Damaged files\" in docs/repair.md.";
+    (!evidence.is_empty()).then(|| judge("damaged segments", State::Wrong, &evidence, "", advice))
 }
 
 /// `None` without evidence, because only Flowstone brokers report it. Without an active controller, no broker gets metadata.

@@ -6,6 +6,7 @@ use crate::tiered_status;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::{IoInterface, io_in_use, now};
 use flowstone_shard::shard::Shard;
+use flowstone_store::{Damage, Log};
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -118,12 +119,28 @@ impl Handler for DescribeLogDirsRequest {
 
 /// The latest symptom of each kind and subject, from all shards.
 async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
-    let recent = |shard: Rc<Shard>| async move { shard.metrics.symptoms.borrow().recent(now()) };
+    let recent = |shard: Rc<Shard>| async move {
+        [shard.metrics.symptoms.borrow().recent(now()), damaged_segments(&shard)].concat()
+    };
     let mut all: Vec<_> = shard.on_all(recent).await.into_iter().flatten().collect();
     all.sort_by_key(|it| (it.kind, it.subject.clone(), it.age_seconds));
     all.dedup_by(|a, b| (a.kind, &a.subject) == (b.kind, &b.subject));
     all.push(io_choice(shard.node.id.0));
     Symptoms { all, ..Symptoms::default() }
+}
+
+/// One symptom for each log with damage, for as long as the damage stays.
+fn damaged_segments(shard: &Shard) -> Vec<Symptom> {
+    let of_log = |log: Log| {
+        let Damage { path, offset } = log.damage().into_iter().next()?;
+        Some(Symptom {
+            kind: Kind::DamagedSegment as i8,
+            subject: format!("{}-{} on broker {}", log.topic(), log.id().index, shard.node.id),
+            text: format!("offset {offset} cannot be read from {}", path.display()),
+            ..Symptom::default()
+        })
+    };
+    shard.store.damaged_logs().into_iter().filter_map(of_log).collect()
 }
 
 fn io_choice(broker: i32) -> Symptom {

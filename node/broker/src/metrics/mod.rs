@@ -427,6 +427,8 @@ metrics! {
         "Log end offset of a partition." = |all, out| all.logs(out, |log| log.end.0);
     Gauge "kafka_log_log_numlogsegments" [topic, partition]
         "Segments of a partition's log." = |all, out| all.logs(out, |log| log.segments as i64);
+    Gauge "flowstone_log_damaged_segments" [topic, partition]
+        "Segments in which a read, an upload or compaction has found damage. Only partitions that have any are listed." = |all, out| all.damaged_segments(out);
     Gauge "kafka_log_logmanager_offlinelogdirectorycount" []
         "Log directories that are offline: they could not be opened, or a write or flush failed." =
         |all, out| out.put(&[], all.dirs.iter().filter(|dir| dir.is_offline).count());

@@ -28,6 +28,8 @@ pub enum Kind {
     CutOff = 7,
     /// The test writes of a log directory are slow, so its replicas leave their ISRs.
     SlowReplicas = 8,
+    /// A replica has records that it cannot read.
+    DamagedSegment = 9,
 }
 
 schema! {

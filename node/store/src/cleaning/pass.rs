@@ -8,10 +8,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use flowstone_log::compaction::{
     Backlog, Checkpoint, Cleaned, Fed, KeyMap, Mapping, Rules, Span, SpanReader, Stage, Sweep,
-    groups,
+    Uncleanable, groups,
 };
 use flowstone_log::scheduling::Class;
-use flowstone_log::{Activity, FileKind, ProducerState, names};
+use flowstone_log::{Activity, End, FileKind, ProducerState, names};
 use flowstone_runtime::{
     Buffer, File, OpenOptions, PAGE_BYTES, Yielder, deadline, fs, now, offload, random_bytes,
 };
@@ -20,7 +20,7 @@ use tracing::info;
 
 use super::output::{Output, discard};
 use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass, tombstones};
-use crate::error::{Action, StorageError};
+use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::log::{Health, Inner, Log};
 use crate::tasks::Guard;
@@ -224,9 +224,12 @@ impl Pass<'_> {
         let file = File::open(&path, OpenOptions { direct, ..OpenOptions::default() }).await;
         let file = file.map_err(StorageError::io(Action::Open, &path))?;
         let mut reader = SpanReader::new(*span);
-        let mut fed = reader.feed(&Bytes::new(), stage.get(), || ())?;
+        let failed = |reader: &SpanReader, stop: Stop| self.read_failed(span, reader, stop);
+        let first = reader.feed(&Bytes::new(), stage.get(), || ());
+        let mut fed = first.map_err(|it| failed(&reader, it.into()))?;
         while let Fed::More(bytes) = fed {
-            let window = self.window(&file, span, reader.position(), bytes).await?;
+            let window = self.window(&file, span, reader.position(), bytes).await;
+            let window = window.map_err(|stop| failed(&reader, stop))?;
             let mut lent = Lent(stage.0.take());
             let step = offload(move || {
                 let mut yielder = Yielder::default();
@@ -234,10 +237,28 @@ impl Pass<'_> {
             });
             let result;
             (result, reader, *stage) = step.await;
-            fed = result?;
+            fed = result.map_err(|it| failed(&reader, it.into()))?;
             after(stage.get()).await?;
         }
         Ok(fed == Fed::End)
+    }
+
+    /// Reports the damage, if that is why `reader` has stopped.
+    fn read_failed(&self, span: &Span, reader: &SpanReader, stop: Stop) -> Stop {
+        let (offset, path) = (reader.next_offset(), self.log.log_path(span.segment.base));
+        let error = match &stop {
+            // Files that changed under the pass are not damaged.
+            _ if self.check().is_err() => return stop,
+            Stop::Uncleanable(Uncleanable::Segment { position, found, .. })
+                if !matches!(found, End::OldFormat(_)) =>
+            {
+                ReadError::Corrupt { path, position: *position, offset }
+            }
+            Stop::Storage(error) => error.clone().into(),
+            Stop::Uncleanable(_) | Stop::Outdated | Stop::Read(_) => return stop,
+        };
+        self.log.read_failed(offset, &error);
+        stop
     }
 
     /// At least `bytes` of a segment from `position` on.

@@ -11,6 +11,7 @@ use flowstone_types::{Instant, Offset};
 use super::LogState;
 use crate::cleaning::Cleaning;
 use crate::commit::GroupPart;
+use crate::damage::DamagedSegments;
 use crate::ends::Ends;
 use crate::error::StorageError;
 use crate::hand_over::Departure;
@@ -83,6 +84,7 @@ pub(crate) struct Portable {
     /// What is committed, where somebody tells it.
     pub high_watermark: Option<Offset>,
     pub cleaning: Cleaning,
+    pub damaged: DamagedSegments,
     /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
     pub unflushed: Unflushed,
@@ -137,6 +139,7 @@ impl State {
             claim: Claim::default(),
             high_watermark: None,
             cleaning: Cleaning::default(),
+            damaged: DamagedSegments::default(),
             unretired: Vec::new(),
             unflushed: Unflushed::default(),
             touched: !is_stored,

@@ -424,3 +424,54 @@ proptest! {
         });
     }
 }
+
+/// The read that finds the damage is the last one that any reader makes there.
+#[test]
+fn damage_is_known_until_it_is_mended_or_deleted() {
+    const SECOND: &str = "/data/topic-0/00000000000000000021.log";
+    for (finder, is_mended) in [("read", true), ("upload", false), ("compaction", false)] {
+        live_in(1, move |control, machine| async move {
+            let (data, path) = (std::path::Path::new("/data"), std::path::Path::new(SECOND));
+            let (dir, store) = store_in(data).await;
+            let (log, ear) = open(&store, config()).await;
+            for number in 0..COUNT {
+                append(&log, batch(number, BATCH_BYTES));
+            }
+            ear.until_durable(COUNT as i64).await;
+            store.shutdown().await.unwrap();
+            dir.close(-1).await.unwrap();
+            let at = 5 * batch(0, BATCH_BYTES).bytes.len() + 700;
+            let byte = control.files(machine)[path][at];
+            control.corrupt(machine, path, at as u64, &[byte ^ 1]);
+            let (_dir, store) = store_in(data).await;
+            let compaction = (finder == "compaction").then(flowstone_store::Compaction::default);
+            let (log, _) = open(&store, LogConfig { compaction, ..config() }).await;
+            log.set_high_watermark(log.log_end());
+            assert_eq!(log.damage(), []);
+            match finder {
+                "read" => drop(log.read(Offset(26), log.log_end(), 1, true).await.unwrap_err()),
+                "upload" => {
+                    let mut reader = log.segment_copy(Offset(21)).await.unwrap().reader;
+                    while reader.read(&log).await.is_ok_and(|bytes| !bytes.is_empty()) {}
+                }
+                _ => store.clean(flowstone_runtime::wall_clock()).await,
+            }
+            let wait = async || {
+                for _ in 0..2 {
+                    store.tick(flowstone_runtime::wall_clock()).await;
+                    sleep(std::time::Duration::from_mins(5)).await;
+                }
+            };
+            wait().await;
+            let damage = flowstone_store::Damage { path: path.into(), offset: Offset(26) };
+            assert_eq!(log.damage(), [damage], "{finder}");
+            if is_mended {
+                control.corrupt(machine, path, at as u64, &[byte]);
+            } else {
+                log.advance_log_start(Offset(42)).await.unwrap();
+            }
+            wait().await;
+            assert!(log.damage().is_empty() && store.damaged_logs().is_empty(), "{finder}");
+        });
+    }
+}

@@ -55,6 +55,11 @@ impl SpanReader {
         self.scanner.position()
     }
 
+    /// The offset after the last batch that was read.
+    pub const fn next_offset(&self) -> Offset {
+        self.scanner.next()
+    }
+
     /// Gives `stage` the whole batches of `window`, and calls `after_batch` after each.
     pub fn feed(
         &mut self,

@@ -693,6 +693,11 @@ fn break_replica(facts: &mut Facts, broker: i32) {
     of_topic.insert((1, broker), "its disk is full".to_owned());
 }
 
+fn damage_segment(facts: &mut Facts) {
+    let (subject, text) = ("orders-1 on broker 2".into(), "offset 4 cannot be read".into());
+    cluster(facts).symptoms.push(Symptom { kind: 9, subject, text, ..Symptom::default() });
+}
+
 fn stop_metadata(facts: &mut Facts) {
     cluster(facts).stuck.insert(2, "no metadata for 9 s".to_owned());
 }
@@ -703,6 +708,7 @@ fn a_node_that_answers_and_does_not_work_fails_the_checks() {
         (|it| break_replica(it, 1), "writable", Wrong, "orders-1 (broker 1: its disk is full)"),
         (|it| break_replica(it, 3), "writable", Wrong, "orders-1 (broker 3"),
         (stop_metadata, "metadata", Wrong, "broker 2: no metadata"),
+        (damage_segment, "damaged segments", Wrong, "orders-1 on broker 2: offset 4"),
         (|it| voters(it)[0].silent_ms = 4_000, "controllers", Wrong, "active controller 7"),
         (|it| voters(it)[1].is_only_broker = true, "controllers", Wrong, "voter 8 is a broker"),
     ];

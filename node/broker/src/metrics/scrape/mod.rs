@@ -115,6 +115,8 @@ pub struct OfShard {
     pub store: Usage,
     /// How far its compacted logs are behind.
     pub cleaning: CleaningUsage,
+    /// The topic, the index and the number of damaged segments of each log that has any.
+    damaged: Vec<(Arc<str>, i32, usize)>,
     arriving_bytes: u64,
     request_bytes: u64,
     response_bytes: u64,
@@ -276,6 +278,10 @@ impl OfShard {
             quotas: broker.quotas.paces.borrow().figures(now()),
             store: broker.store.usage(),
             cleaning: broker.store.cleaning(guarded_clock()),
+            damaged: (broker.store.damaged_logs().iter())
+                .map(|log| (Arc::clone(log.topic()), log.id().index, log.damage().len()))
+                .filter(|(.., segments)| *segments > 0)
+                .collect(),
             arriving_bytes: broker.connections.memory.request_bytes(),
             request_bytes: broker.connections.memory.unanswered_bytes(),
             response_bytes: broker.connections.memory.response_bytes(),

@@ -124,6 +124,13 @@ impl Scrape {
         }
     }
 
+    /// The damaged segments of each log that has any.
+    pub fn damaged_segments(&self, out: &mut Series<'_>) {
+        for (topic, index, segments) in self.shards.iter().flat_map(|shard| &shard.damaged) {
+            out.put(&[topic, &index.to_string()], segments);
+        }
+    }
+
     /// Whether this node leads the partition.
     pub fn leads(&self, partition: &OfPartition) -> bool {
         let topic = self.image.topics.named(&partition.topic);

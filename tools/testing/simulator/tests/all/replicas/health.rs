@@ -12,7 +12,7 @@ use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeQuorumRequest};
-use flowstone_wire::symptoms::Symptoms;
+use flowstone_wire::symptoms::{Kind, Symptoms};
 use flowstone_wire::topic_name;
 
 /// Kafka's defaults.
@@ -266,5 +266,27 @@ fn a_running_voter_keeps_its_metadata_from_two_empty_voters() {
         cluster.control.keep_trace(10_000);
         cluster.set_links(&[1], &[2, 3], false);
         exits_with_its_log(&cluster, &before).await;
+    });
+}
+
+#[test]
+fn a_broker_reports_the_damage_that_compaction_has_found() {
+    const DAMAGED: &str = "/data/t-0/00000000000000000000.log";
+    Cluster::with(|cluster, _| async move {
+        let (control, member) = (&cluster.control, cluster.node(4));
+        assert!(cluster.configure(2, "segment.bytes", "1048576").await);
+        for _ in 0..3 {
+            assert!(cluster.produce(600_000).await);
+        }
+        control.corrupt(member.machine, Path::new(DAMAGED), 1_000, b"damage");
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        let reported = async |it: &Cluster| {
+            let all = it.symptoms(4).await.all;
+            all.into_iter().find(|symptom| symptom.kind == Kind::DamagedSegment as i8)
+        };
+        cluster.until("it reports it", async |it| reported(it).await.is_some()).await;
+        let symptom = reported(&cluster).await.unwrap();
+        assert_eq!(symptom.subject, "t-0 on broker 4");
+        assert!(symptom.text.ends_with(DAMAGED), "{}", symptom.text);
     });
 }
