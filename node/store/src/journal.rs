@@ -8,12 +8,14 @@
 //! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
 //!   which is durable before the next one follows.
 //! - Each file has one write in flight at most.
+//! - A replay never undoes a truncation: see `journal/cuts.rs`.
 //! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
 //! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata.
 //!
 //! The journal is optional. While it has no room (a file is being prepared, the disk is full, all files wait for
 //! their segments), groups go to their segments directly.
 
+mod cuts;
 mod erase;
 mod frames;
 mod growth;
@@ -30,7 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_log::journal::Stamp;
 use flowstone_log::journal::size::Demand;
-use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_runtime::{
     Buffer, File, PAGE_BYTES, deadline, fs, now, random_u64, sleep, spawn, turn_began,
 };
@@ -53,7 +55,7 @@ const GROUPS_BEFORE: u32 = 8;
 const ZERO_STEP_BYTES: u64 = 256 << 10;
 /// How long until logs that could not be flushed are tried again.
 const EMPTY_RETRY: Duration = Duration::from_secs(1);
-/// How long a shutdown waits for a file to be emptied for a log that is truncated.
+/// How long a shutdown waits for a file to be emptied for a log that is truncated or moved.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until the next attempt to make a file for which there was no space.
 const PREPARE_RETRY: Duration = Duration::from_mins(1);
@@ -74,8 +76,6 @@ pub(crate) struct Journal {
     dir_bytes_max: u64,
     /// Held while the logs of a file are flushed. Most logs of the next file then need no flush.
     settling: Semaphore,
-    /// Held while the last frame of a use is written. The next use must not begin before that write has ended.
-    ending: Semaphore,
     prepared_bytes: Cell<u64>,
     frame_buffer: RefCell<FrameBuffer>,
     books: RefCell<Books>,
@@ -110,6 +110,12 @@ struct JournalFile {
     path: PathBuf,
     /// Opened O_DSYNC.
     file: File,
+    /// Held while frames are written to it.
+    writing: Rc<Semaphore>,
+    /// A write of this use has failed, so parts of frames may follow `position`.
+    is_torn: bool,
+    /// The truncated logs that wait for a cut frame in this file.
+    cuts: Vec<(u64, PartitionId)>,
     /// This use of the file, and how many frames it has, the one that it begins with included.
     generation: u64,
     frames: u64,
@@ -139,7 +145,6 @@ impl Journal {
             direct_io,
             dir_bytes_max,
             settling: Semaphore::new(1),
-            ending: Semaphore::new(1),
             prepared_bytes: Cell::new(0),
             frame_buffer: RefCell::default(),
             books: RefCell::default(),
@@ -171,7 +176,7 @@ impl Journal {
         }
         books.demand.add(bytes, turn_began());
         let (before, fits) = (books.current, books.choose_file(bytes));
-        if books.current != before && !books.files[before].logs.is_empty() {
+        if books.current != before && books.files[before].is_used() {
             spawn(self.clone().end_use(before, books.files[before].generation));
         }
         books.had_room = fits;
@@ -184,7 +189,7 @@ impl Journal {
         let grows_in_time = self.grow() && fits;
         if could_fit && !grows_in_time {
             for at in (0..count).filter(|at| Some(*at) != in_use) {
-                if !self.books.borrow().files[at].logs.is_empty() {
+                if self.books.borrow().files[at].is_used() {
                     self.empty(at, Duration::ZERO);
                 }
             }
@@ -194,11 +199,19 @@ impl Journal {
 
     /// Appends pieces, which fit; they are on stable storage when it returns `Ok`.
     pub async fn append(self: &Rc<Self>, pieces: &[Piece]) -> io::Result<()> {
+        let (current, writing) = {
+            let mut books = self.books.borrow_mut();
+            books.appending = true;
+            (books.current, books.files[books.current].writing.clone())
+        };
+        let _writing = writing.acquire().await;
+        // On a busy shard, no other task gets the file.
+        if !self.books.borrow().files[current].cuts.is_empty() {
+            Box::pin(self.write_cuts(current)).await;
+        }
         let mut parts = Vec::with_capacity(pieces.len() + 1);
         let (file, at) = {
             let mut books = self.books.borrow_mut();
-            books.appending = true;
-            let current = books.current;
             let file = &mut books.files[current];
             let (generation, settled) = (file.generation, file.frames);
             for pieces in split(pieces) {
@@ -217,12 +230,12 @@ impl Journal {
         let mut books = self.books.borrow_mut();
         books.appending = false;
         books.appended_bytes += bytes as u64;
-        let (current, is_to_empty) =
-            (books.current, std::mem::take(&mut books.empties_after_append));
+        let is_to_empty = std::mem::take(&mut books.empties_after_append);
         books.files[current].used = books.files[current].used.max(at + bytes as u64);
         if let Err(error) = &written {
             // The other batches of this file are still in memory: write them to their segments.
-            books.closed = !passes(error);
+            books.closed |= !passes(error);
+            books.files[current].is_torn = true;
             drop(books);
             self.empty(current, PREPARE_RETRY);
             return written;
@@ -322,6 +335,7 @@ impl Journal {
             changed.await;
         }
         let files = std::mem::take(&mut self.books.borrow_mut().files);
+        self.changed.notify_all();
         if !all_stored {
             return;
         }
@@ -351,18 +365,38 @@ impl Journal {
 
     /// Adds an empty frame to a file that the commits have left. Without it, damage to its last append would look like a torn write.
     async fn end_use(self: Rc<Self>, at: usize, generation: u64) {
-        let _ending = self.ending.acquire().await;
-        let (file, position, frames) = match self.books.borrow_mut().files.get_mut(at) {
-            Some(file) if file.generation == generation && !file.emptying => {
-                file.used = file.used.max(file.position + PAGE_BYTES as u64);
-                (file.file.clone(), file.position, file.frames)
-            }
-            Some(_) | None => return,
-        };
-        let last = empty_frame(Stamp { generation, number: frames, settled: frames });
-        if let Err(error) = file.write_at(vec![last], position).await {
-            self.give_way(error);
+        let _writing = self.lock(at).await;
+        let goes_on = |file: &JournalFile| file.generation == generation && !file.emptying;
+        if self.books.borrow().files.get(at).is_some_and(goes_on) {
+            self.append_page(at, empty_frame).await;
         }
+    }
+
+    /// Waits until no other task writes to a file.
+    async fn lock(&self, at: usize) -> Option<Permit> {
+        let writing = self.books.borrow().files.get(at)?.writing.clone();
+        Some(writing.acquire().await)
+    }
+
+    /// Appends a frame of one page to a file that the caller has locked. Returns whether the frame is durable.
+    async fn append_page(&self, at: usize, frame: impl FnOnce(Stamp) -> Bytes) -> bool {
+        let (file, position, stamp) = match self.books.borrow_mut().files.get_mut(at) {
+            Some(file) if !file.is_torn => {
+                file.used = file.used.max(file.position + PAGE_BYTES as u64);
+                let (generation, number) = (file.generation, file.frames);
+                (file.file.clone(), file.position, Stamp { generation, number, settled: number })
+            }
+            Some(_) | None => return false,
+        };
+        if let Err(error) = file.write_at(vec![frame(stamp)], position).await {
+            self.give_way(error);
+            return false; // The next frame takes its place.
+        }
+        if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
+            file.frames += 1;
+            file.position += PAGE_BYTES as u64;
+        }
+        self.dir.failure().is_none() // A write that succeeded after another one failed says nothing.
     }
 
     /// Empties a file now, or when the write to that file ends.
@@ -389,7 +423,6 @@ impl Journal {
                     None => return, // Closed.
                 };
                 let left = journal.settle(logs).await;
-                drop(journal.ending.acquire().await);
                 if journal.books.borrow().closed {
                     return;
                 }
@@ -456,11 +489,14 @@ impl Journal {
     }
 
     async fn begin_use(&self, at: usize, file: &File) -> io::Result<()> {
+        let _writing = self.lock(at).await;
         let generation = begin(file).await?;
         let Books { files, deleted, .. } = &mut *self.books.borrow_mut();
         if let Some(file) = files.get_mut(at) {
             file.logs.clear();
             file.oldest_segments.clear();
+            file.cuts.clear();
+            file.is_torn = false;
             (file.generation, file.frames, file.is_awaited) = (generation, 1, false);
             file.position = PAGE_BYTES as u64;
         }
@@ -488,6 +524,11 @@ impl Journal {
 }
 
 impl JournalFile {
+    /// Whether it has more than the frame that its use begins with.
+    const fn is_used(&self) -> bool {
+        self.frames > 1
+    }
+
     /// Whether frames of `bytes` fit at `position`, and leave a page for [`Journal::end_use`].
     const fn takes(&self, position: u64, bytes: u64) -> bool {
         position + bytes + PAGE_BYTES as u64 <= self.bytes
@@ -504,7 +545,7 @@ impl Books {
     fn choose_file(&mut self, bytes: u64) -> bool {
         let chosen = (self.current..self.files.len()).chain(0..self.current).find(|at| {
             let file = &self.files[*at];
-            let is_open = !file.emptying && (*at == self.current || file.logs.is_empty());
+            let is_open = !file.emptying && (*at == self.current || !file.is_used());
             is_open && file.takes(file.position, bytes)
         });
         self.current = chosen.unwrap_or(self.current);
@@ -514,7 +555,7 @@ impl Books {
     /// Whether more than half of the journal is used, and not being emptied.
     fn is_half_full(&self) -> bool {
         let used = |(at, file): (usize, &JournalFile)| match at {
-            _ if file.emptying || file.logs.is_empty() => 0,
+            _ if file.emptying || !file.is_used() => 0,
             _ if at == self.current => file.position,
             _ => file.bytes,
         };

@@ -157,7 +157,7 @@ pub(crate) async fn prepare_to_keep(log: &Rc<Inner>, free_percent: i32) -> bool 
     let is_online = |state: &State| matches!(state.health, Health::Online);
     log.until(|state| !log.is_suspended() || !is_online(state)).await;
     let end = log.state.borrow().ends.durable();
-    if !is_online(&log.state.borrow()) || log.clone().settle(end).await.is_err() {
+    if !is_online(&log.state.borrow()) || log.clone().settle(|_| end).await.is_err() {
         return false;
     }
     log.note();

@@ -338,17 +338,20 @@ impl Inner {
 
     /// Returns once everything below `end` is flushed in its segment, or once the log is deleted. What
     /// fails is the log's trouble, too.
-    pub async fn settle(self: Rc<Self>, end: Offset) -> Result<(), StorageError> {
+    pub async fn settle(
+        self: Rc<Self>,
+        end: impl Fn(&State) -> Offset,
+    ) -> Result<(), StorageError> {
         loop {
             // The synchronous writes of a busy log follow each other without a pause, and do this work.
             self.until(|state| {
-                self.tasks.may_begin(Activity::Flush) || state.ends.flushed() >= end
+                self.tasks.may_begin(Activity::Flush) || state.ends.flushed() >= end(state)
             })
             .await;
             {
                 let state = self.state.borrow();
                 match &state.health {
-                    _ if state.ends.flushed() >= end.min(state.core.end()) => return Ok(()),
+                    _ if state.ends.flushed() >= end(&state).min(state.core.end()) => return Ok(()),
                     // At a shutdown, a log may be closed that failed before: the journal still has it.
                     Health::Closed if self.shard.closed.get() => return Err(StorageError::Closed),
                     Health::Closed => return Ok(()),
@@ -357,6 +360,7 @@ impl Inner {
                 }
             }
             let settled = async {
+                let end = end(&self.state.borrow());
                 self.write_up_to(end).await?;
                 self.flush().await
             };

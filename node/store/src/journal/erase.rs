@@ -13,6 +13,8 @@ use super::Journal;
 
 /// The least time between two rounds that erase the files. A round writes up to the whole journal.
 const ERASE_PAUSE: Duration = Duration::from_mins(5);
+/// The least time between a truncation and the round that it causes.
+const CUT_PAUSE: Duration = Duration::from_mins(1);
 
 /// When the next round of erasing begins.
 #[derive(Default)]
@@ -34,9 +36,17 @@ impl Erasure {
 }
 
 impl Journal {
-    /// Notes that segments were removed or cut. The files may still hold their records.
+    /// Notes that segments were removed. The files may still hold their records.
     pub fn segments_removed(&self) {
         self.books.borrow_mut().erasure.is_wanted = true;
+    }
+
+    /// The same for a truncation. Erasing flushes all logs, so it waits until the failover that has caused the truncation is over.
+    pub(super) fn records_cut(&self) {
+        let erasure = &mut self.books.borrow_mut().erasure;
+        if !std::mem::replace(&mut erasure.is_wanted, true) {
+            erasure.not_before = erasure.not_before.max(now().after(CUT_PAUSE));
+        }
     }
 
     /// Has one more file emptied and overwritten with zeros, if one may hold such records. Call it again and again.

@@ -5,6 +5,7 @@ use flowstone_log::journal::{
     Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Place, Stamp, seal_frame,
 };
 use flowstone_runtime::{Buffer, PAGE_BYTES};
+use flowstone_types::PartitionId;
 
 use super::Piece;
 use crate::pages::Pages;
@@ -115,6 +116,12 @@ fn in_new_pages(padded: usize, write: impl Fn(&mut Buffer)) -> Bytes {
 pub(super) fn empty_frame(stamp: Stamp) -> Bytes {
     let layout = Layout::of(&[]);
     in_new_pages(layout.padded, |head| write_head(&[], &layout, stamp, head))
+}
+
+/// A frame that makes the earlier entries of these partitions void: one page.
+pub(super) fn cut_frame(stamp: Stamp, partitions: &[PartitionId]) -> Bytes {
+    let frame = flowstone_log::journal::cut_frame(stamp, partitions);
+    in_new_pages(PAGE_BYTES, |page| page.extend_from_slice(&frame))
 }
 
 /// Adds a frame of these pieces, whole pages, to `parts`.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use flowstone_log::journal::size::Limits;
 use flowstone_log::names;
 use flowstone_log::space::limit;
+use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{
     File, OpenOptions, PAGE_BYTES, deadline, fs, now, random_u64, shard_count, shard_index, spawn,
 };
@@ -150,6 +151,9 @@ impl Journal {
             path: path.to_owned(),
             generation: begin(&file).await?,
             file,
+            writing: Rc::new(Semaphore::new(1)),
+            is_torn: false,
+            cuts: Vec::new(),
             frames: 1,
             position: PAGE_BYTES as u64,
             bytes,
@@ -181,6 +185,7 @@ impl Books {
             self.files.push(made);
             return None;
         };
-        Some(std::mem::replace(old, made).path)
+        let writing = old.writing.clone(); // A task may still wait for it.
+        Some(std::mem::replace(old, JournalFile { writing, ..made }).path)
     }
 }

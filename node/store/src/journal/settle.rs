@@ -13,7 +13,7 @@ use flowstone_types::Offset;
 
 use super::Journal;
 use crate::gather::gather;
-use crate::log::Inner;
+use crate::log::{Inner, State};
 
 /// The most logs of one step, and the bytes from which on it takes no further log.
 const STEP_LOGS_MAX: usize = 16;
@@ -83,7 +83,13 @@ impl Journal {
 }
 
 fn is_settled(log: &Inner, end: Offset) -> bool {
-    log.state.borrow().ends.flushed() >= end
+    let state = log.state.borrow();
+    state.ends.flushed() >= left_of(end, &state)
+}
+
+/// How much of the records below `end` the log still has in the journal. It may have been truncated meanwhile.
+fn left_of(end: Offset, state: &State) -> Offset {
+    end.min(state.ends.journaled())
 }
 
 /// Returns the log if it has failed.
@@ -93,6 +99,6 @@ async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Option<Rc<Inner>> {
     }
     let bytes = log.state.borrow().unwritten_bytes() as usize;
     let turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
-    let settled = turn.run(log.clone().settle(end)).await;
+    let settled = turn.run(log.clone().settle(|state| left_of(end, state))).await;
     settled.is_err().then_some(log)
 }

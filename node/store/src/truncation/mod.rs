@@ -1,7 +1,7 @@
 //! Removes a log's newest batches, or all of them, because its leader does not have them.
 //!
 //! Separate because everybody else who works on a log stands back for it. The steps: what stays is brought to its segments;
-//! the journal lets go of the log; the recovery point is lowered; files are removed and cut, the newest first; then memory
+//! its records in the journal are made void; the recovery point is lowered; files are removed and cut, the newest first; then memory
 //! follows. A crash at any moment leaves the log whole up to some offset that is not below the new end. `rest.rs` finds
 //! what stays, `files.rs` changes the disk.
 //!
@@ -197,7 +197,7 @@ async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
 }
 
 /// Drops what waits for its write from the batch that holds `to` on, and brings the rest to its segments. Returns
-/// when nobody else works on the log, and the journal has nothing of it.
+/// when nobody else works on the log, and a replay of the journal brings nothing of it.
 async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> {
     log.state.borrow_mut().outdate_copy(to);
     drop_waiting(log, to);
@@ -214,8 +214,7 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
         std::mem::take(&mut state.room_in_flight)
     };
     log.disk().room.give(written);
-    log.committer().journal.release(log).await?;
-    log.committer().journal.segments_removed();
+    log.committer().journal.cut(log).await?;
     let exclusive = log.tasks.begin(Activity::Exclusive).await;
     let state = log.state.borrow();
     state.must_go_on()?;

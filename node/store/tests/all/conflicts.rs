@@ -118,7 +118,7 @@ impl Node {
         }
     }
 
-    /// The truncation of another log empties the journal, which writes and flushes this log outside of a commit.
+    /// Another log leaves its shard. That empties the journal, which writes and flushes this log outside of a commit.
     async fn stall_journal(&self, is_written: bool) {
         let (other, ear) = open_at(&self.store, "other", 0, LogConfig::default()).await;
         for end in 1..=30 {
@@ -130,7 +130,11 @@ impl Node {
         if is_written {
             self.write_as(Durability::Written).await;
         }
-        self.stall(async move |_| other.truncate(Offset(1)).await.unwrap()).await;
+        let leave = async move |node: &Self| {
+            let left = node.store.prepare_to_detach(vec![other.clone()], now().after(2 * STALL));
+            assert_eq!(left.await.len(), 1);
+        };
+        self.stall(leave).await;
     }
 
     async fn write(&self, bytes: usize) {

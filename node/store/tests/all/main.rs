@@ -5,6 +5,7 @@ mod cache;
 mod common;
 mod compaction;
 mod conflicts;
+mod cuts;
 mod damage;
 mod deletions;
 mod ends;

@@ -90,7 +90,7 @@ fn the_journal_keeps_no_copy_of_truncated_records() {
         }
         assert_eq!(files_with_removed().await, 1);
         log.truncate(Offset(1)).await.unwrap();
-        for _ in 0..5 {
+        for _ in 0..65 {
             store.tick(guarded_clock()).await;
             sleep(Duration::from_secs(1)).await;
         }

@@ -27,7 +27,7 @@ pub(super) fn parse(frame: &[u8]) -> Option<Frame> {
         entries.push(entry(frame, &mut at)?);
     }
     let stamp = Stamp { generation, number, settled: 0 };
-    Some(Frame { stamp, len: frame.len(), entries })
+    Some(Frame { stamp, len: frame.len(), entries, cuts: Vec::new() })
 }
 
 fn entry(frame: &[u8], at: &mut usize) -> Option<Entry> {

@@ -263,3 +263,21 @@ fn frames_behind_a_lost_head_show_that_the_file_was_used() {
     assert_eq!(told(&zeros(10)), (vec![], None), "it was being prepared");
     assert_eq!(told(&without_head(2, &used(2, &[4]))), (vec![], None), "its only append is torn");
 }
+
+#[test]
+fn a_cut_makes_the_earlier_entries_of_its_partition_void() {
+    let partition = PartitionId { topic: Uuid::METADATA_TOPIC, index: 7 };
+    let cut = cut_frame(Stamp { generation: 2, number: 3, settled: 3 }, &[partition]);
+    let golden: [&[u8]; 4] = [&[0; 15], &[1], &[0, 0, 0], &[7]];
+    assert_eq!((&cut[..8], &cut[FRAME_HEAD_BYTES..]), (&b"FSJRNL\0\x03"[..], &golden.concat()[..]));
+    let mut file = used(2, &[1; 4]);
+    file[3] = page(cut.clone());
+    let indexes = |(_, frame): (u64, Frame)| frame.entries.iter().map(|it| it.index).collect();
+    let found: Vec<Vec<i32>> = walk(&file).frames.into_iter().map(indexes).collect();
+    assert_eq!(found, [vec![], vec![0], vec![0], vec![], vec![0, 7]]);
+    for at in 0..cut.len() {
+        file[3] = page(cut.clone());
+        file[3][at] ^= 1;
+        assert_eq!(walk(&file).lost, Some(3 * FRAME_ALIGN_BYTES as u64), "byte {at}");
+    }
+}

@@ -6,7 +6,10 @@
 //! Invariants: a frame that a later append of the same use counts as durable is returned, or reported as lost. Frames of
 //! the last append are returned up to the first one that is not whole; the rest is torn, not damaged.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+
+use flowstone_types::PartitionId;
 
 use super::{FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, Frame};
 
@@ -40,7 +43,7 @@ pub enum Next {
 /// What a file brings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
-    /// Its frames that count, with their positions. Entries that are not whole were on stable storage, and are lost.
+    /// Its frames that count, with their positions, and without void entries. Entries that are not whole were on stable storage, and are lost.
     pub frames: Vec<(u64, Frame)>,
     /// Position of a durable frame that cannot be read: the logs of its batches are unknown.
     pub lost: Option<u64>,
@@ -117,6 +120,13 @@ impl Walk {
                 None if is_settled => contents.lost = contents.lost.or(Some(at)),
                 _ => break, // Torn.
             }
+        }
+        let mut cut = BTreeSet::new();
+        for (_, frame) in contents.frames.iter_mut().rev() {
+            frame
+                .entries
+                .retain(|it| !cut.contains(&PartitionId { topic: it.topic_id, index: it.index }));
+            cut.extend(frame.cuts.iter().copied());
         }
         contents
     }

@@ -144,8 +144,9 @@ pub(crate) fn journal(data: &[u8]) {
         Place { topic_id, topic, index, segment, position }
     }
     assert_eq!(frame.len, length);
-    if frame.entries.iter().any(|entry| entry.end.is_none()) {
-        return assert!(frame.is_whole()); // The first version: it is not written any more.
+    if !frame.cuts.is_empty() || frame.entries.iter().any(|entry| entry.end.is_none()) {
+        // A cut frame brings nothing, and the first version is not written any more.
+        return assert!(frame.is_whole());
     }
     let mut written = vec![0; FRAME_HEAD_BYTES];
     for entry in &frame.entries {
