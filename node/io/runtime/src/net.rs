@@ -192,13 +192,13 @@ impl Connection {
         }
     }
 
-    /// Shrinks the receive buffer to `bytes`, or to twice `net.core.rmem_max`, unless its size is fixed. The peer sends again what
-    /// no longer fits. The buffer does not grow before [`Connection::make_room`] or [`Connection::restore_receive_buffer`].
-    pub fn limit_receive_buffer(&self, bytes: usize) {
+    /// Shrinks the receive buffer to `bytes`, or to twice `net.core.rmem_max`, until [`Connection::restore_receive_buffer`].
+    /// Returns false and changes nothing if its size is fixed, or if the peer may still send into it.
+    pub fn limit_receive_buffer(&self, bytes: usize) -> bool {
         match &self.0 {
             Inner::Ring(connection) => connection.limit_receive_buffer(bytes),
             #[cfg(feature = "sim")]
-            Inner::Sim(_) => {}
+            Inner::Sim(_) => false,
         }
     }
 

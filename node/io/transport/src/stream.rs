@@ -104,8 +104,8 @@ impl Stream {
     }
 
     /// See [`Connection::limit_receive_buffer`].
-    pub fn limit_receive_buffer(&self, bytes: usize) {
-        self.socket.limit_receive_buffer(bytes);
+    pub fn limit_receive_buffer(&self, bytes: usize) -> bool {
+        self.socket.limit_receive_buffer(bytes)
     }
 
     /// See [`Connection::restore_receive_buffer`].

@@ -2,6 +2,7 @@
 //!
 //! The kernel enlarges the buffer of a busy producer to megabytes. That fills a long link, and takes no memory while the node keeps
 //! up. Once the sockets of a shard hold too much together, those above an even part get smaller buffers, until they have no backlog.
+//! A buffer shrinks only while it is full, so the kernel drops nothing.
 
 use flowstone_runtime::turn_began;
 use flowstone_transport::Stream;
@@ -87,8 +88,8 @@ impl Backlog {
         let bytes = Some(unread as u64).filter(|it| *it > BACKLOG_BYTES_MIN).unwrap_or(0);
         self.count(bytes);
         let now = turn_began();
-        if let Some(max) = self.all.buffer_bytes_max().filter(|max| bytes > max + awaited as u64) {
-            socket.limit_receive_buffer(max as usize);
+        let max = self.all.buffer_bytes_max().filter(|max| bytes > max + awaited as u64);
+        if max.is_some_and(|max| socket.limit_receive_buffer(max as usize)) {
             self.limited.set(Some(now));
         } else if let Some(last_backlog) = self.limited.get() {
             if bytes > 0 {
@@ -97,11 +98,6 @@ impl Backlog {
                 self.restore(socket);
             }
         }
-    }
-
-    /// Whether the kernel may drop segments: the peer was offered a window that no longer fits into the buffer.
-    pub fn may_drop(&self) -> bool {
-        self.limited.get().is_some() && self.bytes.get() > 0
     }
 
     /// Gives the socket its buffer back, if that is limited.

@@ -98,9 +98,6 @@ impl Handle {
         let awaited = self.arrival.awaited_bytes();
         let may_have_more = self.socket.has_more() || self.working.get() || awaited > 0;
         self.backlog.measure(&self.socket, may_have_more, awaited);
-        if self.backlog.may_drop() {
-            self.arrival.expect_backoff(now(), self.socket.traffic().received);
-        }
     }
 
     /// Whether the client disconnected while its request waits for others. Any other request is completed, and

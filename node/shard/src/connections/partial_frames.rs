@@ -34,8 +34,6 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A peer that could not send because it waited for us has this long to resume.
 const RESUMPTION: Duration = Duration::from_secs(1);
-/// The longest pause before TCP sends a dropped segment again: `TCP_RTO_MAX` of Linux.
-const BACKOFF_MAX: Duration = Duration::from_mins(2);
 /// How long a frame that goes over the budget may take while others wait for memory: the default of `request.timeout.ms`.
 const OVERDRAFT_MAX: Duration = Duration::from_secs(30);
 
@@ -164,8 +162,6 @@ pub struct Arrival {
     piece: RefCell<Option<Piece>>,
     /// While the frame waits for memory: its bytes that are not received.
     missing: Cell<Option<usize>>,
-    /// Until then, the peer's TCP may wait before it repeats what this host has dropped.
-    backoff_until: Cell<Option<Instant>>,
 }
 
 /// A piece of a frame that the connection waits for.
@@ -203,21 +199,12 @@ impl Arrival {
             || self.piece.borrow().as_ref().is_some_and(|piece| piece.since >= since)
     }
 
-    /// Notes that the kernel may have dropped the peer's segments for the time `dropped_for`. TCP doubles its pause after each drop, and
-    /// an open window does not end the pause. So the peer can stay silent for as long again.
-    pub fn expect_backoff(&self, now: Instant, dropped_for: Duration) {
-        // The drops can continue until the next measurement.
-        let until = now.after(dropped_for.min(BACKOFF_MAX) + SILENCE_MAX);
-        self.backoff_until.update(|before| before.max(Some(until)));
-    }
-
     /// Whether other connections wait for memory that this frame holds, and its peer is to blame. The peer has sent nothing for
     /// `silence`.
     pub fn hindrance(&self, now: Instant, silence: impl FnOnce() -> Duration) -> Option<Hindrance> {
         let piece = self.piece.borrow();
         let piece = piece.as_ref().filter(|piece| piece.budget.is_awaited())?;
-        let could_send_for =
-            |since: Instant| now.since(self.backoff_until.get().map_or(since, |it| it.max(since)));
+        let could_send_for = |since: Instant| now.since(since);
         if could_send_for(piece.since) >= RESUMPTION && silence() >= SILENCE_MAX {
             return Some(Hindrance::Stalled);
         }
@@ -261,12 +248,5 @@ mod tests {
         assert_eq!(after(29, 0), None);
         assert_eq!(after(30, 0), Some(Hindrance::TooSlow));
         assert_eq!(after(3, 3), Some(Hindrance::Stalled));
-
-        arrival.expect_backoff(since, Duration::from_secs(40));
-        assert_eq!(after(43, 83), None);
-        assert_eq!(after(44, 84), Some(Hindrance::Stalled));
-        assert_eq!((after(72, 0), after(73, 0)), (None, Some(Hindrance::TooSlow)));
-        arrival.expect_backoff(since, Duration::from_secs(1000));
-        assert_eq!(after(124, 1124), Some(Hindrance::Stalled));
     }
 }

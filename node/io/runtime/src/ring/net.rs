@@ -40,6 +40,8 @@ const UNSENT_BYTES_MAX: libc::c_int = 128 << 10;
 /// Maximum size of one receive.
 const RECEIVE_BYTES_MAX: usize = 1 << 30;
 
+/// The socket option whose first numbers are the used bytes of the receive buffer, and its size.
+const SO_MEMINFO: libc::c_int = 55;
 /// The socket option that tells which buffers have fixed sizes (Linux 5.15).
 const SO_BUF_LOCK: libc::c_int = 72;
 /// Its bit for the receive buffer.
@@ -273,17 +275,27 @@ impl Connection {
         rustix::io::ioctl_fionread(&self.0.fd).map_or(0, |bytes| bytes as usize)
     }
 
-    pub(crate) fn limit_receive_buffer(&self, bytes: usize) {
+    pub(crate) fn limit_receive_buffer(&self, bytes: usize) -> bool {
         let Socket { fd, tuned_bytes, .. } = &*self.0;
+        // The kernel would drop what it has offered to take, and the peer would back off for seconds.
+        if !is_window_closed(fd) {
+            return false;
+        }
         if tuned_bytes.get().is_none() {
             // A size that the operator has set stays. Without the option, the limit could not be ended.
             if buffer_locks(fd).is_none_or(|locks| locks & SOCK_RCVBUF_LOCK != 0) {
-                return;
+                return false;
             }
             tuned_bytes.set(sockopt::socket_recv_buffer_size(fd).ok());
         }
         // The kernel doubles the value, and stops its tuning.
         sockopt::set_socket_recv_buffer_size(fd, bytes / 2).expect("every TCP socket has this");
+        // The answer to a probe of the peer may have opened the window meanwhile.
+        let is_safe = is_window_closed(fd);
+        if !is_safe {
+            self.restore_receive_buffer();
+        }
+        is_safe
     }
 
     pub(crate) fn restore_receive_buffer(&self) {
@@ -355,16 +367,42 @@ fn tcp_info(fd: &OwnedFd) -> libc::tcp_info {
     info
 }
 
+/// Whether the peer may send nothing: the last window that it was offered is empty.
+fn is_window_closed(fd: &OwnedFd) -> bool {
+    /// The place of `tcpi_rcv_wnd` in `tcp_info` (Linux 6.2). The crate libc lacks that field.
+    const WINDOW_AT: usize = 58;
+    match numbers::<{ WINDOW_AT + 1 }>(fd, libc::IPPROTO_TCP, libc::TCP_INFO) {
+        Some(info) => info[WINDOW_AT] == 0,
+        None => is_full_and_quiet(fd),
+    }
+}
+
+/// The same for Linux 6.1. It offers no window once less than a sixteenth of the buffer is free, and a peer that has paused
+/// since then has used its last window.
+fn is_full_and_quiet(fd: &OwnedFd) -> bool {
+    const QUIET_MS_MIN: u32 = 500;
+    let memory = numbers(fd, libc::SOL_SOCKET, SO_MEMINFO);
+    memory.is_some_and(|[used, size]| size.saturating_sub(used) < size / 16)
+        && tcp_info(fd).tcpi_last_data_recv >= QUIET_MS_MIN
+}
+
+/// The first numbers of a socket option, if the kernel has so many.
+fn numbers<const N: usize>(
+    fd: &OwnedFd,
+    level: libc::c_int,
+    name: libc::c_int,
+) -> Option<[u32; N]> {
+    let mut numbers = [0; N];
+    let mut len = size_of_val(&numbers) as libc::socklen_t;
+    let to = numbers.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `len` bytes to `numbers`, which is that long.
+    let result = unsafe { libc::getsockopt(fd.as_raw_fd(), level, name, to, &raw mut len) };
+    (result == 0 && len as usize == size_of_val(&numbers)).then_some(numbers)
+}
+
 /// The value of [`SO_BUF_LOCK`], if the kernel has that option.
 fn buffer_locks(fd: &OwnedFd) -> Option<libc::c_int> {
-    let mut locks: libc::c_int = 0;
-    let mut len = size_of_val(&locks) as libc::socklen_t;
-    let to = (&raw mut locks).cast();
-    // SAFETY: the kernel writes at most `len` bytes to `locks`, which is that long.
-    let result = unsafe {
-        libc::getsockopt(fd.as_raw_fd(), libc::SOL_SOCKET, SO_BUF_LOCK, to, &raw mut len)
-    };
-    (result == 0).then_some(locks)
+    numbers(fd, libc::SOL_SOCKET, SO_BUF_LOCK).map(|[locks]| locks.cast_signed())
 }
 
 fn set_low_water(fd: &OwnedFd, bytes: libc::c_int) {
@@ -547,24 +585,61 @@ mod tests {
         assert_eq!(sockopt::socket_keepalive(&accepted.0.fd), Ok(true));
     }
 
+    /// Sends until the window of `accepted` is closed.
+    fn fill(client: &std::net::TcpStream, accepted: &Connection) {
+        while !is_window_closed(&accepted.0.fd) {
+            let _ = rustix::net::send(client, &[0; 16 << 10], rustix::net::SendFlags::DONTWAIT);
+            std::thread::sleep(Duration::from_micros(100));
+        }
+    }
+
     #[test]
     fn a_receive_buffer_is_limited_and_restored_unless_the_operator_has_set_its_size() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let accepted = Connection::new(listener.accept().unwrap().0.into()).unwrap();
         let fd = &accepted.0.fd;
         let size = || sockopt::socket_recv_buffer_size(fd).unwrap();
         accepted.make_room(1 << 20);
-        accepted.limit_receive_buffer(200_000);
+        assert!(!accepted.limit_receive_buffer(200_000), "the peer may use its window");
+        assert!(size() > 1 << 20, "{}", size());
+        while !accepted.limit_receive_buffer(200_000) {
+            fill(&client, &accepted);
+        }
         assert_eq!(size(), 200_000);
         accepted.restore_receive_buffer();
         assert!(size() > 1 << 20, "{}", size());
         assert_eq!(buffer_locks(fd), Some(0), "the kernel tunes it again");
 
         sockopt::set_socket_recv_buffer_size(fd, 150_000).unwrap();
-        accepted.limit_receive_buffer(200_000);
+        fill(&client, &accepted);
+        assert!(!accepted.limit_receive_buffer(200_000));
         accepted.restore_receive_buffer();
         assert_eq!((size(), buffer_locks(fd)), (300_000, Some(SOCK_RCVBUF_LOCK)));
+    }
+
+    #[test]
+    fn a_buffer_that_shrinks_under_a_busy_peer_drops_nothing() {
+        /// The place of `SK_MEMINFO_DROPS`.
+        const DROPS_AT: usize = 8;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let accepted = Connection::new(listener.accept().unwrap().0.into()).unwrap();
+        let fd = &accepted.0.fd;
+        accepted.make_room(2 << 20);
+        let mut is_limited = false;
+        while !is_limited {
+            let _ = rustix::net::send(&client, &[0; 16 << 10], rustix::net::SendFlags::DONTWAIT);
+            std::thread::sleep(Duration::from_micros(100));
+            is_limited = accepted.unread() > 512 << 10 && accepted.limit_receive_buffer(256 << 10);
+        }
+        while accepted.unread() > 0 {
+            recv(fd, &mut [0; 16 << 10], RecvFlags::DONTWAIT).unwrap();
+        }
+        fill(&client, &accepted);
+        assert!(accepted.unread() < 512 << 10, "{}", accepted.unread());
+        let memory = numbers::<{ DROPS_AT + 1 }>(fd, libc::SOL_SOCKET, SO_MEMINFO).unwrap();
+        assert_eq!(memory[DROPS_AT], 0);
     }
 
     #[test]
