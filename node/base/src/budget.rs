@@ -7,6 +7,7 @@ use flowstone_runtime::local::{Sender, oneshot};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::task::Waker;
 
 /// A count of bytes in use, a limit, and the callers that wait for bytes, in order of arrival.
 pub struct Budget {
@@ -17,6 +18,8 @@ pub struct Budget {
     awaited: Cell<u64>,
     /// Whether one [`Growing`] is over the limit.
     is_overdrawn: Cell<bool>,
+    /// Is woken when the next caller has to wait.
+    watcher: Cell<Option<Waker>>,
 }
 
 struct Waiting {
@@ -69,6 +72,7 @@ impl Budget {
             waiting: RefCell::default(),
             awaited: Cell::new(0),
             is_overdrawn: Cell::new(false),
+            watcher: Cell::new(None),
         })
     }
 
@@ -107,6 +111,11 @@ impl Budget {
         !self.waiting.borrow().is_empty()
     }
 
+    /// Wakes `watcher` when the next caller has to wait. It replaces an earlier watcher.
+    pub fn wake_when_awaited(&self, watcher: &Waker) {
+        self.watcher.set(Some(watcher.clone()));
+    }
+
     /// Takes `bytes` once it is the caller's turn and they fit. A request for more than half of the limit needs
     /// only half of it to be free. Otherwise it would wait for an empty budget, which never comes while others
     /// hold a little.
@@ -136,6 +145,7 @@ impl Budget {
         self.waiting.borrow_mut().push_back(Waiting { wants, turn });
         self.awaited.update(|bytes| bytes + wants.bytes());
         self.serve();
+        self.watcher.take().into_iter().for_each(Waker::wake);
         let giving_up = GivingUp(self, wants);
         let grant = coming.await.expect("a budget outlives its callers");
         std::mem::forget(giving_up);
@@ -243,11 +253,6 @@ impl Growing {
     /// The budget that the bytes belong to.
     pub fn budget(&self) -> &Rc<Budget> {
         self.held.budget()
-    }
-
-    /// Whether this is the one that may go over the limit.
-    pub fn is_overdrawn(&self) -> bool {
-        self.overdraft.is_some()
     }
 
     /// Takes more until it holds `bytes` in all. Waits until they are available.
@@ -385,7 +390,7 @@ mod tests {
         }
         let [mut first, mut second, third] = all;
         assert!(poll(pin!(first.grow(12))).is_ready(), "the first may go over the limit");
-        assert!(first.is_overdrawn());
+        assert_eq!(budget.used(), 18);
         let mut waiting = pin!(second.grow(12));
         assert!(poll(waiting.as_mut()).is_pending(), "the second has to wait for it");
         drop(third);

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -241,6 +242,30 @@ impl Log {
             self.0.state.borrow().must_have(from)?;
         }
         read
+    }
+
+    /// The file and the position of the first batch that a read from `from` returns. `None` if no segment has that batch
+    /// now. The file may change at any time, so the caller must check what it reads there.
+    pub async fn locate(&self, from: Offset) -> Option<(PathBuf, u64)> {
+        let _reading = self.0.tasks.try_begin(Activity::Read)?;
+        let is_stored = from >= self.local_start() && from < self.0.state.borrow().ends.written();
+        if !is_stored || self.0.is_closed() {
+            return None;
+        }
+        let SegmentPosition { base, limit, mut position, .. } = self.0.place(from).await.ok()?;
+        let wanted = Wanted { from, below: from, bytes_max: 0, at_least_one: false };
+        while position < limit {
+            let positions = position..limit.min(position + 2 * PAGE_BYTES as u64);
+            let window = self.0.read_window(base, positions, Need::Now).await.ok()?;
+            let before = cut(&window.bytes, wanted, None);
+            position += match (before.end, before.range.end) {
+                (CutEnd::Enough, at) => return Some((self.0.log_path(base), position + at as u64)),
+                (CutEnd::Window(batch_bytes), 0) => batch_bytes as u64,
+                (CutEnd::Window(_), at) => at as u64,
+                (CutEnd::NoBatch, _) => return None,
+            };
+        }
+        None
     }
 
     /// Whether a read from `from` on finds its first batch in memory.

@@ -51,7 +51,7 @@ impl Serve for ShareFetchRequest {
         response.note_refusal(&client.last_refusal);
         let reply = response.encode_fetch(broker, reply_to, false, records, began);
         Box::pin(ready(match (reply, memory) {
-            (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory),
+            (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory, Vec::new()),
             (reply, _) => reply,
         }))
     }

@@ -1,11 +1,12 @@
-//! Closes connections that are idle, whose client is gone, or that hold memory that others wait for. Before that, it has the
-//! cache give up memory.
+//! Closes connections whose client is idle, unresponsive or gone, and takes memory that others need from slow transfers. Before
+//! that, it has the cache give up memory.
 
 use super::memory_watch::MemoryWatch;
 use crate::broker::Broker;
 use flowstone_base::life::Stage;
-use flowstone_runtime::{buffers_grown, deadline, now};
-use flowstone_shard::connections::open_connections::Handle;
+use flowstone_runtime::{buffers_grown, deadline, now, sleep};
+use flowstone_shard::connections::open_connections::{Connections, Handle};
+use futures_lite::future::or;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};
@@ -14,11 +15,26 @@ use tracing::{debug, warn};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The same, while clients wait for memory.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a shard looks for slow transfers while clients wait for memory.
+const PARKING_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Checks a shard's connections until the node stops.
 pub async fn watch(broker: Rc<Broker>) {
+    or(check(&broker), park_on_demand(&broker.connections)).await;
+}
+
+/// A client that waits for memory must not wait for the next check too.
+async fn park_on_demand(connections: &Connections) {
+    loop {
+        connections.memory.awaited().await;
+        connections.park_slow_transfers(now());
+        sleep(PARKING_INTERVAL).await;
+    }
+}
+
+async fn check(broker: &Broker) {
     let connections = &broker.connections;
-    let mut memory = MemoryWatch::new(&broker);
+    let mut memory = MemoryWatch::new(broker);
     let idle = broker.node.config.settings.connections_idle_ms_max;
     while broker.life.stage() < Stage::Stopping {
         let interval = if connections.memory.is_short() { SHORT_INTERVAL } else { INTERVAL };
@@ -36,18 +52,12 @@ pub async fn watch(broker: Rc<Broker>) {
             broker.peer_log.line(|left_out| warn!(%peer, left_out, "closed a connection: {why}"));
             connection.close();
         };
-        for connection in connections.with_unread_responses(now) {
-            close(
-                &connection,
-                "the client does not read its response, and other clients need the memory",
-            );
-        }
+        connections.park_slow_transfers(now);
         connections.for_each(|connection| {
             let peer = connection.socket.peer();
             connection.measure_backlog();
-            let silence = || connection.socket.traffic().received;
-            if let Some(why) = connection.arrival.hindrance(now, silence) {
-                close(connection, &why.to_string());
+            if let Some(why) = connections.why_unresponsive(connection, now) {
+                close(connection, why);
             } else if idle_since.is_ok_and(|since| connection.is_idle(since)) {
                 debug!(%peer, "closed an idle connection");
                 connection.close();

@@ -34,6 +34,8 @@ use thiserror::Error;
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 /// How often a connection that waits for a frame looks whether it holds up other logins.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a piece of a frame may take while other logins wait for memory.
+const PIECE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The same for one that waits for the keys of an identity provider.
 const KEYS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -187,13 +189,16 @@ async fn next_frame(
         let next = if is_bare { frames.next_bare(socket).await } else { frames.next(socket).await };
         match next? {
             frames::Next::Whole(bytes) => Ok(Frame { bytes, memory: None }),
-            frames::Next::Begun => frames.rest(socket, &shard.connections.memory.logins).await,
+            frames::Next::Begun => {
+                let connections = &shard.connections;
+                frames.rest(socket, &connections.memory.logins, &connections.storage.spill).await
+            }
         }
     };
     let is_in_the_way = Cell::new(false);
     let watch = async {
-        // Single bytes do not count as progress.
-        while arrival.hindrance(now(), || Duration::MAX).is_none() {
+        // A login is never parked: it has secrets, and a client that has not logged in gets no disk space.
+        while !arrival.is_in_the_way(PIECE_TIME_MAX, now()) {
             sleep(POLL_INTERVAL).await;
         }
         is_in_the_way.set(true);

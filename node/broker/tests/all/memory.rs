@@ -50,6 +50,23 @@ fn leave_unread(daemon: &Daemon, count: usize, fetch: Fetch<'_>) -> Vec<TcpStrea
     each.inspect(|consumer| assert_eq!(consumer.peek(&mut [0]).unwrap(), 1)).collect()
 }
 
+/// Waits until all responses have begun, and hold less than the memory for responses. Each then arrives whole.
+fn read_after_parking(daemon: &Daemon, clients: Vec<TcpStream>) {
+    for client in &clients {
+        assert_eq!(client.peek(&mut [0]).unwrap(), 1);
+    }
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes < (12 * MIB) as f64);
+    let mut responses = clients.into_iter().map(|mut client| {
+        let mut size = [0; 4];
+        client.read_exact(&mut size).unwrap();
+        let mut response = vec![0; u32::from_be_bytes(size) as usize];
+        client.read_exact(&mut response).unwrap();
+        response
+    });
+    let first = responses.next().unwrap();
+    assert!(responses.all(|response| response == first));
+}
+
 /// One of the sizes that the kernel reports for the daemon's process.
 pub fn bytes_of_status(daemon: &Daemon, name: &str) -> usize {
     let status = format!("/proc/{}/status", daemon.pid().as_raw_nonzero());
@@ -93,7 +110,6 @@ fn produce_beside_stalled_producers(limit: Duration) {
         assert_within(limit, || produce(&mut daemon.connect(), "t", &large).expect("acknowledged"));
     }
     // One that the kernel cannot hold has to wait for memory: those that stand still give way.
-    stalled.truncate(6);
     let huge: Vec<_> = (0..8).map(|partition| (partition, batch(MIB - 100))).collect();
     let limit = limit.max(Duration::from_secs(15));
     assert_within(limit, || produce(&mut daemon.connect(), "t", &huge).expect("acknowledged"));
@@ -130,14 +146,14 @@ fn produce_beside_small_stalled_requests(limit: Duration) {
 
 /// A response that is no fetch response is made before its size is known, and waits for no memory.
 #[test]
-fn who_leaves_much_metadata_unread_is_closed() {
+fn unread_metadata_leaves_the_memory() {
     const CLIENTS: usize = 50;
     /// Each unknown topic is told with its name: a response of nearly a megabyte.
     const TOPICS: u32 = 4000;
     let dir = fresh_dir("memory-unread-metadata");
     let settings =
         [LEAST_MEMORY, "socket.send.buffer.bytes=16384", "auto.create.topics.enable=false"];
-    let mut daemon = Daemon::dev(&dir, &settings);
+    let daemon = Daemon::dev(&dir, &settings);
     let mut body = TOPICS.to_be_bytes().to_vec();
     for topic in 0..TOPICS {
         body.extend(240_u16.to_be_bytes());
@@ -147,8 +163,8 @@ fn who_leaves_much_metadata_unread_is_closed() {
     for client in &mut deaf {
         client.write_all(&frame(METADATA, 1, &body)).unwrap();
     }
-    daemon.line("closed a connection: the client does not read its response, and other clients");
     assert!(ask(&mut daemon.connect(), METADATA, 1, &body).is_some());
+    read_after_parking(&daemon, deaf);
 }
 
 /// A slow link: bytes come all the time, and nobody needs the memory.
@@ -248,8 +264,10 @@ fn serve_beside_unread_responses(limit: Duration) {
         }
     }
     let all: Vec<_> = (0..PARTITIONS).map(|partition| ("t", partition, 0)).collect();
-    let _deaf = send_from_each(&daemon, CONSUMERS, Fetch { from: &all, ..Fetch::default() });
-    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > MIB as f64);
+    let fetch = Fetch { from: &all, ..Fetch::default() };
+    let _first = leave_unread(&daemon, 1, fetch);
+    daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes > (1000 * KIB) as f64);
+    let _deaf = send_from_each(&daemon, CONSUMERS, fetch);
     thread::sleep(Duration::from_secs(3)); // Memory that is not bounded grows meanwhile.
     for round in 0..10 {
         assert_within(limit, || {
@@ -262,29 +280,26 @@ fn serve_beside_unread_responses(limit: Duration) {
     // The pages of the program's own file do not count: they are 50 MiB in an unoptimised build.
     let resident = bytes_of_status(&daemon, "RssAnon:") + bytes_of_status(&daemon, "RssShmem:");
     assert!(resident <= 64 * MIB + OVERHEAD, "{} MiB", resident / MIB);
-    let responses = daemon.metric(RESPONSE_MEMORY);
-    assert!(responses > MIB as f64, "{responses}: they count");
 }
 
 #[test]
 fn unread_responses_from_the_tail_give_way_to_other_consumers() {
     const CONSUMERS: usize = 20;
     let dir = fresh_dir("memory-unread-tail");
-    let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let (mut client, large) = (daemon.connect(), [(0, batch(MIB - 100))]);
     create_topic(&mut client, "t", 3);
     produce(&mut client, "t", &large).unwrap();
-    let _deaf =
-        leave_unread(&daemon, CONSUMERS, Fetch { from: &[("t", 0, 0)], ..Fetch::default() });
+    let deaf = leave_unread(&daemon, CONSUMERS, Fetch { from: &[("t", 0, 0)], ..Fetch::default() });
     for _ in 0..64 {
         produce(&mut client, "t", &large).unwrap();
     }
-    daemon.line("closed a connection: the client does not read its response, and other clients");
     daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes < (13 * MIB) as f64);
     let small = batch(KIB);
     produce(&mut client, "t", &[(1, small.clone()), (2, small.clone())]).unwrap();
     let fetched = Fetch { from: &[("t", 1, 0), ("t", 2, 0)], ..Fetch::default() }.ask(&mut client);
     assert_eq!([fetched[0].bytes, fetched[1].bytes], [small.len(); 2]);
+    read_after_parking(&daemon, deaf);
 }
 
 /// The batches of one request become one write, and each response has only the last of them.
@@ -314,13 +329,13 @@ fn small_responses_do_not_keep_their_large_writes() {
 
 /// Each response has 3 MB of partition headers, and no records.
 #[test]
-fn who_leaves_the_headers_of_many_partitions_unread_is_closed() {
+fn unread_headers_of_many_partitions_leave_the_memory() {
     let dir = fresh_dir("memory-unread-headers");
-    let mut daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
+    let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
     let names: Vec<_> = (0..100).map(|number| format!("{number:x<30000}")).collect();
     let from: Vec<_> = names.iter().map(|name| (&**name, 0, 0)).collect();
-    let _deaf = send_from_each(&daemon, 14, Fetch { from: &from, ..Fetch::default() });
-    daemon.line("closed a connection: the client does not read its response, and other clients");
+    let deaf = send_from_each(&daemon, 14, Fetch { from: &from, ..Fetch::default() });
+    read_after_parking(&daemon, deaf);
 }
 
 /// All fetches arrive before the first read from disk has ended, and none reserves as much as its batch takes.
@@ -340,7 +355,7 @@ fn first_batches_beyond_the_limits_of_their_fetches_are_bounded() {
     }
     kill_process(daemon.pid(), Signal::CONT).unwrap();
     for consumer in &deaf {
-        _ = consumer.peek(&mut [0]); // The response has begun, or the connection was closed for its memory.
+        _ = consumer.peek(&mut [0]); // The response has begun.
     }
     let resident = bytes_of_status(&daemon, "RssAnon:");
     assert!(resident <= 80 * MIB, "{} MiB", resident / MIB);

@@ -62,7 +62,9 @@ pub use memory::{
     Buffer, Memory, PAGE_BYTES, buffers_grown, fit_buffers, memory, pinned_bytes, set_memory_limit,
     set_zero_copy, shard_shares_max, touch_memory,
 };
-pub use net::{Connection, Detached, Listener, Sent, SocketOptions, Traffic, connect, host_name};
+pub use net::{
+    Connection, Detached, Listener, Sent, SocketOptions, Traffic, Unsent, connect, host_name,
+};
 pub use ring::{block_on, catch_termination, set_disks};
 pub use task::{
     busy_nanos, deadline, give_way, hangups, now, offload, offload_costly, offload_remote,

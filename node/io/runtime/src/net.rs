@@ -1,5 +1,7 @@
 //! Listeners and connections.
 
+use std::error::Error;
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Add;
@@ -73,6 +75,25 @@ impl Add for Sent {
             splice: self.splice + other.splice,
             send_zc: self.send_zc + other.send_zc,
         }
+    }
+}
+
+/// The error of a send that [`Connection::interrupt_send`] has ended: the bytes that the kernel has not taken. The connection
+/// works on, and they must be sent next.
+#[derive(Debug)]
+pub struct Unsent(pub Vec<Bytes>);
+
+impl fmt::Display for Unsent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the send was interrupted")
+    }
+}
+
+impl Error for Unsent {}
+
+impl From<Unsent> for io::Error {
+    fn from(unsent: Unsent) -> Self {
+        Self::new(io::ErrorKind::Interrupted, unsent)
     }
 }
 
@@ -182,16 +203,6 @@ impl Connection {
         each!(&self.0, connection => connection.unread())
     }
 
-    /// Asks the kernel to accept `bytes` from the peer before any is taken. It accepts half of `net.ipv4.tcp_rmem`'s
-    /// maximum at most, and no more than before if the size of the receive buffer is fixed, as it is in the simulation.
-    pub fn make_room(&self, bytes: usize) {
-        match &self.0 {
-            Inner::Ring(connection) => connection.make_room(bytes),
-            #[cfg(feature = "sim")]
-            Inner::Sim(_) => {}
-        }
-    }
-
     /// Shrinks the receive buffer to `bytes`, or to twice `net.core.rmem_max`, until [`Connection::restore_receive_buffer`].
     /// Returns false and changes nothing if its size is fixed, or if the peer may still send into it.
     pub fn limit_receive_buffer(&self, bytes: usize) -> bool {
@@ -224,6 +235,21 @@ impl Connection {
     /// The same, but without a copy where that is cheaper.
     pub async fn send_records(&self, parts: Vec<Bytes>) -> io::Result<Sent> {
         each!(&self.0, connection => connection.send_records(parts).await)
+    }
+
+    /// Waits until a send would pass on some bytes at once, or would fail. Returns false if it was interrupted.
+    pub async fn writable(&self) -> io::Result<bool> {
+        each!(&self.0, connection => connection.writable().await)
+    }
+
+    /// Ends a send that waits for the peer with the error [`Unsent`]. A send that makes progress at this moment may go on.
+    pub fn interrupt_send(&self) {
+        each!(&self.0, connection => connection.interrupt_send());
+    }
+
+    /// The same for a receive. Its error is `Interrupted`, and its buffer has all that was taken from the kernel.
+    pub fn interrupt_receive(&self) {
+        each!(&self.0, connection => connection.interrupt_receive());
     }
 
     /// The peer's address.

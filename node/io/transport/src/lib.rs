@@ -6,8 +6,10 @@
 mod handshake;
 mod incoming;
 mod patience;
+mod rest;
 mod secured;
 mod stream;
 
 pub use handshake::{HandshakeError, Turns};
+pub use rest::Rest;
 pub use stream::{Detached, Stream};

@@ -5,8 +5,9 @@
 
 use crate::incoming::{Incoming, KEPT_BYTES_MAX};
 use crate::patience::within;
+use crate::rest::Rest;
 use bytes::{Buf, Bytes};
-use flowstone_runtime::{Buffer, Connection, PAGE_BYTES};
+use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, Unsent};
 use flowstone_tls::{RECORD_BYTES_MAX, Refusal, Session};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -162,7 +163,11 @@ impl Secured {
         let mut parts = VecDeque::from(parts);
         while !parts.is_empty() {
             let encrypted = self.with_session(|session| encrypt(session, &mut parts))?;
-            socket.send(vec![encrypted]).await?;
+            if let Err(error) = socket.send(vec![encrypted]).await {
+                let Unsent(encrypted) = error.downcast()?;
+                let rest = Rest { encrypted, plain: parts.into() };
+                return Err(io::Error::new(io::ErrorKind::Interrupted, rest));
+            }
         }
         Ok(())
     }

@@ -98,11 +98,6 @@ impl Stream {
         self.tls.as_ref().map_or(unread, |tls| tls.decrypted_at_most(unread))
     }
 
-    /// Asks the kernel to accept `bytes` from the peer before any is taken; see [`Connection::make_room`].
-    pub fn make_room(&self, bytes: usize) {
-        self.socket.make_room(bytes);
-    }
-
     /// See [`Connection::limit_receive_buffer`].
     pub fn limit_receive_buffer(&self, bytes: usize) -> bool {
         self.socket.limit_receive_buffer(bytes)
@@ -133,6 +128,26 @@ impl Stream {
         }
         let sent = Sent::copy(parts.iter().map(Bytes::len).sum());
         self.send(parts).await.map(|()| sent)
+    }
+
+    /// Sends [`crate::Rest::encrypted`]. After another interruption, what is left of them is [`crate::Rest::plain`].
+    pub async fn send_encrypted(&self, parts: Vec<Bytes>) -> io::Result<()> {
+        self.socket.send(parts).await
+    }
+
+    /// See [`Connection::writable`].
+    pub async fn writable(&self) -> io::Result<bool> {
+        self.socket.writable().await
+    }
+
+    /// See [`Connection::interrupt_send`]. [`crate::Rest::of`] takes the error of the send.
+    pub fn interrupt_send(&self) {
+        self.socket.interrupt_send();
+    }
+
+    /// See [`Connection::interrupt_receive`].
+    pub fn interrupt_receive(&self) {
+        self.socket.interrupt_receive();
     }
 
     /// The peer's address.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flowstone_runtime::sim::{NetFaults, World};
 use flowstone_runtime::{Buffer, Connection, Listener, connect, local, now, sleep, spawn};
 use flowstone_tls::{ClientTls, ServerTls, Settings};
-use flowstone_transport::{HandshakeError, Stream, Turns};
+use flowstone_transport::{HandshakeError, Rest, Stream, Turns};
 use flowstone_types::Timestamp;
 use std::io;
 use std::net::SocketAddr;
@@ -209,4 +209,48 @@ fn a_silent_client_does_not_stay() {
         },
     );
     assert!((Duration::from_secs(9)..Duration::from_secs(12)).contains(&took), "{took:?}");
+}
+
+#[test]
+fn an_interrupted_send_and_an_interrupted_receive_go_on() {
+    const BYTES: usize = 700_000;
+    let interrupt_often = |stream: Stream| {
+        spawn(async move {
+            loop {
+                sleep(Duration::from_millis(3)).await;
+                stream.interrupt_send();
+                stream.interrupt_receive();
+            }
+        });
+    };
+    let serve = move |stream: Stream| async move {
+        stream.handshake(&Turns::default()).await.unwrap();
+        interrupt_often(stream.clone());
+        let mut rest = Rest::of(stream.send(parts(&pattern(BYTES))).await.unwrap_err()).unwrap();
+        assert!(!rest.encrypted.is_empty());
+        loop {
+            while let Err(error) = stream.send_encrypted(rest.encrypted).await {
+                rest.encrypted = Rest::of(error).unwrap().plain;
+            }
+            sleep(Duration::from_millis(50)).await;
+            let Err(error) = stream.send(rest.plain).await else { break };
+            rest = Rest::of(error).unwrap();
+        }
+    };
+    let ask = move |socket| async move {
+        let stream = open(socket, &client_tls(&[])).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        interrupt_often(stream.clone());
+        let (mut buffer, mut interruptions) = (Buffer::with_capacity(BYTES), 0);
+        while buffer.len() < BYTES {
+            let received;
+            (received, buffer) = stream.recv_exact(buffer, BYTES).await;
+            if let Err(error) = received {
+                assert_eq!(error.kind(), io::ErrorKind::Interrupted);
+                interruptions += 1;
+            }
+        }
+        assert!(interruptions > 0 && buffer[..] == pattern(BYTES));
+    };
+    run(1, &[], serve, ask);
 }

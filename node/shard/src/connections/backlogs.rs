@@ -77,18 +77,17 @@ impl Backlog {
         if self.countdown.get() == 0 {
             self.countdown.set(MEASURE_AFTER_BYTES);
             self.is_busy.set(true);
-            self.measure(socket, socket.has_more(), 0);
+            self.measure(socket, socket.has_more());
         }
     }
 
-    /// Measures the backlog, and limits or restores the socket's buffer. The socket is empty unless it `may_have_more`. It keeps
-    /// room for the `awaited` bytes of a request that waits until the kernel has all of it.
-    pub fn measure(&self, socket: &Stream, may_have_more: bool, awaited: usize) {
+    /// Measures the backlog, and limits or restores the socket's buffer. The socket is empty unless it `may_have_more`.
+    pub fn measure(&self, socket: &Stream, may_have_more: bool) {
         let unread = if may_have_more && self.is_busy.get() { socket.arrived_bytes() } else { 0 };
         let bytes = Some(unread as u64).filter(|it| *it > BACKLOG_BYTES_MIN).unwrap_or(0);
         self.count(bytes);
         let now = turn_began();
-        let max = self.all.buffer_bytes_max().filter(|max| bytes > max + awaited as u64);
+        let max = self.all.buffer_bytes_max().filter(|max| bytes > *max);
         if max.is_some_and(|max| socket.limit_receive_buffer(max as usize)) {
             self.limited.set(Some(now));
         } else if let Some(last_backlog) = self.limited.get() {

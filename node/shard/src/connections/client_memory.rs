@@ -2,12 +2,14 @@
 //! served.
 
 use super::backlogs::Backlogs;
-use super::partial_frames::{ArrivingMemory, KERNEL_ALL_BYTES_MAX};
+use super::partial_frames::ArrivingMemory;
 use super::shares::Share;
 use flowstone_base::budget::Budget;
 use flowstone_base::memory_plan::Shares;
 use flowstone_replicas::fetch::memory::ResponseBudgets;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 
 /// Enough for several of the largest requests before a login. The usual ones are smaller than a page, and need none of it.
 const LOGIN_BYTES_MAX: u64 = 4 << 20;
@@ -42,7 +44,6 @@ pub struct ClientMemory {
 impl ClientMemory {
     /// All of the memory is free.
     pub fn new(shares: Shares) -> Self {
-        let kernel = Budget::new(KERNEL_ALL_BYTES_MAX);
         let responses = Budget::new(0);
         let with_reserve = |reserve_bytes_max| ResponseBudgets {
             common: Rc::clone(&responses),
@@ -50,8 +51,8 @@ impl ClientMemory {
             reserve_bytes_max,
         };
         let memory = Self {
-            requests: std::array::from_fn(|_| ArrivingMemory::new(&kernel)),
-            logins: ArrivingMemory::new(&kernel),
+            requests: Default::default(),
+            logins: ArrivingMemory::default(),
             receives: Budget::new(0),
             unanswered: Budget::new(0),
             windows: Budget::new(0),
@@ -124,6 +125,20 @@ impl ClientMemory {
     /// The bytes of all responses.
     pub fn response_bytes(&self) -> u64 {
         self.response_budgets().iter().map(|budget| budget.used()).sum()
+    }
+
+    /// Returns once a request or a response waits for memory. Only one task may call it.
+    pub async fn awaited(&self) {
+        let budgets = || self.request_budgets().chain(self.response_budgets());
+        poll_fn(|context| {
+            budgets().for_each(|budget| budget.wake_when_awaited(context.waker()));
+            if budgets().any(|budget| budget.is_awaited()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
     }
 
     /// Whether a request or a response waits for memory.

@@ -6,7 +6,8 @@
 use super::client::{Client, ConnectionState};
 use super::end::End;
 use super::frames::Frames;
-use super::open_connections::Handle;
+use super::open_connections::{Connections, Handle};
+use super::parked_response::Locating;
 use super::requests::Requests;
 use crate::shard::Shard;
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use flowstone_runtime::spawn;
 use flowstone_security::identity::Identity;
 use flowstone_tls::PrincipalRules;
 use flowstone_transport::{Detached, HandshakeError, Stream};
+use flowstone_types::{Offset, PartitionId};
 use futures_lite::future::zip;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -75,7 +77,9 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
         handle.replies.complete();
         ended
     };
-    let sending = handle.replies.send_all(&socket, &memory.responses, &shard.connections.fetched);
+    let locate = |id, from| locate(Rc::clone(&shard), id, from);
+    let Connections { fetched, storage, .. } = &shard.connections;
+    let sending = handle.replies.send_all(&socket, &memory.responses, fetched, (storage, &locate));
     // In this order: `sending` finds a new reply only because it is polled after `reading`.
     let (ended, ()) = zip(reading, sending).await;
     // If a reply failed, that is the reason. The read error only followed from it.
@@ -104,6 +108,15 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
             shard.mail.send(LISTENER_SHARD, Box::new(left)).await;
         }
     }
+}
+
+/// Asks the shard that owns a partition where its records from this offset on are stored.
+fn locate(shard: Rc<Shard>, id: PartitionId, from: Offset) -> Locating {
+    let of_owner = move |owner: &Rc<Shard>| {
+        let partition = owner.replicas.for_reading(id).ok().filter(|_| owner.owners.is_here(id));
+        async move { partition?.log.locate(from).await }
+    };
+    Box::pin(async move { shard.call(shard.owners.of(id), of_owner).await })
 }
 
 /// Performs the TLS handshake. The client's certificate says who it is, unless a login follows.

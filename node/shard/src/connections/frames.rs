@@ -1,12 +1,13 @@
 //! Cuts frames out of what one connection receives. A frame is a length, followed by that many bytes.
 //!
 //! Small frames are cut out of one receive, several at a time. A large frame gets a buffer that grows as its
-//! bytes arrive, so a length alone allocates nothing.
+//! bytes arrive, so a length alone allocates nothing. If it is parked (`parking.rs`), it arrives in the spill file instead.
 //!
 //! Invariant: a connection holds no more than a page, or memory that a budget counts.
 
 use super::partial_frames::{Arrival, ArrivingFrame, ArrivingMemory};
 use super::shares::HEAD_BYTES;
+use super::spill::{Spill, Spilled};
 use bytes::{Buf, Bytes};
 use flowstone_base::budget::{Budget, Growing, Held};
 use flowstone_runtime::Buffer;
@@ -27,6 +28,11 @@ const RECEIVE_BYTES_MAX: usize = 256 * 1024;
 const GROWTH: usize = 4;
 /// Smallest buffer of a large frame once its first bytes have come. Most such frames fit.
 const LARGE_BYTES_MIN: usize = 1024 * 1024;
+
+/// A parked frame is written in pieces of this size. Its connection holds one, as part of what each connection has.
+const PARKED_BYTES_MIN: usize = 8 * 1024;
+/// The largest such piece, for bytes that are already there.
+const PARKED_BYTES_MAX: usize = 64 * 1024;
 
 /// The first bytes of a request, which hold the API key. The size limit of the API is known after them.
 const API_KEY_BYTES: usize = 2;
@@ -207,6 +213,7 @@ impl Frames {
         &mut self,
         connection: &Stream,
         memory: &ArrivingMemory,
+        spill: &Spill,
     ) -> Result<Frame, FrameError> {
         let wanted = self.last - PREFIX_LEN;
         // The next frame is probably as large. A small receive for its beginning is enough: the rest is
@@ -225,16 +232,77 @@ impl Frames {
         loop {
             let received;
             (received, buffer) = connection.recv_exact(buffer, size).await;
-            if received.is_err() || size == wanted {
-                let memory = Some(arriving.end());
-                received?;
-                return Ok(Frame { bytes: buffer.freeze(), memory });
+            match received {
+                Ok(()) if size == wanted => {
+                    return Ok(Frame { bytes: buffer.freeze(), memory: Some(arriving.end()) });
+                }
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    let parked =
+                        park(&mut arriving, connection, spill, &mut self.held, buffer, size);
+                    (buffer, size) = Box::pin(parked).await?;
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
             }
-            let next = wanted.min((size * GROWTH).max(LARGE_BYTES_MIN));
-            size = arriving.grow(connection, size, next).await;
+            size = arriving.grow(connection, size, size_after(size, wanted)).await;
             let mut larger = Buffer::with_capacity(size);
             larger.extend_from_slice(&buffer);
             buffer = larger;
         }
     }
+}
+
+/// The size of the next buffer for a frame of `wanted` bytes, of which so many are `received`.
+fn size_after(received: usize, wanted: usize) -> usize {
+    wanted.min((received * GROWTH).max(LARGE_BYTES_MIN))
+}
+
+/// Gives up the memory of a frame, and receives it into the spill file until it is complete or the file takes no more. `buffer`
+/// has its first bytes, and memory for `size`. Returns the same two for all that has arrived. Pieces count in `receives`.
+async fn park(
+    arriving: &mut ArrivingFrame<'_>,
+    connection: &Stream,
+    spill: &Spill,
+    receives: &mut Held,
+    buffer: Buffer,
+    mut size: usize,
+) -> io::Result<(Buffer, usize)> {
+    let (wanted, mut spilled, mut piece) = (arriving.bytes(), Spilled::default(), buffer.freeze());
+    arriving.pause();
+    while spilled.bytes() + piece.len() < wanted && spill.append(&mut spilled, piece.clone()).await
+    {
+        drop(piece);
+        receives.set(0);
+        arriving.park();
+        let missing = wanted - spilled.bytes();
+        let has_memory = receives.budget().free() >= PARKED_BYTES_MAX as u64;
+        let (received, buffer) = if connection.has_more() && has_memory {
+            receives.set(PARKED_BYTES_MAX as u64);
+            let bytes = missing.min(PARKED_BYTES_MAX);
+            let (received, buffer) =
+                connection.recv_upto(Buffer::with_capacity(bytes), bytes).await;
+            (received.map(drop), buffer)
+        } else {
+            let bytes = missing.min(PARKED_BYTES_MIN);
+            connection.recv_exact(Buffer::with_capacity(bytes), bytes).await
+        };
+        received?;
+        if buffer.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        piece = buffer.freeze();
+        arriving.pause();
+    }
+    if spilled.bytes() == 0 {
+        arriving.resume();
+    } else {
+        let received = spilled.bytes() + piece.len();
+        size = arriving.grow(connection, received, size_after(received, wanted)).await;
+    }
+    let mut buffer = Buffer::with_capacity(size);
+    spilled.read(&mut buffer).await?;
+    buffer.extend_from_slice(&piece);
+    receives.set(0);
+    Ok((buffer, size))
 }

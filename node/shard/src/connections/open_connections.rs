@@ -1,10 +1,11 @@
-//! The open connections of a shard. Decides which are idle, abandoned, or hold memory that others wait for, and
-//! closes them.
+//! The open connections of a shard. Decides which are idle, abandoned or unresponsive, and which must give up their memory.
 
 use super::backlogs::Backlog;
 use super::client_memory::ClientMemory;
 use super::connection_counts::ConnectionCounts;
 use super::lost_coordinators::MayHang;
+use super::parked_response::Storage;
+use super::parking::{SILENCE_MAX, silence_max};
 use super::partial_frames::Arrival;
 use super::replies::Replies;
 use flowstone_base::node::Node;
@@ -19,13 +20,10 @@ use std::time::Duration;
 
 /// A request that takes longer than this counts as waiting.
 const WAITING: Duration = Duration::from_secs(1);
-/// How long a client may read nothing of its response while others wait for memory.
-const UNREAD_MAX: Duration = Duration::from_secs(1);
-/// The same while others only get smaller responses, or have fewer produces at a time. That is while less than one in [`FREE_SHARE`] bytes is free.
-const UNREAD_BESIDE_SMALL_MAX: Duration = Duration::from_secs(10);
+/// Producers have fewer requests at a time while less than one in this many bytes for unanswered produces is free.
 const FREE_SHARE: u64 = 8;
-/// A response counts as unread after this time, even if its client reads a little: the default of `request.timeout.ms`.
-const SENDING_MAX: Duration = Duration::from_secs(30);
+/// A socket with more unread bytes waits for this node, and not for its peer. An incomplete TLS record is smaller.
+const UNREAD_BYTES_MAX: usize = 32 << 10;
 
 /// An open connection.
 pub struct Handle {
@@ -82,22 +80,27 @@ impl Handle {
     /// client does not read its response. A connection whose request still waits (for memory, or for other members
     /// of a group) is not idle.
     pub fn is_idle(&self, since: Instant) -> bool {
-        let is_quiet =
-            !self.working.get() && self.last_used.get() < since && !self.arrival.has_waited(since);
+        let awaits_peer = self.arrival.awaits_peer_since().is_none_or(|began| began < since);
+        let is_quiet = !self.working.get()
+            && self.last_used.get() < since
+            && awaits_peer
+            && !self.arrival.awaits_node();
         let is_sending = self.replies.sending_since().is_some_and(|began| began < since);
-        if !is_quiet && !is_sending {
-            return false;
-        }
         // Bytes of a long request or response count as use, as in Kafka.
-        let (idle, traffic) = (now().since(since), self.socket.traffic());
-        is_quiet && traffic.received >= idle || is_sending && traffic.sent >= idle
+        (is_quiet || is_sending) && self.silence() >= now().since(since)
+    }
+
+    /// The time since a byte has moved in either direction.
+    fn silence(&self) -> Duration {
+        let traffic = self.socket.traffic();
+        traffic.received.min(traffic.sent)
     }
 
     /// Measures the backlog of a connection that is not being read.
     pub fn measure_backlog(&self) {
-        let awaited = self.arrival.awaited_bytes();
-        let may_have_more = self.socket.has_more() || self.working.get() || awaited > 0;
-        self.backlog.measure(&self.socket, may_have_more, awaited);
+        let may_have_more =
+            self.socket.has_more() || self.working.get() || self.arrival.awaits_node();
+        self.backlog.measure(&self.socket, may_have_more);
     }
 
     /// Whether the client disconnected while its request waits for others. Any other request is completed, and
@@ -105,12 +108,6 @@ impl Handle {
     pub fn is_abandoned(&self, now: Instant) -> bool {
         let waits = self.awaits_others.get() && now.since(self.last_used.get()) >= WAITING;
         waits && self.socket.traffic().peer_closed
-    }
-
-    /// Whether the client has read nothing of its response for `time`.
-    fn leaves_unread(&self, time: Duration, now: Instant) -> bool {
-        let sending = now.since(self.replies.sending_since().unwrap_or(now));
-        sending >= SENDING_MAX || sending >= time && self.socket.traffic().sent >= time
     }
 
     /// Closes the connection if none of its requests is under way.
@@ -134,6 +131,8 @@ pub struct Connections {
     pub counts: ConnectionCounts,
     /// Memory for their requests and responses.
     pub memory: ClientMemory,
+    /// For those of their requests and responses that had to give up that memory.
+    pub storage: Storage,
     /// Bytes of the fetch responses that they have sent.
     pub fetched: Cell<Sent>,
     /// Bytes of the produce requests that they have received.
@@ -149,6 +148,7 @@ impl Connections {
         Self {
             counts: ConnectionCounts::new(node.shards),
             memory: ClientMemory::new(node.memory.shares),
+            storage: Storage::new(node),
             fetched: Cell::default(),
             produced: Cell::new(0),
             open: RefCell::default(),
@@ -174,32 +174,47 @@ impl Connections {
         self.open.borrow().len()
     }
 
-    /// The connections to close for the memory of their unread responses: the oldest first, until enough is free.
-    pub fn with_unread_responses(&self, now: Instant) -> Vec<Rc<Handle>> {
-        let open = self.open.borrow();
-        let mut all: Vec<_> =
-            open.values().filter(|it| it.replies.sending_since().is_some()).cloned().collect();
-        all.sort_by_key(|it| it.replies.sending_since());
-        let mut budgets = self.memory.response_budgets().map(|it| (it, it.headroom()));
-        all.retain(|handle| {
-            let is_needed = budgets.iter_mut().any(|(budget, headroom)| {
-                let bytes = handle.replies.bytes_of(budget);
-                let time = if *headroom < 0 { UNREAD_MAX } else { UNREAD_BESIDE_SMALL_MAX };
-                let is_needed = bytes > 0
-                    && *headroom < (budget.limit() / FREE_SHARE) as i64
-                    && (budget.is_awaited() || bytes < budget.used())
-                    && handle.leaves_unread(time, now);
-                *headroom += if is_needed { bytes as i64 } else { 0 };
-                is_needed
-            });
-            // The produces behind the response count until it is sent.
-            let unanswered = &self.memory.unanswered;
-            is_needed
-                || handle.replies.has_queued()
-                    && unanswered.free() < unanswered.limit() / FREE_SHARE
-                    && handle.leaves_unread(UNREAD_BESIDE_SMALL_MAX, now)
-        });
-        all
+    /// Interrupts the requests and responses that must give up their memory. Their connections park them.
+    pub fn park_slow_transfers(&self, now: Instant) {
+        let may_spill = !self.storage.spill.is_refusing();
+        for Handle { socket, arrival, replies, .. } in self.open.borrow().values().map(Rc::as_ref) {
+            if replies.link_wait.must_park(now) {
+                socket.interrupt_send();
+            }
+            if may_spill && arrival.must_park(now) && socket.arrived_bytes() <= UNREAD_BYTES_MAX {
+                socket.interrupt_receive();
+            }
+        }
+    }
+
+    /// Why a connection is closed whose client has stopped in the middle of a request or a response, if it is.
+    pub fn why_unresponsive(&self, handle: &Handle, now: Instant) -> Option<&'static str> {
+        let Handle { arrival, replies, .. } = handle;
+        let (receiving, sending) = (
+            arrival.awaits_peer_since(),
+            replies.sending_since().filter(|_| replies.link_wait.is_waiting()),
+        );
+        receiving.or(sending)?;
+        let is_stuck = self.storage.spill.is_refusing() && self.memory.is_short();
+        let has_stopped = |since: Option<Instant>, limit: Option<Duration>| {
+            let both = since.zip(limit);
+            both.is_some_and(|(since, limit)| {
+                now.since(since) >= limit && handle.silence() >= limit
+            })
+        };
+        // The produces behind a response count until it is sent.
+        let unanswered = &self.memory.unanswered;
+        let slows_producers =
+            replies.has_queued() && unanswered.free() < unanswered.limit() / FREE_SHARE;
+        if has_stopped(receiving, silence_max(arrival.is_parked(), is_stuck)) {
+            Some("the client stalled within a request, and other clients need the memory")
+        } else if has_stopped(sending, silence_max(replies.is_parked(), is_stuck))
+            || has_stopped(sending, slows_producers.then_some(SILENCE_MAX))
+        {
+            Some("the client does not read its response, and other clients need the memory")
+        } else {
+            None
+        }
     }
 
     /// Calls `each` for every connection.

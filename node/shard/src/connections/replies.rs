@@ -6,15 +6,17 @@
 //! Invariant: a connection with many unanswered produces waits for its own replies, never for those of others. So a partition
 //! that waits for a follower holds up only its own producers.
 
+use super::parked_response::{LinkWait, Locating, Origin, ParkedResponse, Storage};
 use super::window::Window;
 use bytes::Bytes;
 use flowstone_base::budget::{Budget, Held};
 use flowstone_runtime::{Sent, local::Notify, turn_began};
-use flowstone_transport::Stream;
-use flowstone_types::Instant;
+use flowstone_transport::{Rest, Stream};
+use flowstone_types::{Instant, Offset, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -24,8 +26,8 @@ use thiserror::Error;
 pub enum Reply {
     /// The response, as slices of its frame.
     Parts(Vec<Bytes>),
-    /// The response to a fetch, and the memory that its records hold.
-    Fetched(Vec<Bytes>, Held),
+    /// The response to a fetch, the memory that its records hold, and where they are from.
+    Fetched(Vec<Bytes>, Held, Vec<Origin>),
     /// The client asked for no response (acks=0).
     Nothing,
     /// The request cannot be answered, for this reason. The connection is closed.
@@ -77,7 +79,9 @@ pub struct Replies {
     /// When the current send began.
     sending: Cell<Option<Instant>>,
     /// The memory of the current send.
-    memory: RefCell<Option<Held>>,
+    pub link_wait: LinkWait,
+    /// Whether the current send was parked.
+    is_parked: Cell<bool>,
     /// No more requests follow.
     complete: Cell<bool>,
     /// Why no more replies are sent.
@@ -94,7 +98,8 @@ impl Replies {
             open: Cell::new(0),
             changed: Notify::new(),
             sending: Cell::new(None),
-            memory: RefCell::default(),
+            link_wait: LinkWait::default(),
+            is_parked: Cell::new(false),
             complete: Cell::new(false),
             broken: RefCell::default(),
         }
@@ -136,13 +141,9 @@ impl Replies {
         self.sending.get()
     }
 
-    /// The bytes of `budget` that the current send holds.
-    pub fn bytes_of(&self, budget: &Rc<Budget>) -> u64 {
-        self.memory
-            .borrow()
-            .as_ref()
-            .filter(|held| Rc::ptr_eq(held.budget(), budget))
-            .map_or(0, Held::bytes)
+    /// Whether the current send has had to give up its memory.
+    pub fn is_parked(&self) -> bool {
+        self.is_parked.get()
     }
 
     /// Whether replies wait behind the current send.
@@ -186,7 +187,13 @@ impl Replies {
     /// Sends replies until no more follow. If one cannot be sent, the socket is shut down, which also ends the
     /// reading. Queued requests are still completed. `fetched` counts the bytes of fetch responses.
     /// Other responses count in `budget`.
-    pub async fn send_all(&self, socket: &Stream, budget: &Rc<Budget>, fetched: &Cell<Sent>) {
+    pub async fn send_all(
+        &self,
+        socket: &Stream,
+        budget: &Rc<Budget>,
+        fetched: &Cell<Sent>,
+        parking: (&Storage, &impl Fn(PartitionId, Offset) -> Locating),
+    ) {
         while let Some(first) = poll_fn(|_| self.poll_next()).await {
             let mut batch = Batch::default();
             if first.bytes > 0 {
@@ -208,19 +215,45 @@ impl Replies {
             memory.set(
                 memory.bytes().max(batch.bytes as u64) + socket.memory_to_send(batch.bytes) as u64,
             );
-            *self.memory.borrow_mut() = Some(memory);
-            if self.broken.borrow().is_none()
-                && let Err(why) = batch.send(socket, fetched).await
-            {
-                socket.shutdown();
-                *self.broken.borrow_mut() = Some(why);
+            if self.broken.borrow().is_none() {
+                self.link_wait.begin(memory, now);
+                let mut result = batch.send(socket, fetched).await;
+                let memory = self.link_wait.end();
+                if let Err(error) = result {
+                    let rest = self.send_rest(socket, &batch, (error, memory), fetched, parking);
+                    result = Box::pin(rest).await;
+                }
+                let lost = result.err().map(|error| Broken::Lost(error.to_string()));
+                if let Some(why) = lost.or(batch.hang_up.map(Broken::HungUp)) {
+                    socket.shutdown();
+                    *self.broken.borrow_mut() = Some(why);
+                }
             }
             self.sending.set(None);
-            self.memory.take();
             self.count_unanswered(|before| before - request_bytes);
             self.open.set(self.open.get() - count);
             self.changed.notify_all();
         }
+    }
+
+    /// Parks and completes a send that has ended with `error`, if that is an interruption.
+    async fn send_rest(
+        &self,
+        socket: &Stream,
+        batch: &Batch,
+        (error, memory): (io::Error, Held),
+        fetched: Option<&Cell<Sent>>,
+        (storage, locate): (&Storage, &impl Fn(PartitionId, Offset) -> Locating),
+    ) -> io::Result<()> {
+        let mut response = ParkedResponse::new(socket, storage, &self.link_wait);
+        response.park(Rest::of(error)?, batch.bytes, &batch.origins, locate).await;
+        self.is_parked.set(true);
+        let result = response.send(memory).await;
+        self.is_parked.set(false);
+        if let Some(all) = fetched.filter(|_| result.is_ok()) {
+            all.set(all.get() + Sent::copy(batch.bytes));
+        }
+        result
     }
 
     /// The next queued reply, or `None` at the end. It needs no waker: the task that queues replies also sends them, after it
@@ -255,6 +288,7 @@ struct Batch {
     /// What their requests count in `Replies::unanswered`.
     request_bytes: u64,
     memory: Option<Held>,
+    origins: Vec<Origin>,
     hang_up: Option<String>,
 }
 
@@ -264,7 +298,11 @@ impl Batch {
         self.request_bytes += request_bytes;
         match reply {
             Reply::Parts(parts) => self.add_parts(parts),
-            Reply::Fetched(parts, memory) => {
+            Reply::Fetched(parts, memory, mut origins) => {
+                for origin in &mut origins {
+                    origin.start += self.bytes;
+                }
+                self.origins = origins;
                 self.add_parts(parts);
                 // A fetch is handled after all replies before it are sent, so no other fetch is in this batch.
                 self.memory = Some(memory);
@@ -288,16 +326,13 @@ impl Batch {
     }
 
     /// `fetched` is there if the batch has a fetch response.
-    async fn send(self, socket: &Stream, fetched: Option<&Cell<Sent>>) -> Result<(), Broken> {
-        let result = match fetched {
-            Some(all) => {
-                socket.send_records(self.parts).await.map(|sent| all.set(all.get() + sent))
-            }
-            None if self.parts.is_empty() => Ok(()),
-            None => socket.send(self.parts).await,
-        };
-        result.map_err(|error| Broken::Lost(error.to_string()))?;
-        self.hang_up.map_or(Ok(()), |why| Err(Broken::HungUp(why)))
+    async fn send(&mut self, socket: &Stream, fetched: Option<&Cell<Sent>>) -> io::Result<()> {
+        let parts = std::mem::take(&mut self.parts);
+        match fetched {
+            Some(all) => socket.send_records(parts).await.map(|sent| all.set(all.get() + sent)),
+            None if parts.is_empty() => Ok(()),
+            None => socket.send(parts).await,
+        }
     }
 }
 

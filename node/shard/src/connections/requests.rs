@@ -209,7 +209,8 @@ impl<'a> Requests<'a> {
             share = share_of(&head, Peer::Client);
         }
         let memory = self.shard.connections.memory.for_requests(share);
-        let mut frame = self.frames.rest(&self.handle.socket, memory).await?;
+        let spill = &self.shard.connections.storage.spill;
+        let mut frame = self.frames.rest(&self.handle.socket, memory, spill).await?;
         if share == Share::Nodes {
             // It may wait for other requests of this share. Nodes have few connections.
             frame.memory = None;

@@ -6,14 +6,16 @@
 use super::call::{Answering, Call, Fetching};
 use super::fetch_response::{Fetched, without_partitions};
 use crate::connections::client::Client;
+use crate::connections::parked_response::{ORIGIN_BYTES_MIN, Origin};
 use crate::connections::replies::{Pending, Reply};
 use crate::fetch::{self, FetchLimits, Reads};
 use crate::quotas::enforce;
 use crate::shard::Shard;
+use bytes::Bytes;
 use flowstone_base::session_room::PARTITION_BYTES;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
 use flowstone_replicas::fetch::partition_read::ReadResult;
-use flowstone_replicas::fetch::places::Outcome;
+use flowstone_replicas::fetch::places::{Outcome, Places};
 use flowstone_replicas::fetch::reader::{Reader, isolation};
 use flowstone_replicas::fetch::session::{
     Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
@@ -91,6 +93,8 @@ pub(super) async fn answer(
         plan.places.count_response(slices.any(|slice| !slice.is_empty()));
     }
     let told = with_news(&mut plan, &reads);
+    let large =
+        if bytes < ORIGIN_BYTES_MIN { Vec::new() } else { large_reads(plan.places, &reads) };
     let response = Fetched {
         session_id: plan.session_id,
         is_follower,
@@ -101,11 +105,40 @@ pub(super) async fn answer(
         told: &told,
     };
     let reply = match response.encode(call) {
-        Reply::Parts(parts) => Reply::Fetched(parts, memory),
+        Reply::Parts(parts) => {
+            let origins = if large.is_empty() { Vec::new() } else { origins(large, &parts) };
+            Reply::Fetched(parts, memory, origins)
+        }
         reply => reply,
     };
     plan.places.answered(reads.iter().map(outcome), is_session);
     Box::pin(ready(reply))
+}
+
+/// The reads for which a parked response keeps a position in the log. Each comes with the address of its longest slice, which the
+/// encoder does not copy. Its `start` is the position of that slice in the read.
+fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*const u8, Origin)> {
+    let large = places.due().zip(reads).filter_map(|(place, read)| {
+        let parts = &read.as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?.parts;
+        let (id, from) = (place.found().ok()?.id, Offset(place.wanted.offset));
+        let longest = (0..parts.len()).max_by_key(|at| parts[*at].len())?;
+        let [start, bytes] = [&parts[..longest], parts].map(|it| it.iter().map(Bytes::len).sum());
+        Some((parts[longest].as_ptr(), Origin { id, from, start, bytes }))
+    });
+    large.collect()
+}
+
+/// Finds those reads in the `parts` of their response.
+fn origins(large: Vec<(*const u8, Origin)>, parts: &[Bytes]) -> Vec<Origin> {
+    let (mut parts, mut end) = (parts.iter(), 0);
+    let found = large.into_iter().map_while(|(address, origin)| {
+        let longest = parts.find(|part| {
+            end += part.len();
+            part.as_ptr() == address
+        })?;
+        Some(Origin { start: (end - longest.len()).checked_sub(origin.start)?, ..origin })
+    });
+    found.collect()
 }
 
 /// Applies the request to the connection's session.

@@ -22,10 +22,12 @@ use rustix::net::{
 use self::send_zc::InKernel;
 pub(crate) use self::send_zc::held_bytes as send_zc_bytes;
 use super::call::{Call, SocketCall};
-use super::op::{Notified, Operation, Orphan, Step, at_once, submit};
+use super::op::{
+    Key, Notified, Operation, Orphan, Step, at_once, interrupt, is_interruption, submit,
+};
 use super::parts::Parts;
 use crate::memory::Buffer;
-use crate::net::{SocketOptions, Traffic};
+use crate::net::{SocketOptions, Traffic, Unsent};
 
 /// Default number of connections that wait in the kernel to be accepted. net.core.somaxconn limits it.
 const BACKLOG: u32 = 4096;
@@ -209,8 +211,30 @@ struct Socket {
     sent: Cell<u64>,
     /// While the receive buffer is limited: the size that the kernel had given it.
     tuned_bytes: Cell<Option<usize>>,
+    /// The latest operation that sends, or waits for room.
+    send: Cell<Option<Key>>,
+    /// The latest operation that receives.
+    receive: Cell<Option<Key>>,
     splice: splice::State,
     reports: Rc<send_zc::Reports>,
+}
+
+impl Socket {
+    /// The error for an interrupted send whose bytes count as sent already.
+    #[cold]
+    fn take_back(&self, rest: Vec<Bytes>) -> io::Error {
+        self.sent.update(|sent| sent - rest.iter().map(|part| part.len() as u64).sum::<u64>());
+        Unsent(rest).into()
+    }
+
+    /// Waits until the socket takes bytes, or is broken. Returns false if it was interrupted.
+    async fn writable(self: &Rc<Self>) -> io::Result<bool> {
+        let operation = Writable { socket: Rc::clone(self), result: Ok(()) };
+        match submit(operation).noted_in(&self.send).await.result {
+            Err(error) if is_interruption(&error) => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
 }
 
 impl Connection {
@@ -249,8 +273,14 @@ impl Connection {
         }
         let before = buffer.len();
         let operation = Receive { socket: Rc::clone(&self.0), buffer, want, result: Ok(()) };
-        let Receive { buffer, result, .. } = *submit(operation).await;
-        (result.map(|()| buffer.len() - before), buffer)
+        let Receive { buffer, result, .. } = *submit(operation).noted_in(&self.0.receive).await;
+        let result = match (result, want) {
+            (Err(error), _) if !is_interruption(&error) => Err(error),
+            (Ok(()), Want::Some { .. }) => Ok(buffer.len() - before),
+            (Ok(()), Want::All { upto }) if buffer.len() == upto => Ok(upto - before),
+            _ => Err(io::ErrorKind::Interrupted.into()),
+        };
+        (result, buffer)
     }
 
     pub(crate) async fn send(&self, parts: Vec<Bytes>) -> io::Result<()> {
@@ -264,7 +294,24 @@ impl Connection {
         if parts.is_empty() {
             return Ok(());
         }
-        submit(Send::new(Sending::begin(&self.0), parts, None)).await.result
+        let operation = Send::new(Sending::begin(&self.0), parts, None);
+        let done = submit(operation).noted_in(&self.0.send).await;
+        if done.is_interrupted() {
+            return Err(self.0.take_back(done.parts.into_rest()));
+        }
+        done.result
+    }
+
+    pub(crate) async fn writable(&self) -> io::Result<bool> {
+        self.0.writable().await
+    }
+
+    pub(crate) fn interrupt_send(&self) {
+        interrupt(&self.0.send);
+    }
+
+    pub(crate) fn interrupt_receive(&self) {
+        interrupt(&self.0.receive);
     }
 
     pub(crate) fn has_more(&self) -> bool {
@@ -306,7 +353,8 @@ impl Connection {
         }
     }
 
-    pub(crate) fn make_room(&self, bytes: usize) {
+    /// Enlarges the receive buffer for `bytes`, up to the maximum of `net.ipv4.tcp_rmem`.
+    fn make_room(&self, bytes: usize) {
         if let Some(locks) = self.0.tuned_bytes.get().and_then(|_| buffer_locks(&self.0.fd)) {
             let _ =
                 set_option(&self.0.fd, libc::SOL_SOCKET, SO_BUF_LOCK, locks & !SOCK_RCVBUF_LOCK);
@@ -512,6 +560,11 @@ impl Send {
         let message = unsafe { std::mem::zeroed() };
         Self { sending, parts, in_kernel, message, result: Ok(()) }
     }
+
+    /// Whether it has ended before its last byte, although the connection works.
+    fn is_interrupted(&self) -> bool {
+        !self.parts.is_empty() && self.result.as_ref().err().is_none_or(is_interruption)
+    }
 }
 
 impl Operation for Send {
@@ -545,6 +598,25 @@ impl Operation for Send {
     }
 }
 
+/// Waits until a socket takes bytes, or is broken.
+struct Writable {
+    socket: Rc<Socket>,
+    result: io::Result<()>,
+}
+
+impl Operation for Writable {
+    const ORPHAN: Orphan = Orphan::Cancel;
+
+    fn call(&mut self) -> Call {
+        Call::Socket(self.socket.fd.as_raw_fd(), SocketCall::Writable)
+    }
+
+    fn advance(&mut self, result: io::Result<u32>) -> Step {
+        self.result = result.map(drop);
+        Step::Done
+    }
+}
+
 pub(crate) struct Detached {
     fd: OwnedFd,
     peer: SocketAddr,
@@ -566,6 +638,8 @@ impl Detached {
             has_more,
             sent,
             tuned_bytes: Cell::new(None),
+            send: Cell::new(None),
+            receive: Cell::new(None),
             splice,
             reports,
         }))

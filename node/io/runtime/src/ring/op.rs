@@ -9,6 +9,7 @@
 //! A slot is freed in one place only: [`Ops::completed`] and the function that takes the result.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
@@ -110,6 +111,28 @@ pub(super) struct InFlight<T> {
     key: Key,
     shard: &'static Shard,
     kind: PhantomData<T>,
+}
+
+impl<T> InFlight<T> {
+    /// Notes its key in `latest`, for [`interrupt`].
+    pub(super) fn noted_in(self, latest: &Cell<Option<Key>>) -> Self {
+        latest.set(Some(self.key));
+        self
+    }
+}
+
+/// Cancels an operation, unless it has ended. Its future gets it as usual. Of a send that has passed on some bytes, the kernel
+/// reports their number instead of ECANCELED (Linux 6.1).
+pub(super) fn interrupt(latest: &Cell<Option<Key>>) {
+    let shard = shard();
+    if let Some(key) = latest.get().filter(|key| shard.ops.borrow_mut().interrupt(*key)) {
+        shard.push_cancel(key);
+    }
+}
+
+/// Whether an operation has failed only because of [`interrupt`]. It is not repeated after EAGAIN and EINTR then.
+pub(super) fn is_interruption(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ECANCELED | libc::EAGAIN | libc::EINTR))
 }
 
 impl<T> Unpin for InFlight<T> {}
@@ -315,6 +338,12 @@ impl Ops {
             Owner::Nobody => unreachable!("its future is polling"),
         }
         None
+    }
+
+    /// Returns whether the operation still runs.
+    fn interrupt(&mut self, key: Key) -> bool {
+        let running = self.slot(key).filter(|slot| matches!(slot.owner, Owner::Waiting(_)));
+        running.map(|slot| slot.is_cancelled = true).is_some()
     }
 
     fn abandon(&mut self, key: Key) -> Abandoned {

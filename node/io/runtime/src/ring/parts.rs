@@ -32,6 +32,11 @@ impl Parts {
         self.first == self.held.len()
     }
 
+    /// What is left.
+    pub(super) fn into_rest(mut self) -> Vec<Bytes> {
+        self.held.split_off(self.first)
+    }
+
     /// The next vectors to submit, and their number. They are valid until `self` moves or changes.
     pub(super) fn vectors(&mut self) -> (*mut libc::iovec, usize) {
         let left = &self.held[self.first..];

@@ -9,8 +9,9 @@ use super::executor::{Event, sleep_nanos};
 use super::trace::Kind;
 use super::world::{State, here, is_alive, with};
 use crate::Buffer;
-use crate::net::{Sent, Traffic};
+use crate::net::{Sent, Traffic, Unsent};
 use bytes::Bytes;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
@@ -267,6 +268,12 @@ impl State {
 }
 
 impl Net {
+    /// The bytes that the endpoint `id` may send without waiting.
+    fn room(&self, id: EndpointId) -> usize {
+        let peer = self.endpoints.get(&self.endpoints[&id].peer);
+        WINDOW_BYTES.saturating_sub(peer.map_or(0, |it| it.arrived_bytes + it.under_way_bytes))
+    }
+
     fn blocks(&self, Packet { from, to, .. }: &Packet) -> bool {
         let has = |text: &str| {
             let opening = self.endpoints.get(&to.0).map_or(&[][..], |it| &it.opening);
@@ -508,6 +515,10 @@ struct Handle {
     incarnation: u64,
     local: SocketAddr,
     remote: SocketAddr,
+    /// Whether the current send ends instead of waiting.
+    is_send_interrupted: Cell<bool>,
+    /// The same for the current receive.
+    is_receive_interrupted: Cell<bool>,
 }
 
 impl Drop for Handle {
@@ -541,7 +552,15 @@ impl Connection {
         state: &State,
     ) -> Self {
         let machine = state.net.endpoints[&id].machine;
-        Self(Rc::new(Handle { id, machine, incarnation, local, remote }))
+        Self(Rc::new(Handle {
+            id,
+            machine,
+            incarnation,
+            local,
+            remote,
+            is_send_interrupted: Cell::new(false),
+            is_receive_interrupted: Cell::new(false),
+        }))
     }
 
     /// As `crate::Connection::recv_upto`.
@@ -565,6 +584,7 @@ impl Connection {
     }
 
     async fn receive(&self, buffer: &mut Buffer, limit: usize) -> io::Result<usize> {
+        self.0.is_receive_interrupted.set(false);
         let guard = NotDropped(&self.0, "receive");
         let result = poll_fn(|context| self.poll_receive(buffer, limit, context)).await;
         mem::forget(guard);
@@ -602,6 +622,9 @@ impl Connection {
             if endpoint.finished {
                 return Poll::Ready(Ok(0));
             }
+            if self.0.is_receive_interrupted.get() {
+                return Poll::Ready(Err(io::ErrorKind::Interrupted.into()));
+            }
             endpoint.receiver = Some(context.waker().clone());
             Poll::Pending
         })
@@ -610,6 +633,7 @@ impl Connection {
     /// As `crate::Connection::send`.
     pub async fn send(&self, parts: Vec<Bytes>) -> io::Result<()> {
         let mut parts: VecDeque<Bytes> = parts.into();
+        self.0.is_send_interrupted.set(false);
         let guard = NotDropped(&self.0, "send");
         let result = poll_fn(|context| self.poll_send(&mut parts, context)).await;
         mem::forget(guard);
@@ -646,11 +670,11 @@ impl Connection {
                 if let Some(number) = endpoint.failed {
                     return Poll::Ready(Err(error(number)));
                 }
-                let peer = endpoint.peer;
-                let used = |peer: &Endpoint| peer.arrived_bytes + peer.under_way_bytes;
-                let used = state.net.endpoints.get(&peer).map_or(0, used);
-                let room = WINDOW_BYTES.saturating_sub(used);
+                let room = state.net.room(id);
                 if room == 0 {
+                    if self.0.is_send_interrupted.get() {
+                        return Poll::Ready(Err(Unsent(mem::take(parts).into()).into()));
+                    }
                     let endpoint = state.net.endpoints.get_mut(&id).expect("seen above");
                     endpoint.sender = Some(context.waker().clone());
                     return Poll::Pending;
@@ -672,6 +696,40 @@ impl Connection {
             }
             Poll::Ready(Ok(()))
         })
+    }
+
+    /// As `crate::Connection::writable`. As in Linux, a third of the buffer must be free.
+    pub async fn writable(&self) -> io::Result<bool> {
+        self.0.is_send_interrupted.set(false);
+        poll_fn(|context| {
+            with(|state| {
+                let has_room = state.net.room(self.0.id) >= WINDOW_BYTES / 3;
+                let endpoint = state.net.endpoints.get_mut(&self.0.id).expect("open while we live");
+                let is_ready = has_room || endpoint.shut || endpoint.failed.is_some();
+                if is_ready || self.0.is_send_interrupted.get() {
+                    return Poll::Ready(Ok(is_ready));
+                }
+                endpoint.sender = Some(context.waker().clone());
+                Poll::Pending
+            })
+        })
+        .await
+    }
+
+    /// As `crate::Connection::interrupt_send`.
+    pub fn interrupt_send(&self) {
+        self.0.is_send_interrupted.set(true);
+        self.wake();
+    }
+
+    /// As `crate::Connection::interrupt_receive`.
+    pub fn interrupt_receive(&self) {
+        self.0.is_receive_interrupted.set(true);
+        self.wake();
+    }
+
+    fn wake(&self) {
+        with(|state| state.net.endpoints.get_mut(&self.0.id).expect("open while we live").wake());
     }
 
     /// Applies the faults that a segment may cause.

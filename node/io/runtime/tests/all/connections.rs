@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::{on_one_shard, on_shards, pattern, poll_once, skipped};
 use bytes::Bytes;
 use flowstone_runtime::{
-    Buffer, Connection, Detached, Listener, SocketOptions, connect, deadline, mailbox, now,
+    Buffer, Connection, Detached, Listener, SocketOptions, Unsent, connect, deadline, mailbox, now,
     random_u64, sleep, spawn, yield_now,
 };
 use rustix::net::sockopt::tcp_congestion;
@@ -56,23 +56,34 @@ fn bytes_arrive_in_order_and_then_the_end() {
     });
 }
 
+/// The kernel continues a short send by itself, so it must tell how far it has come.
 #[test]
-fn the_kernel_holds_what_it_made_room_for() {
-    const BYTES: usize = 1 << 20;
+fn interrupted_sends_and_receives_lose_and_repeat_nothing() {
+    const BYTES: usize = 4 << 20;
     on_one_shard(|| async {
         let (client, server) = pair().await;
-        spawn(async move { client.send(vec![pattern(1, BYTES).into()]).await.unwrap() });
-        let until = soon();
-        while server.unread() == 0 && now() < until {
-            sleep(Duration::from_millis(1)).await;
+        let ends = (client.clone(), server.clone());
+        spawn(async move {
+            loop {
+                ends.0.interrupt_send();
+                ends.1.interrupt_receive();
+                sleep(Duration::from_millis(1)).await;
+            }
+        });
+        let mut parts: Vec<_> =
+            pattern(1, BYTES).chunks(100_001).map(Bytes::copy_from_slice).collect();
+        let (mut buffer, mut interruptions) = (Buffer::with_capacity(BYTES), 0);
+        while buffer.len() < BYTES {
+            if let Err(error) = client.send(std::mem::take(&mut parts)).await {
+                Unsent(parts) = error.downcast().unwrap();
+                interruptions += 1;
+            }
+            let received;
+            (received, buffer) = server.recv_exact(buffer, BYTES).await;
+            let error = (buffer.len() < BYTES).then_some(ErrorKind::Interrupted);
+            assert_eq!(received.err().map(|it| it.kind()), error);
         }
-        server.make_room(BYTES);
-        while server.unread() < BYTES && now() < until {
-            sleep(Duration::from_millis(1)).await;
-        }
-        assert_eq!(server.unread(), BYTES);
-        assert_eq!(receive(&server, BYTES).await, pattern(1, BYTES));
-        assert_eq!(server.unread(), 0);
+        assert!(interruptions > 0 && parts.is_empty() && buffer[..] == pattern(1, BYTES));
     });
 }
 

@@ -105,14 +105,18 @@ pub(super) async fn send(socket: &Rc<Socket>, parts: Vec<Bytes>) -> io::Result<S
         let in_kernel = is_worthwhile(socket, &step)
             .then(|| InKernel::new(step.clone(), bytes, &socket.reports));
         let mut is_zero_copy = in_kernel.is_some();
-        let mut done = submit(Send::new(sending, Parts::new(step, STEP_BYTES), in_kernel)).await;
+        let operation = Send::new(sending, Parts::new(step, STEP_BYTES), in_kernel);
+        let mut done = submit(operation).noted_in(&socket.send).await;
         if let Err(error) = &done.result
             && let Some(remedy) = remedy(error).filter(|_| is_zero_copy)
         {
             tell_refusal(&REFUSED, "SEND_ZC", error, remedy);
             PAUSE.with(Pause::begin);
             is_zero_copy = false;
-            done = submit(Send::new(done.sending, done.parts, None)).await;
+            done = submit(Send::new(done.sending, done.parts, None)).noted_in(&socket.send).await;
+        }
+        if done.is_interrupted() {
+            return Err(socket.take_back(done.parts.into_rest().into_iter().chain(left).collect()));
         }
         done.result?;
         sending = done.sending;

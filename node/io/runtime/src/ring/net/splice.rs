@@ -23,9 +23,7 @@ use super::records::{Pause, are_large, tell_refusal};
 use super::socket_table::SocketTable;
 use super::{SEND_BYTES_MAX, Sending, Socket, shut_down};
 use crate::memory::{Lent, has_cache};
-use crate::net::Sent;
-use crate::ring::call::{Call, SocketCall};
-use crate::ring::op::{Operation, Orphan, Step, submit};
+use crate::net::{Sent, Unsent};
 use crate::yield_now;
 
 /// The size of the pipe, and so of one splice. An unprivileged user has room for 128 such pipes by default.
@@ -122,7 +120,9 @@ impl Splicing {
             in_this_turn += bytes;
             if is_full {
                 in_this_turn = 0;
-                submit(Writable { socket: Rc::clone(socket), result: Ok(()) }).await.result?;
+                if !socket.writable().await? {
+                    return Err(Unsent(left.into_iter().map(|part| part.bytes).collect()).into());
+                }
                 // Many kernels end each poll at once after the peer has shut down its side.
                 if bytes == 0 {
                     crate::sleep(FULL_RETRY).await;
@@ -317,23 +317,4 @@ impl Pipe {
 /// The result of a system call that returns a number of bytes.
 fn count(result: isize) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
-}
-
-/// Waits until a socket takes bytes, or is broken.
-struct Writable {
-    socket: Rc<Socket>,
-    result: io::Result<()>,
-}
-
-impl Operation for Writable {
-    const ORPHAN: Orphan = Orphan::Cancel;
-
-    fn call(&mut self) -> Call {
-        Call::Socket(self.socket.fd.as_raw_fd(), SocketCall::Writable)
-    }
-
-    fn advance(&mut self, result: io::Result<u32>) -> Step {
-        self.result = result.map(drop);
-        Step::Done
-    }
 }

@@ -19,6 +19,7 @@ mod requests;
 mod share_consumer;
 mod share_dead_letters;
 mod share_groups;
+mod slow_links;
 mod snapshots;
 mod transactions;
 mod undelete;

@@ -35,7 +35,7 @@ const PRODUCERS: [(usize, usize, usize); 2] = [(2, 1000, 10), (24, 4, 140_000)];
 /// When each produce was acknowledged.
 type Acks = Rc<RefCell<Vec<Instant>>>;
 
-async fn create(leader: SocketAddr, name: &str, partitions: i32, brokers: &[i32]) {
+pub async fn create(leader: SocketAddr, name: &str, partitions: i32, brokers: &[i32]) {
     let assigned = |index| {
         let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
         assignment.with_broker_ids(brokers.iter().copied().map(BrokerId).collect())
@@ -50,7 +50,7 @@ async fn create(leader: SocketAddr, name: &str, partitions: i32, brokers: &[i32]
     assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
 }
 
-async fn receive(connection: &Connection, bytes: usize) -> Bytes {
+pub async fn receive(connection: &Connection, bytes: usize) -> Bytes {
     let (received, buffer) = connection.recv_exact(Buffer::with_capacity(bytes), bytes).await;
     received.expect("a producer is never disconnected");
     buffer.freeze()
@@ -292,9 +292,11 @@ fn no_batch_overtakes_one_that_was_refused_for_a_hanging_disk() {
     });
 }
 
+/// The slow request keeps its memory, because the spill file hangs.
 #[test]
 fn a_request_that_waits_for_memory_is_not_idle() {
-    with_one_leader("connections.max.idle.ms=2000\n", 1, |_, leader, _| async move {
+    with_one_leader("connections.max.idle.ms=2000\n", 1, |control, leader, machine| async move {
+        control.hang(machine, "spill");
         let batch = one_record(&vec![7; 900_000]);
         let request = produce_request("alone", 0, batch.clone());
         let frame = encode(&request, PRODUCE_VERSION, 0, Some(CLIENT_ID)).unwrap();
