@@ -261,7 +261,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     set_zero_copy(config.settings.zero_copy);
-    configure_io(&config);
+    configure_io(&config, &unlocked);
     info!(
         version = VERSION,
         node = config.settings.node_id,
@@ -288,16 +288,32 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     boot.outcome()
 }
 
-fn configure_io(config: &Config) {
+fn configure_io(config: &Config, unlocked: &Unlocked) {
     use flowstone_config::IoMode;
-    use flowstone_runtime::{Io, set_disks, set_io};
+    use flowstone_runtime::{DiskTraits, Io, set_disks, set_io};
     set_io(match config.settings.io {
         IoMode::Auto => Io::Auto,
         IoMode::Uring => Io::Uring,
         IoMode::Epoll => Io::Epoll,
     });
     let dirs = config.all_dirs().chain([&config.settings.audit_dir]);
-    set_disks(dirs.filter(|dir| !dir.is_empty()).map(PathBuf::from).collect());
+    let disk = |dir: &String| {
+        // A directory that could not be locked may hang.
+        let is_locked = !unlocked.contains_key(Path::new(dir));
+        (PathBuf::from(dir), if is_locked { disk_traits(dir) } else { DiskTraits::default() })
+    };
+    set_disks(dirs.filter(|dir| !dir.is_empty()).map(disk).collect());
+}
+
+fn disk_traits(dir: &str) -> flowstone_runtime::DiskTraits {
+    use flowstone_host::{drive_queue, has_ext4_journal, mount};
+    let root = Root(PathBuf::from("/"));
+    let dir = std::path::absolute(dir).map_or_else(|_| dir.into(), |it| it.display().to_string());
+    // XFS refuses such a write at once, and io_uring then gives it to a worker by itself.
+    let first_writes_block = has_ext4_journal(&root, &dir);
+    let is_lazy = mount(&root, &dir).is_ok_and(|it| it.has("lazytime"));
+    let (queue, all_writes_block) = (drive_queue(&root, &dir), first_writes_block && !is_lazy);
+    flowstone_runtime::DiskTraits { queue, first_writes_block, all_writes_block }
 }
 
 /// Keeps secrets out of core dumps. The kernel ignores the limit if `kernel.core_pattern` names a program; the filter then leaves

@@ -1,4 +1,4 @@
-//! What the kernel's files say of a host: its mounts, and whether the disks below a directory are encrypted. It also
+//! What the kernel's files say of a host: its mounts, and the queues and the encryption of the disks below a directory. It also
 //! reads the files that a configuration names ([`read_regular_file`]).
 //!
 //! The kernel's files are read below a [`Root`], so that tests can hand in hosts that are made of files.
@@ -120,24 +120,43 @@ pub fn check_cpus(cpus: &[usize]) -> Result<(), String> {
     }
 }
 
-/// The mount that a path is on: its device as major:minor, and its file system.
-pub fn mount(root: &Root, path: &str) -> Result<(String, String), String> {
+/// A mounted file system.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mount {
+    /// Its device, as major:minor.
+    pub device: String,
+    /// Its type, such as `xfs`.
+    pub kind: String,
+    /// The options of the file system, separated by commas.
+    options: String,
+}
+
+impl Mount {
+    /// Whether the file system has this option, such as `lazytime`.
+    pub fn has(&self, option: &str) -> bool {
+        self.options.split(',').any(|it| it == option)
+    }
+}
+
+/// The mount that a path is on.
+pub fn mount(root: &Root, path: &str) -> Result<Mount, String> {
     let mounts = root.text("/proc/self/mountinfo")?;
     let resolved = root.resolve(path);
-    let mut found: Option<(usize, String, String)> = None;
+    let mut found: Option<(usize, Mount)> = None;
     for line in mounts.lines() {
         let mut fields = line.split(' ');
         let (Some(device), Some(point)) = (fields.nth(2), fields.nth(1)) else { continue };
-        let kind = line.split_once(" - ").and_then(|(_, rest)| rest.split(' ').next());
+        let mut fields = line.split_once(" - ").into_iter().flat_map(|(_, rest)| rest.split(' '));
+        let (kind, options) = (fields.next(), fields.nth(1).unwrap_or_default());
         let point = unescaped(point);
         let (Some(kind), true) = (kind, resolved.starts_with(&point)) else { continue };
         // Of two mounts at one place, the later hides the earlier.
         if found.as_ref().is_none_or(|(length, ..)| *length <= point.len()) {
-            found = Some((point.len(), device.to_owned(), kind.to_owned()));
+            let [device, kind, options] = [device, kind, options].map(str::to_owned);
+            found = Some((point.len(), Mount { device, kind, options }));
         }
     }
-    let (_, device, kind) = found.ok_or_else(|| format!("{path}: no mount has it"))?;
-    Ok((device, kind))
+    found.map(|(_, mount)| mount).ok_or_else(|| format!("{path}: no mount has it"))
 }
 
 /// A path as the kernel lists it, which writes spaces and the like as octal numbers.
@@ -148,8 +167,7 @@ fn unescaped(path: &str) -> String {
 
 /// The folder in /sys of the block device that a directory is on.
 fn block_device(root: &Root, dir: &str) -> Result<String, String> {
-    let (device, _) = mount(root, dir)?;
-    let device = format!("/sys/dev/block/{device}");
+    let device = format!("/sys/dev/block/{}", mount(root, dir)?.device);
     if !root.at(&device).exists() {
         return Err(format!("{dir}: there is no {device}"));
     }
@@ -174,6 +192,30 @@ pub fn drives(root: &Root, dir: &str) -> Result<Vec<String>, String> {
         devices.extend(below.iter().map(|name| format!("{device}/slaves/{name}")));
     }
     Ok(drives)
+}
+
+/// The smallest queue of the drives below a directory: its number of requests, and the most bytes of one request.
+pub fn drive_queue(root: &Root, dir: &str) -> Option<(usize, usize)> {
+    /// In the worst case, each page of a buffer is a segment.
+    const SEGMENT_BYTES: usize = 4096;
+    let of_drive = |drive: &String| {
+        let number = |name| {
+            let text = root.text(&format!("/sys/block/{drive}/queue/{name}")).ok()?;
+            text.parse::<usize>().ok().filter(|number| *number > 0)
+        };
+        let bytes = (number("max_sectors_kb")? << 10).min(number("max_segments")? * SEGMENT_BYTES);
+        Some((number("nr_requests")?, bytes))
+    };
+    drives(root, dir).ok()?.iter().filter_map(of_drive).min()
+}
+
+/// Whether a directory is on ext4 with a journal. If the kernel does not tell, ext4 counts as having one.
+pub fn has_ext4_journal(root: &Root, dir: &str) -> bool {
+    let task = || {
+        let device = root.resolve(&block_device(root, dir).ok()?);
+        root.text(&format!("/sys/fs/ext4/{}/journal_task", device.file_name()?.display())).ok()
+    };
+    mount(root, dir).is_ok_and(|it| it.kind == "ext4") && task().is_none_or(|it| it != "<none>")
 }
 
 /// Whether the disks below a directory are encrypted, or why that cannot be said.
@@ -221,12 +263,25 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        let mounts = "28 1 8:1 / / rw - ext4 /dev/sda1 rw\n40 28 253:0 / /data rw - xfs /dev/mapper/data rw\n\
+        let mounts = "28 1 8:1 / / rw - ext4 /dev/sda1 rw\n40 28 253:0 / /data rw - xfs /dev/mapper/data rw,lazytime,nodiscard\n\
             41 28 0:40 / /pool rw - zfs pool rw\n42 28 253:0 / /my\\040disk rw - xfs /dev/mapper/data rw\n";
         write("/proc/self/mountinfo", mounts);
         write("/sys/dev/block/8:1/partition", "1\n");
         write("/sys/dev/block/253:0/dm/uuid", "CRYPT-LUKS2-1-data\n");
-        assert_eq!(mount(&root, "/data/a"), Ok(("253:0".to_owned(), "xfs".to_owned())));
+        let data = mount(&root, "/data/a").unwrap();
+        assert_eq!((&*data.device, &*data.kind), ("253:0", "xfs"));
+        assert!(data.has("lazytime") && !data.has("discard"));
+        write("/sys/dev/block/253:0/slaves/sdb/dev", "8:16\n");
+        assert_eq!(drive_queue(&root, "/data/a"), None);
+        for (name, value) in
+            [("nr_requests", "64"), ("max_sectors_kb", "1280"), ("max_segments", "128")]
+        {
+            write(&format!("/sys/block/sdb/queue/{name}"), value);
+        }
+        assert_eq!(drive_queue(&root, "/data/a"), Some((64, 512 << 10)));
+        assert!(has_ext4_journal(&root, "/var") && !has_ext4_journal(&root, "/data/a"));
+        write("/sys/fs/ext4/8:1/journal_task", "<none>\n");
+        assert!(!has_ext4_journal(&root, "/var"));
         assert_eq!(is_dir_encrypted(&root, "/data/a"), Ok(true));
         assert_eq!(is_dir_encrypted(&root, "/my disk/a"), Ok(true));
         assert_eq!(is_dir_encrypted(&root, "/database"), Ok(false));

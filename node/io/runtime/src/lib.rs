@@ -39,6 +39,7 @@ macro_rules! each {
 
 mod file;
 mod guarded_clock;
+mod histogram;
 mod launch;
 pub mod local;
 mod mail;
@@ -53,6 +54,7 @@ pub mod sim;
 
 pub use file::{DirEntry, File, OpenOptions, Space, fs};
 pub use guarded_clock::guarded_clock;
+pub use histogram::Histogram;
 pub use launch::{
     Host, Io, IoInUse, IoInterface, Limits, Plan, ProbeError, Topology, io_in_use, launch,
     launch_unpinned, probe, set_io,
@@ -65,10 +67,11 @@ pub use memory::{
 pub use net::{
     Connection, Detached, Listener, Sent, SocketOptions, Traffic, Unsent, connect, host_name,
 };
-pub use ring::{block_on, catch_termination, set_disks};
+pub use ring::{DiskTraits, block_on, catch_termination, set_disks};
 pub use task::{
-    busy_nanos, deadline, give_way, hangups, now, offload, offload_costly, offload_remote,
-    open_files_max, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until, sleeps,
-    spawn, termination, turn_began, wall_clock, yield_now,
+    busy_nanos, deadline, give_way, hangups, loop_delays, now, offload, offload_costly,
+    offload_remote, open_files_max, random_bytes, random_u64, shard_count, shard_index, sleep,
+    sleep_until, sleeps, spawn, stalled_since, termination, turn_began, wall_clock, watch_stalls,
+    yield_now,
 };
 pub use yielder::Yielder;

@@ -11,6 +11,7 @@ use flowstone_types::{Instant, Timestamp};
 use rustix::process::{Resource, getrlimit};
 use signal_hook::consts::SIGHUP;
 
+use crate::histogram::Histogram;
 use crate::ring;
 
 /// Starts a task on this shard. It cannot be cancelled. A task that should stop must watch a flag or a queue.
@@ -56,6 +57,7 @@ pub fn now() -> Instant {
 
 /// The monotonic clock when the shard last read it between its tasks. It costs no read of the clock, and is behind [`now`]
 /// by as long as the tasks of this turn have run.
+#[inline]
 pub fn turn_began() -> Instant {
     world!(ring::turn_began(), crate::sim::now())
 }
@@ -173,4 +175,23 @@ pub fn busy_nanos() -> u64 {
 /// How often this shard has run out of work and slept, since it started. The simulator does not count that.
 pub fn sleeps() -> u64 {
     world!(ring::sleeps(), 0)
+}
+
+/// For each turn of this shard's loop so far, how long the loop did not look at its sockets and drives. The simulator has no turns.
+pub fn loop_delays() -> Histogram {
+    world!(ring::loop_delays(), Histogram::default())
+}
+
+/// For how long this shard's loop has stalled since then: in long tasks, in the kernel, or without a CPU.
+pub fn stalled_since(since: Instant) -> Duration {
+    world!(ring::stalled_since(since), crate::sim::paused_since(since))
+}
+
+/// Call this when a request begins to wait. For a second, [`stalled_since`] then includes stalls that begin while the shard sleeps.
+pub fn watch_stalls() {
+    #[cfg(feature = "sim")]
+    if crate::sim::is_active() {
+        return;
+    }
+    ring::watch_stalls();
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{Folder, on_one_shard, on_shards, skipped};
 use flowstone_runtime::{
-    File, Io, OpenOptions, Plan, deadline, fs, io_in_use, launch, mailbox, now, offload, probe,
-    set_disks, set_io, shard_index, sleep, spawn, termination, yield_now,
+    DiskTraits, File, Io, OpenOptions, Plan, deadline, fs, io_in_use, launch, mailbox, now,
+    offload, probe, set_disks, set_io, shard_index, sleep, spawn, termination, yield_now,
 };
 use rustix::process::{Resource, Rlimit, setrlimit};
 
@@ -233,7 +233,7 @@ fn a_disk_that_hangs_takes_no_thread_of_another() {
     }
     probe().unwrap(); // It raises the limit of open files.
     let (hanging, healthy) = (Folder::new("hanging"), Folder::new("healthy"));
-    set_disks(vec![hanging.path().to_owned(), healthy.path().to_owned()]);
+    set_disks([&hanging, &healthy].map(|it| (it.path().to_owned(), DiskTraits::default())).into());
     let (pipe, file) = (hanging.join("pipe"), healthy.join("file"));
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     on_one_shard(move || async move {

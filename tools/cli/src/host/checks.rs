@@ -3,7 +3,7 @@
 use super::settings::{SETTINGS, check_io_uring};
 use super::{Finding, State, numa};
 use flowstone_health::judge_space;
-use flowstone_host::{Root, drives, is_dir_encrypted, mount};
+use flowstone_host::{Mount, Root, drives, is_dir_encrypted, mount};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -327,18 +327,57 @@ fn file_system(root: &Root, dir: &str) -> Finding {
     }
     match mount(root, dir) {
         Err(why) => Finding::unknown(CHECK, why),
-        Ok((_, kind)) if matches!(kind.as_str(), "ext4" | "xfs") => {
-            Finding::good(CHECK, format!("{dir}: {kind}"))
+        Ok(mount) if matches!(mount.kind.as_str(), "ext4" | "xfs") => {
+            let found = format!("{dir}: {}", mount.kind);
+            let (options, advice): (Vec<_>, Vec<_>) = costly_options(&mount).unzip();
+            if options.is_empty() {
+                return Finding::good(CHECK, found);
+            }
+            let found = format!("{found}, mounted {}", options.join(", "));
+            let advice = format!(
+                "{} Change the options in /etc/fstab, and mount the disk again.",
+                advice.join(" ")
+            );
+            Finding::new(CHECK, State::Warning, found, &advice)
         }
-        Ok((_, kind)) if matches!(kind.as_str(), "tmpfs" | "ramfs") => {
+        Ok(Mount { kind, .. }) if matches!(kind.as_str(), "tmpfs" | "ramfs") => {
             let advice = "The data is lost when this host restarts. Put log.dirs on ext4 or XFS.";
             Finding::new(CHECK, State::Wrong, format!("{dir}: {kind}"), advice)
         }
-        Ok((_, kind)) => {
+        Ok(Mount { kind, .. }) => {
             let advice = "Only ext4 and XFS are tested.";
             Finding::new(CHECK, State::Warning, format!("{dir}: {kind}"), advice)
         }
     }
+}
+
+/// Mount options that cost latency: the option, whether its presence or its absence costs, and why.
+const COSTLY_OPTIONS: [(&str, bool, &str); 4] = [
+    (
+        "discard",
+        true,
+        "With discard, flushes wait while deleted segments are trimmed; enable fstrim.timer instead.",
+    ),
+    ("sync", true, "With sync, each write waits for the disk, also one that nobody waits for."),
+    (
+        "data=journal",
+        true,
+        "With data=journal, ext4 has no direct I/O, and writes each byte twice.",
+    ),
+    (
+        "lazytime",
+        false,
+        "Without lazytime, writes wait while the file system records the times of files.",
+    ),
+];
+
+/// How a file system is mounted to its cost, and why that costs.
+fn costly_options(mount: &Mount) -> impl Iterator<Item = (String, &'static str)> {
+    let costly =
+        COSTLY_OPTIONS.into_iter().filter(|(option, is_set, _)| mount.has(option) == *is_set);
+    costly.map(|(option, is_set, why)| {
+        (format!("{} {option}", if is_set { "with" } else { "without" }), why)
+    })
 }
 
 /// Says whether the disks below a directory are encrypted; that is for the operator to judge.

@@ -47,8 +47,8 @@ const HEALTHY: &[(&str, &str)] = &[
 /// Its kernels for clouds have no "-generic" in their names.
 const UBUNTU: &str = "Linux version 5.15.0-1051-aws (buildd@lcy02-amd64-051) \
     (gcc (Ubuntu 11.4.0-1ubuntu1~22.04) 11.4.0) #56-Ubuntu SMP Thu Nov 30 2023";
-const MOUNTS: &str = "28 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
-    40 28 253:0 / /data rw,noatime shared:1 - xfs /dev/mapper/data rw\n";
+const MOUNTS: &str = "28 1 8:1 / / rw - ext4 /dev/sda1 rw,lazytime\n\
+    40 28 253:0 / /data rw,noatime shared:1 - xfs /dev/mapper/data rw,lazytime\n";
 
 /// A host of its own for each test, removed at the end.
 struct Host(Root);
@@ -279,6 +279,27 @@ fn the_disk_is_that_behind_a_link() {
     let found = |check| findings.iter().find(|finding| finding.check == check).unwrap();
     assert_eq!(found("file system").found, "/home/kafka/logs: xfs");
     assert_eq!(found("encryption").found, "/home/kafka/logs: encrypted");
+}
+
+#[test]
+fn mount_options_that_cost_latency_are_named() {
+    let host = Host::new("options", &[]);
+    let found = |options: &str| {
+        host.write(
+            "/proc/self/mountinfo",
+            &format!("40 28 253:0 / / rw - ext4 /dev/sda1 {options}"),
+        );
+        let findings = check(&host.0, &["/data".to_owned()]);
+        let finding = findings.into_iter().find(|it| it.check == "file system").unwrap();
+        (finding.state, finding.found)
+    };
+    assert_eq!(found("rw,lazytime,nodiscard"), (State::Good, "/data: ext4".to_owned()));
+    for (options, named) in [
+        ("rw,discard", "with discard, without lazytime"),
+        ("rw,sync,lazytime,data=journal", "with sync, with data=journal"),
+    ] {
+        assert_eq!(found(options), (State::Warning, format!("/data: ext4, mounted {named}")));
+    }
 }
 
 /// Kafka's own example file has its logs below /tmp.

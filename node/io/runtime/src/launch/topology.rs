@@ -11,6 +11,8 @@ use std::sync::OnceLock;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+const SYSFS_CPUS: &str = "/sys/devices/system/cpu";
+
 /// The cores that this process may use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topology {
@@ -23,9 +25,7 @@ pub struct Topology {
 impl Topology {
     /// Reads the CPUs that this process may use. Cpusets and containers limit them by the affinity mask.
     pub fn read() -> io::Result<Self> {
-        let allowed = sched_getaffinity(None)?;
-        let allowed = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
-        Ok(Self::of(allowed, Path::new("/sys/devices/system/cpu")))
+        Ok(Self::of(cpus_in(&sched_getaffinity(None)?), Path::new(SYSFS_CPUS)))
     }
 
     fn of(allowed: Vec<usize>, sysfs: &Path) -> Self {
@@ -71,6 +71,34 @@ pub(crate) fn unpin() {
     }
 }
 
+/// The CPUs for the kernel workers of the calling thread, if that is pinned. A worker would inherit the thread's CPU, and then wait
+/// for the busy shard while other CPUs are idle.
+pub(crate) fn cpus_for_workers() -> Option<libc::cpu_set_t> {
+    let (allowed, own) = (ALLOWED.get()?, sched_getaffinity(None).ok()?);
+    let [own] = cpus_in(&own)[..] else { return None };
+    // SAFETY: a set without CPUs is all zeros.
+    let mut set = unsafe { std::mem::zeroed() };
+    for cpu in on_numa_node_of(own, cpus_in(allowed), Path::new(SYSFS_CPUS)) {
+        // SAFETY: the call checks that the set has a place for the CPU.
+        unsafe { libc::CPU_SET(cpu, &mut set) };
+    }
+    Some(set)
+}
+
+fn cpus_in(set: &CpuSet) -> Vec<usize> {
+    (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
+}
+
+/// Those of `cpus` that share their memory with CPU `own`. A kernel without NUMA shows no node, so all do.
+fn on_numa_node_of(own: usize, mut cpus: Vec<usize>, sysfs: &Path) -> Vec<usize> {
+    let entries = fs::read_dir(sysfs.join(format!("cpu{own}"))).into_iter().flatten().flatten();
+    let mut names = entries.map(|entry| entry.file_name());
+    if let Some(node) = names.find(|name| name.as_encoded_bytes().starts_with(b"node")) {
+        cpus.retain(|cpu| sysfs.join(format!("cpu{cpu}")).join(&node).exists());
+    }
+    cpus
+}
+
 /// Pins the calling thread.
 pub(super) fn pin_to(cpu: usize) -> io::Result<()> {
     let refused = |why: String| {
@@ -95,6 +123,7 @@ mod tests {
         for cpu in 0..8 {
             let folder = sysfs.join(format!("cpu{cpu}/topology"));
             fs::create_dir_all(&folder).unwrap();
+            fs::create_dir(sysfs.join(format!("cpu{cpu}/node{}", cpu / 2 % 2))).unwrap();
             fs::write(folder.join("physical_package_id"), format!("{}\n", cpu / 2 % 2)).unwrap();
             fs::write(folder.join("core_id"), format!("{}\n", cpu % 2)).unwrap();
         }
@@ -105,6 +134,8 @@ mod tests {
         assert_eq!(of(&[0, 1, 2, 3, 4, 5, 6, 7]), (vec![0, 1, 2, 3, 4, 5, 6, 7], 4));
         assert_eq!(of(&[0, 4, 1]), (vec![0, 1, 4], 2), "the affinity mask decides");
         assert_eq!(of(&[9, 10]), (vec![9, 10], 2), "sysfs knows nothing of them");
+        assert_eq!(on_numa_node_of(2, (0..7).collect(), &sysfs), [2, 3, 6]);
+        assert_eq!(on_numa_node_of(9, vec![9, 10], &sysfs), [9, 10]);
         fs::remove_dir_all(&sysfs).unwrap();
     }
 

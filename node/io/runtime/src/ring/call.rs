@@ -95,6 +95,8 @@ pub(super) struct Submission {
     pub lane: Lane,
     /// Whether the last attempt ended with EAGAIN or EINTR.
     pub is_retry: bool,
+    /// Whether the thread that starts the call may have to wait for the disk.
+    pub may_block: bool,
 }
 
 /// The end of a call.

@@ -1,8 +1,11 @@
 //! Keeps disks apart. Each has its own threads and its own share of a ring's kernel workers, so a disk that hangs delays no other.
+//!
+//! Invariant: a shard starts a read or a write itself only if the kernel has no reason to make the shard's thread wait for the disk.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::offload::Pool;
 
@@ -15,28 +18,47 @@ const DIRECTORY_THREADS_MAX: usize = 64;
 /// Threads for the file operations of one lane, without io_uring.
 const FILE_THREADS_MAX: usize = 32;
 
+/// Shards start transfers while one in this many places of a device's queue is in use. The file system needs places too.
+const QUEUE_SHARE: usize = 2;
+
 /// The first one stands for all paths outside of the others.
 static DISKS: OnceLock<Vec<Disk>> = OnceLock::new();
 
+/// When the kernel makes the thread wait that starts a transfer on a disk, although io_uring asks it not to. By default, never.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DiskTraits {
+    /// The requests that the device's queue holds, and the most bytes of one request. A further request waits for a place.
+    pub queue: Option<(usize, usize)>,
+    /// A write to new blocks may wait for the file system's journal, which records the extent.
+    pub first_writes_block: bool,
+    /// Any write may wait for that journal, which records the file's time.
+    pub all_writes_block: bool,
+}
+
 pub(super) struct Disk {
     root: PathBuf,
+    traits: DiskTraits,
+    /// The device's requests for the transfers of all shards.
+    requests: AtomicUsize,
     pub directories: Pool,
     /// One for each lane.
     files: [Pool; 2],
 }
 
 /// Names the directories that may each be on a disk of their own. Call it once, before the shards start.
-pub fn set_disks(roots: Vec<PathBuf>) {
+pub fn set_disks(roots: Vec<(PathBuf, DiskTraits)>) {
     assert!(DISKS.set(disks_at(roots)).is_ok(), "the disks are set once, before their first use");
 }
 
-fn disks_at(roots: Vec<PathBuf>) -> Vec<Disk> {
-    let disk = |root| Disk {
+fn disks_at(roots: Vec<(PathBuf, DiskTraits)>) -> Vec<Disk> {
+    let disk = |(root, traits)| Disk {
         root,
+        traits,
+        requests: AtomicUsize::new(0),
         directories: Pool::new(DIRECTORY_THREADS_MAX),
         files: [FILE_THREADS_MAX; 2].map(Pool::new),
     };
-    std::iter::once(PathBuf::new()).chain(roots).map(disk).collect()
+    std::iter::once((PathBuf::new(), DiskTraits::default())).chain(roots).map(disk).collect()
 }
 
 pub(super) fn disks() -> &'static [Disk] {
@@ -52,6 +74,41 @@ pub(super) fn disk_of(path: &Path) -> usize {
 /// With so many kernel workers for a ring, no operation waits for the worker of another.
 pub(super) fn workers_max() -> usize {
     disks().len() * (TRANSFERS_MAX + OTHERS_MAX)
+}
+
+impl Disk {
+    /// Counts a read or a write of `bytes` in the device's queue.
+    pub(super) fn transfer(&self, bytes: usize) -> Transfer<'_> {
+        let requests = self.traits.queue.map_or(0, |(_, bytes_max)| bytes.div_ceil(bytes_max));
+        self.requests.fetch_add(requests, Relaxed);
+        Transfer { disk: self, requests }
+    }
+}
+
+/// A read or a write counts in its device's queue until this is dropped.
+pub(super) struct Transfer<'a> {
+    disk: &'a Disk,
+    requests: usize,
+}
+
+impl Transfer<'_> {
+    /// Whether the thread that starts it may have to wait for a place in the device's queue.
+    pub(super) fn may_block(&self) -> bool {
+        let Disk { traits, requests, .. } = self.disk;
+        traits.queue.is_some_and(|(places, _)| requests.load(Relaxed) > places / QUEUE_SHARE)
+    }
+
+    /// The same for a write, which may also wait for the file system.
+    pub(super) fn write_may_block(&self, is_overwrite: bool) -> bool {
+        let DiskTraits { first_writes_block, all_writes_block, .. } = self.disk.traits;
+        all_writes_block || first_writes_block && !is_overwrite || self.may_block()
+    }
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        self.disk.requests.fetch_sub(self.requests, Relaxed);
+    }
 }
 
 /// Operations that share a limit. Reads and writes do not wait behind the other operations of their disk.
@@ -106,5 +163,37 @@ impl<K> Lanes<K> {
 
     fn queue(&mut self, lane: Lane) -> &mut Queue<K> {
         &mut self.0[lane.disk][usize::from(lane.is_transfer)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disk(traits: DiskTraits) -> Disk {
+        disks_at(vec![(PathBuf::from("/data"), traits)]).remove(1)
+    }
+
+    #[test]
+    fn transfers_block_while_half_of_the_queue_is_in_use() {
+        let disk = disk(DiskTraits { queue: Some((16, 128 << 10)), ..DiskTraits::default() });
+        let large = disk.transfer(1 << 20);
+        assert!(!large.may_block());
+        let small = disk.transfer(4096);
+        assert!(small.may_block() && small.write_may_block(true));
+        drop(large);
+        assert!(!small.may_block() && !small.write_may_block(false));
+    }
+
+    #[test]
+    fn writes_block_as_their_file_system_says() {
+        let blocks = |first_writes_block, all_writes_block| {
+            let disk = disk(DiskTraits { queue: None, first_writes_block, all_writes_block });
+            let it = disk.transfer(1 << 30);
+            [it.may_block(), it.write_may_block(true), it.write_may_block(false)]
+        };
+        assert_eq!(blocks(false, false), [false, false, false]);
+        assert_eq!(blocks(true, false), [false, false, true]);
+        assert_eq!(blocks(true, true), [false, true, true]);
     }
 }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::call::{Call, FileCall};
-use super::disks::{Lane, disk_of, disks};
+use super::disks::{Lane, Transfer, disk_of, disks};
 use super::op::{Operation, Orphan, Step, at_once, submit, submit_detached};
 use super::parts::Parts;
 use super::shard::current;
@@ -33,6 +33,8 @@ struct Descriptor {
     // `None` only after drop or close.
     fd: Option<OwnedFd>,
     is_direct: bool,
+    /// Files with O_DSYNC are journals, whose blocks are written with zeros first.
+    is_overwritten: bool,
     disk: usize,
 }
 
@@ -67,12 +69,14 @@ impl File {
         let disk = disk_of(path);
         let path = CString::new(path.as_os_str().as_bytes())?;
         let fd = submit(Open { path, disk, flags, opened: None }).await.opened.expect("done")?;
-        Ok(Self(Rc::new(Descriptor { fd: Some(fd), is_direct: options.direct, disk })))
+        let (is_direct, is_overwritten) = (options.direct, options.dsync);
+        Ok(Self(Rc::new(Descriptor { fd: Some(fd), is_direct, is_overwritten, disk })))
     }
 
     pub(crate) async fn read_at(&self, buffer: Buffer, offset: u64) -> (io::Result<usize>, Buffer) {
         let file = Rc::clone(&self.0);
-        let mut read = submit(Read { file, buffer, offset, result: Ok(0) }).await;
+        let transfer = disks()[file.disk].transfer(buffer.capacity());
+        let mut read = submit(Read { file, transfer, buffer, offset, result: Ok(0) }).await;
         read.buffer.set_len(*read.result.as_ref().unwrap_or(&0));
         (read.result, read.buffer)
     }
@@ -83,14 +87,14 @@ impl File {
         offset: u64,
         dsync: bool,
     ) -> io::Result<()> {
+        let file = Rc::clone(&self.0);
+        let transfer = disks()[file.disk].transfer(parts.iter().map(Bytes::len).sum());
         let parts = Parts::new(parts, usize::MAX);
         if parts.is_empty() {
             return Ok(());
         }
         let flags = if dsync { libc::RWF_DSYNC } else { 0 };
-        submit(Write { file: Rc::clone(&self.0), parts, offset, flags, result: Ok(()) })
-            .await
-            .result
+        submit(Write { file, transfer, parts, offset, flags, result: Ok(()) }).await.result
     }
 
     pub(crate) async fn datasync(&self) -> io::Result<()> {
@@ -162,6 +166,7 @@ impl Operation for Open {
 
 struct Read {
     file: Rc<Descriptor>,
+    transfer: Transfer<'static>,
     buffer: Buffer,
     offset: u64,
     // `Ok` holds the number of bytes read so far.
@@ -178,6 +183,10 @@ impl Operation for Read {
         let to = unsafe { self.buffer.start().add(done) };
         let offset = self.offset + done as u64;
         Call::File(FileCall::Read { fd: self.file.fd(), to, len: want as u32, offset })
+    }
+
+    fn may_block(&self) -> bool {
+        self.transfer.may_block()
     }
 
     fn lane(&self) -> Option<Lane> {
@@ -206,6 +215,7 @@ impl Operation for Read {
 
 struct Write {
     file: Rc<Descriptor>,
+    transfer: Transfer<'static>,
     parts: Parts,
     offset: u64,
     flags: i32,
@@ -219,6 +229,10 @@ impl Operation for Write {
         let (vectors, count) = self.parts.vectors();
         let (fd, offset, flags) = (self.file.fd(), self.offset, self.flags);
         Call::File(FileCall::Write { fd, vectors, count: count as u32, offset, flags })
+    }
+
+    fn may_block(&self) -> bool {
+        self.transfer.write_may_block(self.file.is_overwritten)
     }
 
     fn lane(&self) -> Option<Lane> {

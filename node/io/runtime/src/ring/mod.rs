@@ -6,6 +6,7 @@
 pub(crate) mod bell;
 mod block_on;
 mod call;
+mod delays;
 mod disks;
 mod epoll;
 mod executor;
@@ -27,7 +28,7 @@ mod unlink;
 mod uring;
 
 pub use block_on::block_on;
-pub use disks::set_disks;
+pub use disks::{DiskTraits, set_disks};
 pub(crate) use file::File;
 pub(crate) use host_name::host_name;
 pub(crate) use mail::{Mailbox, Mailer, mailbox};
@@ -35,8 +36,8 @@ pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
 pub(crate) use offload::{offload, offload_costly, offload_remote};
 pub(crate) use panic::EndOnPanic;
 pub(crate) use shard::{
-    Opened, busy_nanos, fill_random, give_way, now, shard_count, shard_index, sleeps, spawn,
-    turn_began, wall_clock,
+    Opened, busy_nanos, fill_random, give_way, loop_delays, now, shard_count, shard_index, sleeps,
+    spawn, stalled_since, turn_began, wall_clock, watch_stalls,
 };
 pub use signal::catch_termination;
 pub(crate) use signal::termination;

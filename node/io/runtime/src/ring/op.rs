@@ -38,6 +38,11 @@ pub(super) trait Operation: Any {
         None
     }
 
+    /// Whether the thread that submits it may have to wait in the kernel. A kernel worker then starts it.
+    fn may_block(&self) -> bool {
+        false
+    }
+
     /// Takes the result of the last submission.
     fn advance(&mut self, result: io::Result<u32>) -> Step;
 
@@ -212,6 +217,7 @@ enum Owner {
 /// [`Operation`] without its constant, so that one slab can hold all kinds.
 trait ErasedOperation: Any {
     fn call(&mut self) -> Call;
+    fn may_block(&self) -> bool;
     fn advance(&mut self, result: io::Result<u32>) -> Step;
     fn leaves_more(&mut self);
     fn kept(&self) -> Option<Rc<dyn Notified>>;
@@ -225,6 +231,10 @@ trait ErasedOperation: Any {
 impl<T: Operation> ErasedOperation for T {
     fn call(&mut self) -> Call {
         Operation::call(self)
+    }
+
+    fn may_block(&self) -> bool {
+        Operation::may_block(self)
     }
 
     fn advance(&mut self, result: io::Result<u32>) -> Step {
@@ -314,7 +324,8 @@ impl Ops {
     pub(super) fn submission(&mut self, key: Key) -> Submission {
         let slot = self.slot(key).expect("submitted by its future or by `completed`: it lives");
         let (lane, is_retry) = (slot.lane.unwrap_or_default(), slot.retries > 0);
-        let of = |call| Submission { id: key.user_data(), call, lane, is_retry };
+        let may_block = lane.is_transfer && slot.operation.may_block();
+        let of = |call| Submission { id: key.user_data(), call, lane, is_retry, may_block };
         if slot.is_pausing {
             return of(Call::File(FileCall::Pause));
         }

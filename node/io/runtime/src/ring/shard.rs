@@ -15,6 +15,7 @@ use tracing::warn;
 
 use super::bell::Bell;
 use super::call::{Call, Completion, Driver, FileCall, Remark};
+use super::delays::Delays;
 use super::epoll::Epoll;
 use super::executor::Executor;
 use super::mail::Letterboxes;
@@ -22,6 +23,7 @@ use super::op::{After, Key, Operation, Ops, Orphan, Step, submit_detached};
 use super::signal;
 use super::timer::Timers;
 use super::uring::Uring;
+use crate::histogram::Histogram;
 use crate::launch::{NO_THREAD, ring_if_chosen};
 use crate::local::Notify;
 use crate::memory::reserve_for_shard;
@@ -63,6 +65,7 @@ pub(super) struct Shard {
     pub(super) hears_signals: Cell<bool>,
     /// When the loop last read the clock.
     turn_began: Cell<Instant>,
+    delays: RefCell<Delays>,
     /// Until when [`give_way`] does not yield the core.
     keeps_core_until: Cell<Instant>,
     /// When the last warning about missing kernel workers was logged.
@@ -130,6 +133,18 @@ pub(crate) fn now() -> Instant {
 
 pub(crate) fn turn_began() -> Instant {
     shard().turn_began.get()
+}
+
+pub(crate) fn loop_delays() -> Histogram {
+    shard().delays.borrow().all.clone()
+}
+
+pub(crate) fn stalled_since(since: Instant) -> Duration {
+    shard().delays.borrow().stalled_since(since)
+}
+
+pub(crate) fn watch_stalls() {
+    shard().delays.borrow_mut().watch(turn_began());
 }
 
 /// Kernel threads complete a flush in several steps. After its first step, such a thread does not preempt a busy shard
@@ -226,6 +241,7 @@ impl Shard {
             terminated: Notify::new(),
             hears_signals: Cell::new(false),
             turn_began: Cell::new(now()),
+            delays: RefCell::default(),
             keeps_core_until: Cell::new(now()),
             no_worker_said: Cell::new(None),
         }))
@@ -269,11 +285,13 @@ impl Shard {
     /// Submits queued entries, takes completions, and wakes the tasks concerned. If `idle`, sleeps until there
     /// is something to do.
     pub(super) fn turn(&self, idle: bool, completions: &mut Vec<Completion>) {
-        let due = self.timers.next_at();
+        // No task has run since the clock was read.
+        let entered = self.turn_began.get();
+        let mut due = entered;
         if idle && self.bell.fall_asleep() {
-            // No task has run since the clock was read.
-            let sleep = due.map_or(SLEEP_MAX, |at| at.since(self.turn_began.get()).min(SLEEP_MAX));
-            self.driver().enter(Some(sleep), completions);
+            due = self.timers.next_at().unwrap_or(Instant::NEVER).min(entered.after(SLEEP_MAX));
+            due = self.delays.borrow().wakes_at(due, entered);
+            self.driver().enter(Some(due.since(entered)), completions);
             self.bell.wake_up();
         } else {
             self.driver().enter(None, completions);
@@ -281,7 +299,9 @@ impl Shard {
         for completion in completions.drain(..) {
             self.completed(completion);
         }
-        self.timers.fire(self.read_clock());
+        let ended = self.read_clock();
+        self.delays.borrow_mut().turned(entered, due, ended);
+        self.timers.fire(ended);
         if self.bell.take() {
             self.letterboxes.wake_receivers();
             if signal::has_come() {

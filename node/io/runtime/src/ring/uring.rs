@@ -13,7 +13,7 @@ use io_uring::{IoUring, cqueue, opcode, squeue};
 
 use super::call::{Call, Completion, Driver, FileCall, PAUSE, Remark, SocketCall, Submission};
 use super::disks::workers_max;
-use crate::launch::freeze;
+use crate::launch::{freeze, topology};
 
 /// Room for completions. The kernel keeps further ones (IORING_FEAT_NODROP) until there is room.
 const COMPLETIONS_PER_ENTRY: u32 = 4;
@@ -53,6 +53,10 @@ fn open_ring(entries: u32) -> io::Result<IoUring> {
         .setup_cqsize(COMPLETIONS_PER_ENTRY * entries)
         .dontfork()
         .build(entries)?;
+    // Only later workers get these CPUs. If the kernel refuses them, the workers are only slower.
+    if let Some(cpus) = topology::cpus_for_workers() {
+        let _ = ring.submitter().register_iowq_aff(&cpus);
+    }
     // ASYNC passes the operation to a worker.
     let no_op = opcode::Nop::new().build().flags(squeue::Flags::ASYNC);
     // SAFETY: a no-op has no pointers.
@@ -199,7 +203,7 @@ impl Uring {
 /// Whether a kernel worker must start the call, because the call may wait. After EAGAIN or EINTR, any call may.
 fn needs_worker(submission: &Submission, writes_may_block: bool) -> bool {
     let is_write = matches!(submission.call, Call::File(FileCall::Write { .. }));
-    submission.is_retry || is_write && writes_may_block
+    submission.is_retry || submission.may_block || is_write && writes_may_block
 }
 
 fn socket_entry(fd: Fd, call: SocketCall) -> squeue::Entry {
@@ -271,11 +275,18 @@ mod tests {
 
     #[test]
     fn on_an_old_kernel_the_shard_starts_no_write() {
-        let first = |call| Submission { id: 1, call, lane: Lane::default(), is_retry: false };
+        let first = |call| Submission {
+            id: 1,
+            call,
+            lane: Lane::default(),
+            is_retry: false,
+            may_block: false,
+        };
         let write = FileCall::Write { fd: 3, vectors: null_mut(), count: 0, offset: 0, flags: 0 };
         let read = FileCall::Read { fd: 3, to: null_mut(), len: 0, offset: 0 };
         assert!(needs_worker(&first(Call::File(write)), true));
         assert!(!needs_worker(&first(Call::File(write)), false));
         assert!(!needs_worker(&first(Call::File(read)), true));
+        assert!(needs_worker(&Submission { may_block: true, ..first(Call::File(read)) }, false));
     }
 }

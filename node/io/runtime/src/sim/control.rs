@@ -171,7 +171,10 @@ impl Control {
     /// Lets no task of the machine run for this long, like SIGSTOP. Its connections stay open, and its clocks go on. The end
     /// of the process cancels it.
     pub fn pause(&self, machine: MachineId, length: Duration) {
-        with(|state| state.machines[machine.0].paused_until = state.now + length.as_nanos() as u64);
+        with(|state| {
+            let home = &mut state.machines[machine.0];
+            (home.paused_at, home.paused_until) = (state.now, state.now + length.as_nanos() as u64);
+        });
     }
 
     /// Calls `watcher` each time after a task has run on the shard whose code runs now, until the process ends.

@@ -37,6 +37,6 @@ pub use rng::Rng;
 
 pub(crate) use executor::{offload, sleep_until, spawn, termination};
 pub(crate) use world::{
-    busy_nanos, fill_random, is_active, now, open_files_max, replace_clock_guard, shard_count,
-    shard_index, wall_clock,
+    busy_nanos, fill_random, is_active, now, open_files_max, paused_since, replace_clock_guard,
+    shard_count, shard_index, wall_clock,
 };

@@ -67,6 +67,8 @@ pub struct Machine {
     pub clock_guards: BTreeMap<usize, ClockGuard>,
     /// See `Control::pause`.
     pub paused_until: u64,
+    /// When that pause began.
+    pub paused_at: u64,
     /// See `Control::after_each_step`. By shard.
     pub watchers: Vec<Option<Rc<dyn Fn()>>>,
     pub next_port: u16,
@@ -145,6 +147,7 @@ impl State {
             wall_clock_skew_ms: 0,
             clock_guards: BTreeMap::new(),
             paused_until: 0,
+            paused_at: 0,
             watchers: Vec::new(),
             next_port: 32_768,
             record: None,
@@ -312,4 +315,13 @@ pub fn shard_count() -> usize {
 pub fn busy_nanos() -> u64 {
     let here = here();
     with(|state| state.machines[here.machine].busy[here.shard])
+}
+
+/// How much of the machine's last pause came after `since`.
+pub fn paused_since(since: Instant) -> Duration {
+    let here = here();
+    with(|state| {
+        let machine = &state.machines[here.machine];
+        Instant(machine.paused_until).since(since.max(Instant(machine.paused_at)))
+    })
 }

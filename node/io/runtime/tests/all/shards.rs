@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use crate::common::{on_one_shard, on_shards, poll_once};
 use flowstone_runtime::{
-    Buffer, Mailbox, Plan, buffers_grown, deadline, fit_buffers, fs, give_way, launch, mailbox,
-    now, offload, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until, spawn,
-    wall_clock, yield_now,
+    Buffer, Mailbox, Plan, buffers_grown, deadline, fit_buffers, fs, give_way, launch, loop_delays,
+    mailbox, now, offload, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until,
+    spawn, stalled_since, wall_clock, yield_now,
 };
 use flowstone_types::Instant;
 
@@ -297,4 +297,52 @@ fn a_task_learns_when_buffers_take_new_memory_and_not_when_they_reuse_it() {
             assert_eq!(poll_once(grown.as_mut()).await.is_some(), is_new);
         }
     });
+}
+
+#[test]
+fn a_task_that_holds_the_loop_is_a_stall() {
+    on_one_shard(|| async {
+        let held = Duration::from_millis(30);
+        sleep(Duration::from_millis(1)).await;
+        let began = now();
+        std::thread::sleep(held);
+        sleep(held).await;
+        assert!(stalled_since(began) >= held && loop_delays().sum() >= held);
+        assert_eq!(stalled_since(now()), Duration::ZERO);
+    });
+}
+
+/// The value of a line in the `status` file of a process or a thread.
+fn status_of(task: &Path, name: &str) -> Option<String> {
+    let status = std::fs::read_to_string(task.join("status")).ok()?;
+    status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
+}
+
+#[test]
+fn the_table_of_descriptors_is_large_before_a_shard_runs() {
+    on_one_shard(|| async {
+        let size: u64 = status_of(Path::new("/proc/self"), "FDSize:").unwrap().parse().unwrap();
+        assert!(size >= flowstone_runtime::open_files_max().unwrap().min(1 << 16), "{size}");
+    });
+}
+
+#[test]
+fn uring_workers_may_leave_the_cpu_of_their_shard() {
+    let cpus = flowstone_runtime::Topology::read().unwrap().cpus;
+    if cpus.len() < 2 || Path::new("/sys/devices/system/node/node1").exists() {
+        return crate::common::skipped("it needs several CPUs on one NUMA node");
+    }
+    let allowed = |task: &Path| status_of(task, "Cpus_allowed_list:").unwrap();
+    let test = move |_| async move {
+        let shard = Path::new("/proc/thread-self");
+        let name = format!("iou-wrk-{}", status_of(shard, "Pid:").unwrap());
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap().map(|it| it.unwrap().path());
+        let workers: Vec<_> =
+            tasks.filter(|task| status_of(task, "Name:").as_ref() == Some(&name)).collect();
+        if workers.is_empty() {
+            return crate::common::skipped("the shard has no io_uring");
+        }
+        assert!(workers.iter().all(|worker| allowed(worker) != allowed(shard)));
+    };
+    launch(Plan { cpus: vec![cpus[0]] }, test).unwrap();
 }
