@@ -10,14 +10,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_log::pacing::{Pacer, Work};
 use flowstone_log::routing::Router;
-use flowstone_log::scheduling::{Class, Commits, REQUEST_BYTES_MIN, Scheduler, Ticket};
-use flowstone_runtime::{File, Mailer, deadline, fs, mailbox, now, sleep_until, turn_began};
+use flowstone_log::scheduling::{
+    COMMITS_EXPECTED_FOR, Class, Commits, REQUEST_BYTES_MIN, Scheduler, Ticket,
+};
+use flowstone_runtime::{
+    File, Mailer, deadline, fs, mailbox, now, sleep_until, turn_began, watch_stalls,
+};
 use flowstone_types::Instant;
 
 use crate::dir::{LogDir, lock};
 
-/// For this long after a commit, another one is expected.
-const COMMITS_EXPECTED_FOR: Duration = Duration::from_millis(200);
 /// A request counts as in flight for at most this long. One that hangs, as on a bad sector, must not stop those of other logs.
 const TURN_MAX: Duration = Duration::from_millis(500);
 /// Requests that are in flight can extend a pause. A task follows that only so often, so that others cannot starve it.
@@ -31,6 +33,8 @@ pub(crate) struct Drive {
     scheduler: Mutex<Scheduler<Mailer<()>>>,
     pacer: Mutex<Pacer>,
     commit_bytes: AtomicUsize,
+    /// The pacer's last decision, for those who do not hold its lock.
+    extra_read_bytes: AtomicUsize,
     /// Until when commits are expected, on the monotonic clock.
     commits_until: AtomicU64,
 }
@@ -54,12 +58,16 @@ pub(crate) struct Committing<'a> {
 
 impl Drive {
     pub fn commit(&self, bytes: usize) -> Committing<'_> {
+        watch_stalls();
         self.commit_bytes.fetch_add(bytes, Relaxed);
         Committing { drive: self, bytes, began: turn_began() }
     }
 
     /// Waits until a request of `bytes` may begin. Cancel-safe. With the turn, a task must not wait for another of its class.
     pub async fn turn(&self, class: Class, bytes: usize) -> Turn<'_> {
+        if class == Class::Fetch {
+            watch_stalls();
+        }
         let mut admission = None;
         let wait = || {
             let (mailer, mailbox) = mailbox(1);
@@ -69,6 +77,9 @@ impl Drive {
         let ticket = lock(&self.scheduler).ask(class, bytes, self.commits(), wait);
         let turn = Turn { drive: self, ticket, class, bytes };
         if let Some(mut admission) = admission {
+            if class.work() == Some(Work::Read) {
+                lock(&self.pacer).read_has_waited();
+            }
             admission.recv().await;
         }
         for _ in 0..PAUSES_MAX {
@@ -113,7 +124,9 @@ impl Drive {
     fn commits(&self) -> Commits {
         match self.commit_bytes.load(Relaxed) {
             0 if now().0 >= self.commits_until.load(Relaxed) => Commits::Idle,
-            bytes => Commits::Active(bytes),
+            bytes => {
+                Commits::Active { bytes, extra_read_bytes: self.extra_read_bytes.load(Relaxed) }
+            }
         }
     }
 }
@@ -159,6 +172,7 @@ impl Drop for Committing<'_> {
         drive.commit_bytes.fetch_sub(self.bytes, Relaxed);
         if let Ok(mut pacer) = drive.pacer.try_lock() {
             pacer.committed(self.bytes, self.began, now);
+            drive.extra_read_bytes.store(pacer.extra_read_bytes(), Relaxed);
         }
     }
 }

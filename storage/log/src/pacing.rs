@@ -1,14 +1,21 @@
-//! Decides when other work of a drive pauses, because it delays commits.
+//! Decides how much other work a drive gets, from the delay that its commits suffer.
 //!
 //! A limit on the bytes in flight (`scheduling.rs`) is enough for a drive that serves requests in parallel. Other drives serve
-//! one request at a time, or stall once a quota is used up. Their commits stay fast only if the drive is idle most of the time.
+//! one request at a time, or stall once a quota is used up. Their commits stay fast only if the drive is idle most of the time,
+//! so other work pauses. Where reads delay no commit, their limit rises (`read_limit.rs`).
 //!
 //! Invariant: each kind of work moves twice the bytes of the commits without a pause. So pauses never keep followers, consumers
 //! or retention from catching up with producers.
 
+#[cfg(test)]
+mod drive_model;
+mod read_limit;
+
 use core::time::Duration;
 
 use flowstone_types::Instant;
+
+use read_limit::{Commit, ReadLimit};
 
 /// A commit is delayed if it takes twice the usual time, and at least this long.
 const DELAYED_MIN: Duration = Duration::from_micros(500);
@@ -38,6 +45,11 @@ pub enum Work {
 pub struct Pacer {
     /// The average time of a commit without other work.
     usual: Duration,
+    /// Until there was such a commit, `usual` is the time of the first one.
+    is_usual_known: bool,
+    reads: ReadLimit,
+    /// When the last read ended.
+    read_at: Instant,
     paced_commits: u64,
     /// When the last request of other work ended.
     worked_at: Instant,
@@ -49,14 +61,20 @@ pub struct Pacer {
 impl Pacer {
     /// Notes the end of a commit of `bytes`.
     pub fn committed(&mut self, bytes: usize, began: Instant, now: Instant) {
-        if self.usual.is_zero() {
-            self.usual = now.since(began);
+        let is_alone = self.worked_at < began;
+        if self.usual.is_zero() || is_alone && !self.is_usual_known {
+            (self.usual, self.is_usual_known) = (now.since(began), is_alone);
         }
         let (took, delayed) = (now.since(began), (self.usual * 2).max(DELAYED_MIN));
         self.paced_commits = self.paced_commits.saturating_sub(1);
-        if self.worked_at < began {
+        let commit = Commit { began, ended: now, is_beside_reads: self.read_at >= began };
+        // A raised limit is the first suspect. Pauses are for a drive that cannot take the lowest one.
+        let is_limit_suspect = commit.is_beside_reads && self.reads.was_raised_at(began);
+        let usual = self.is_usual_known.then_some(self.usual);
+        self.reads.committed(commit, usual, self.paced_commits == 0);
+        if is_alone {
             self.usual = (self.usual * 15 + took.min(delayed)) / 16;
-        } else if took >= delayed {
+        } else if took >= delayed && !is_limit_suspect {
             // A long commit has delayed many requests.
             let times = (took.as_nanos() / delayed.as_nanos()) as u64;
             self.paced_commits =
@@ -73,6 +91,9 @@ impl Pacer {
     /// Notes the end of a request of `bytes`, on a drive that has commits.
     pub fn worked(&mut self, work: Work, bytes: usize, began: Instant, now: Instant) {
         self.worked_at = now;
+        if work == Work::Read {
+            self.read_at = now;
+        }
         let credit = &mut self.credit_bytes[work as usize];
         if let Some(left) = credit.checked_sub(bytes) {
             *credit = left;
@@ -80,6 +101,16 @@ impl Pacer {
             let until = &mut self.paused_until[work as usize];
             *until = now.after((now.since(began) * PAUSE_FACTOR).min(PAUSE_MAX)).max(*until);
         }
+    }
+
+    /// Notes that a read has waited for the limit on bytes in flight.
+    pub const fn read_has_waited(&mut self) {
+        self.reads.is_reached = true;
+    }
+
+    /// The bytes that reads may have in flight beyond the limit of all other work.
+    pub const fn extra_read_bytes(&self) -> usize {
+        self.reads.extra_bytes()
     }
 
     /// No request of this kind begins before this time.

@@ -2,18 +2,22 @@
 //!
 //! A commit never waits here. But in the drive it waits behind the bytes that are in flight, so those are limited. The limit
 //! grows with the bytes of the commits: otherwise a follower could never catch up with a drive that producers keep busy.
+//! Reads get more while that does not delay commits, which `pacing.rs` measures.
 //!
 //! Invariant: each class may have one request in flight, whatever the limit is. So no class starves, and a task may wait for a
 //! task of another class.
 
 use alloc::collections::BTreeMap;
+use core::time::Duration;
 
 use crate::pacing::Work;
 
 /// Bytes in flight beside small commits: a quarter of a millisecond of an NVMe drive.
-const BESIDE_COMMITS_BYTES: usize = 1 << 20;
+pub(crate) const BESIDE_COMMITS_BYTES: usize = 1 << 20;
 /// Bytes in flight on a drive without commits.
-const ALONE_BYTES: usize = 32 << 20;
+pub(crate) const ALONE_BYTES: usize = 32 << 20;
+/// For this long after a commit, another one is expected.
+pub const COMMITS_EXPECTED_FOR: Duration = Duration::from_millis(200);
 /// A smaller request counts as this many bytes. That limits the number of requests.
 pub const REQUEST_BYTES_MIN: usize = 64 << 10;
 
@@ -49,8 +53,13 @@ const WEIGHTS: [usize; 4] = [4, 4, 2, 1];
 pub enum Commits {
     /// There was none lately.
     Idle,
-    /// There are some, with this many bytes in flight now.
-    Active(usize),
+    /// There are some.
+    Active {
+        /// Their bytes in flight now.
+        bytes: usize,
+        /// As [`crate::pacing::Pacer::extra_read_bytes`].
+        extra_read_bytes: usize,
+    },
 }
 
 impl Commits {
@@ -58,14 +67,17 @@ impl Commits {
     pub const fn step_bytes(self) -> usize {
         match self {
             Self::Idle => 1 << 20,
-            Self::Active(_) => BESIDE_COMMITS_BYTES / 4,
+            Self::Active { .. } => BESIDE_COMMITS_BYTES / 4,
         }
     }
 
-    const fn limit(self) -> usize {
+    /// The limit on all bytes in flight, if reads have `read_bytes` of them.
+    fn limit(self, read_bytes: usize) -> usize {
         match self {
             Self::Idle => ALONE_BYTES,
-            Self::Active(bytes) => BESIDE_COMMITS_BYTES + bytes,
+            Self::Active { bytes, extra_read_bytes } => {
+                BESIDE_COMMITS_BYTES + bytes + extra_read_bytes.min(read_bytes)
+            }
         }
     }
 }
@@ -143,8 +155,10 @@ impl<W> Scheduler<W> {
     }
 
     fn fits(&self, class: usize, bytes: usize, commits: Commits) -> bool {
-        self.in_flight[class] == 0
-            || self.in_flight.iter().sum::<usize>() + bytes <= commits.limit()
+        let mut after = self.in_flight;
+        after[class] += bytes;
+        let read_bytes = after[Class::Fetch as usize] + after[Class::ReadAhead as usize];
+        self.in_flight[class] == 0 || after.iter().sum::<usize>() <= commits.limit(read_bytes)
     }
 }
 
@@ -153,6 +167,10 @@ mod tests {
     use super::*;
 
     const CLASSES: [Class; 4] = [Class::Fetch, Class::Flush, Class::ReadAhead, Class::Background];
+
+    const fn active(bytes: usize) -> Commits {
+        Commits::Active { bytes, extra_read_bytes: 0 }
+    }
 
     /// How many requests of `bytes` each class gets in flight, if all have many.
     fn in_flight(commits: Commits, bytes: usize) -> [usize; 4] {
@@ -173,15 +191,28 @@ mod tests {
 
     #[test]
     fn the_classes_share_a_limit_that_follows_the_commits() {
-        assert_eq!(in_flight(Commits::Active(0), 1 << 20), [1, 1, 1, 1]);
-        assert_eq!(in_flight(Commits::Active(0), 1), [6, 5, 3, 2]);
-        assert_eq!(in_flight(Commits::Active(10 << 20), 1 << 20), [4, 4, 2, 1]);
+        assert_eq!(in_flight(active(0), 1 << 20), [1, 1, 1, 1]);
+        assert_eq!(in_flight(active(0), 1), [6, 5, 3, 2]);
+        assert_eq!(in_flight(active(10 << 20), 1 << 20), [4, 4, 2, 1]);
         assert_eq!(in_flight(Commits::Idle, 1 << 20), [12, 11, 6, 3]);
     }
 
     #[test]
+    fn only_reads_get_the_extra_bytes() {
+        let commits = Commits::Active { bytes: 0, extra_read_bytes: 7 << 20 };
+        let begun = CLASSES.map(|class| {
+            let (mut drive, mut waiting) = (Scheduler::default(), 0);
+            for _ in 0..20 {
+                drive.ask(class, 1 << 20, commits, || waiting += 1);
+            }
+            20 - waiting
+        });
+        assert_eq!(begun, [8, 1, 8, 1]);
+    }
+
+    #[test]
     fn a_small_request_passes_a_large_one_only_if_that_gives_up() {
-        let (mut drive, commits) = (Scheduler::default(), Commits::Active(0));
+        let (mut drive, commits) = (Scheduler::default(), active(0));
         let [first, large, small] =
             [1, 1 << 20, 2].map(|bytes| drive.ask(Class::Fetch, bytes, commits, || bytes));
         assert_eq!(drive.admit(commits), None);
