@@ -49,6 +49,11 @@ def rate(metric: str, by: str, labels: str = NODES) -> str:
     return f"sum by ({by}) (rate({metric}{{{labels}}}[$__rate_interval]))"
 
 
+def p99(buckets: str, by: str) -> str:
+    """The 99th percentile of a histogram."""
+    return f"histogram_quantile(0.99, {rate(buckets, f'{by}, le')})"
+
+
 def with_id(query: str, roles: str = ".*") -> str:
     """The series of the nodes with these roles, with the label node_id."""
     return f'{query} * on (instance) group_left (node_id) flowstone_node_info{{{NODES}, roles=~"{roles}"}}'
@@ -152,6 +157,13 @@ GROUPS = [
     Panel("Members", "short", {f"max by (consumergroup) (kafka_consumergroup_members{{{NODES}}})": "{{consumergroup}}"}),
 ]
 SLOWEST = f'{NODES}, quantile="0.99"'
+STAGES = {
+    "request queue": "kafka_network_requestmetrics_requestqueuetimems",
+    "local": "kafka_network_requestmetrics_localtimems",
+    "remote": "kafka_network_requestmetrics_remotetimems",
+    "response queue": "kafka_network_requestmetrics_responsequeuetimems",
+    "response send": "kafka_network_requestmetrics_responsesendtimems",
+}
 NODE = [
     # Fetches are counted twice: as Fetch, and by who sent them.
     Panel("Requests", "reqps", {rate("kafka_network_requestmetrics_requests_total", "request", f'{NODES}, request!~"Fetch.+"'): "{{request}}"}),
@@ -162,6 +174,22 @@ NODE = [
         "ms",
         {f'kafka_network_requestmetrics_totaltimems{{{SLOWEST}, request="FetchConsumer"}}': "{{instance}}"},
     ),
+    *(
+        Panel(
+            f"Stages of {title} on the slowest node, 99th percentile",
+            "ms",
+            {f'max({metric}{{{SLOWEST}, request="{request}"}})': stage for stage, metric in STAGES.items() if stage != left_out},
+        )
+        for title, request, left_out in (("a produce", "Produce", None), ("a consumer's fetch without its wait for records", "FetchConsumer", "remote"))
+    ),
+    Panel(
+        "Slow requests by what they waited for",
+        "reqps",
+        {f"{rate('flowstone_slow_requests_total', 'instance, cause')} > 0": "{{instance}} {{cause}}"},
+        may_be_empty=True,
+    ),
+    Panel("Delay of the shards' loops, 99th percentile", "s", {p99("flowstone_shard_loop_delay_seconds_bucket", "instance"): "{{instance}}"}),
+    Panel("Time of a commit, 99th percentile", "s", {top(p99("flowstone_commit_duration_seconds_bucket", "instance, dir")): "{{instance}} {{dir}}"}),
     Panel(
         "Connections", "short", {f"sum by (instance, listener) (kafka_server_socket_server_metrics_connection_count{{{NODES}}})": "{{instance}} {{listener}}"}
     ),

@@ -40,6 +40,21 @@ groups:
       - record: kafka_network_requestmetrics_totaltimems
         expr: kafka_network_requestmetrics_totaltimems{job="flowstone"} and on (instance) flowstone:broker
         labels: *broker
+      - record: kafka_network_requestmetrics_requestqueuetimems
+        expr: kafka_network_requestmetrics_requestqueuetimems{job="flowstone"} and on (instance) flowstone:broker
+        labels: *broker
+      - record: kafka_network_requestmetrics_localtimems
+        expr: kafka_network_requestmetrics_localtimems{job="flowstone"} and on (instance) flowstone:broker
+        labels: *broker
+      - record: kafka_network_requestmetrics_remotetimems
+        expr: kafka_network_requestmetrics_remotetimems{job="flowstone"} and on (instance) flowstone:broker
+        labels: *broker
+      - record: kafka_network_requestmetrics_responsequeuetimems
+        expr: kafka_network_requestmetrics_responsequeuetimems{job="flowstone"} and on (instance) flowstone:broker
+        labels: *broker
+      - record: kafka_network_requestmetrics_responsesendtimems
+        expr: kafka_network_requestmetrics_responsesendtimems{job="flowstone"} and on (instance) flowstone:broker
+        labels: *broker
       - record: kafka_server_socketservermetrics_connection_count
         expr: kafka_server_socket_server_metrics_connection_count{job="flowstone"} and on (instance) flowstone:broker
         labels: *broker

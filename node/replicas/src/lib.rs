@@ -9,6 +9,7 @@
 //! | [`fetch`] | reads one partition for a consumer or a follower; fetch sessions |
 //! | [`replication`] | copies the logs of other leaders, and asks the controller for ISR changes |
 
+pub mod causes;
 pub mod deleted_topics;
 pub mod fetch;
 pub mod open_queue;

@@ -14,4 +14,5 @@ pub mod services;
 pub mod shard;
 pub mod shard_calls;
 pub mod shard_mail;
+pub mod stages;
 pub mod verification;

@@ -13,6 +13,7 @@ use crate::new_logs::NewLogs;
 use crate::quotas::limits::Quotas;
 use crate::services::Services;
 use crate::shard_mail::ShardMail;
+use crate::stages::Stages;
 use flowstone_base::Base;
 use flowstone_base::node::Node;
 use flowstone_replicas::replicas::Replicas;
@@ -47,6 +48,8 @@ pub struct Shard {
     pub quotas: Quotas,
     /// Its metrics.
     pub metrics: ShardMetrics,
+    /// Where the time of its produces and fetches goes.
+    pub stages: Stages,
     /// The broker that holds this shard.
     services: OnceCell<Weak<dyn Services>>,
 }
@@ -66,6 +69,7 @@ impl Shard {
         let base = Rc::new(Base::new(index, Arc::clone(node)));
         let shard = Rc::new(Self {
             mail,
+            stages: Stages::new(&base, &store),
             store,
             replicas: Rc::new(Replicas::new(&base, room)),
             connections: Connections::new(node),

@@ -58,7 +58,7 @@ pub struct Committer {
     /// The group that each lane works on.
     running: [Cell<Option<Running>>; LANES.len()],
     stats: RefCell<CommitStats>,
-    meter: Meter,
+    pub meter: Meter,
 }
 
 #[derive(Clone, Copy)]

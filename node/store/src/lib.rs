@@ -61,6 +61,7 @@ mod traffic;
 mod transactions;
 mod truncation;
 mod undelete;
+mod waits;
 mod watermark;
 mod write;
 mod write_back;

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use flowstone_log::names;
-use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, now, sleep, spawn, turn_began};
+use flowstone_runtime::{
+    Buffer, File, Histogram, OpenOptions, PAGE_BYTES, now, sleep, spawn, turn_began,
+};
 use flowstone_types::Instant;
 
 use crate::dir::{LogDir, lock};
@@ -100,6 +102,7 @@ pub(crate) struct Meter {
     running: RefCell<Vec<Instant>>,
     /// The first of those times, for other shards.
     published: Arc<AtomicU64>,
+    times: RefCell<Histogram>,
 }
 
 impl Meter {
@@ -109,7 +112,12 @@ impl Meter {
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&published));
         drop(all);
-        Self { dir, counted_bytes: Cell::new(0), running: RefCell::default(), published }
+        let (running, times) = Default::default();
+        Self { dir, counted_bytes: Cell::new(0), running, published, times }
+    }
+
+    pub fn times(&self) -> Histogram {
+        self.times.borrow().clone()
     }
 
     pub fn running_since(&self) -> Option<Instant> {
@@ -133,7 +141,12 @@ impl Meter {
         self.running.borrow_mut().remove(at.expect("a commit ends once"));
         self.publish();
         let progress = self.dir.progress();
-        progress.nanos_max.fetch_max(turn_began().since(began).as_nanos() as u64, Relaxed);
+        let nanos = turn_began().0.saturating_sub(began.0);
+        // A group whose logs all need a preparation ends at once, and is no commit.
+        if nanos > 0 {
+            self.times.borrow_mut().record(nanos);
+        }
+        progress.nanos_max.fetch_max(nanos, Relaxed);
         progress.bytes.fetch_add(total_bytes - self.counted_bytes.replace(total_bytes), Relaxed);
     }
 }

@@ -6,7 +6,7 @@ use flowstone_client::{Partition, code_name};
 use flowstone_config::Source;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::DescribeLogDirsResponse;
-use flowstone_wire::symptoms::{Symptom, Symptoms};
+use flowstone_wire::symptoms::{RequestTimes, SlowRequests, Symptom, Symptoms};
 use flowstone_wire::tiered::TieredStatus;
 
 /// What the brokers of a cluster said.
@@ -30,6 +30,10 @@ pub struct ClusterFacts {
     pub stuck: BTreeMap<i32, String>,
     /// The recent trouble that Flowstone brokers report.
     pub symptoms: Vec<Symptom>,
+    /// Where the time of recent requests went, by Flowstone broker.
+    pub times: BTreeMap<i32, Vec<RequestTimes>>,
+    /// The recent slow requests, each with its broker.
+    pub slow: Vec<(i32, SlowRequests)>,
     /// The state of each broker that has a store for tiered storage.
     pub tiered: BTreeMap<i32, TieredStatus>,
     /// Consumer groups with committed offsets.
@@ -60,6 +64,8 @@ impl ClusterFacts {
     pub fn add_symptoms(&mut self, broker: i32, symptoms: Symptoms) {
         let printable = |text: &str| text.replace(char::is_control, " ");
         self.symptoms.extend(symptoms.all);
+        self.times.extend((!symptoms.times.is_empty()).then_some((broker, symptoms.times)));
+        self.slow.extend(symptoms.slow.into_iter().map(|it| (broker, it)));
         for replicas in symptoms.broken {
             let reason = printable(&replicas.reason);
             let partitions = replicas.partitions.iter().map(|it| ((*it, broker), reason.clone()));

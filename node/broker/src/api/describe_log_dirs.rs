@@ -6,6 +6,7 @@ use crate::tiered_status;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::{IoInterface, io_in_use, now};
 use flowstone_shard::shard::Shard;
+use flowstone_shard::stages::Times;
 use flowstone_store::{Damage, Log};
 use flowstone_types::{CLUSTER_METADATA, Uuid};
 use flowstone_wire::messages::describe_log_dirs_response::{
@@ -117,16 +118,29 @@ impl Handler for DescribeLogDirsRequest {
     }
 }
 
-/// The latest symptom of each kind and subject, from all shards.
+/// The latest symptom of each kind and subject, the stage times and the slow requests, from all shards.
 async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
     let recent = |shard: Rc<Shard>| async move {
-        [shard.metrics.symptoms.borrow().recent(now()), damaged_segments(&shard)].concat()
+        let symptoms =
+            [shard.metrics.symptoms.borrow().recent(now()), damaged_segments(&shard)].concat();
+        (symptoms, Box::new(shard.stages.times()), shard.stages.slow_requests())
     };
-    let mut all: Vec<_> = shard.on_all(recent).await.into_iter().flatten().collect();
+    let (mut all, mut times, mut slow) = (Vec::new(), Times::default(), Vec::new());
+    for (symptoms, of_shard, requests) in shard.on_all(recent).await {
+        all.extend(symptoms);
+        times.add(&of_shard);
+        slow.extend(requests);
+    }
+    slow.sort_by_cached_key(|it| (it.request.clone(), it.waited_for.clone(), it.age_seconds));
+    slow.dedup_by(|older, latest| {
+        let is_same = (&older.request, &older.waited_for) == (&latest.request, &latest.waited_for);
+        latest.count += if is_same { older.count } else { 0 };
+        is_same
+    });
     all.sort_by_key(|it| (it.kind, it.subject.clone(), it.age_seconds));
     all.dedup_by(|a, b| (a.kind, &a.subject) == (b.kind, &b.subject));
     all.push(io_choice(shard.node.id.0));
-    Symptoms { all, ..Symptoms::default() }
+    Symptoms { all, times: times.report(), slow, ..Symptoms::default() }
 }
 
 /// One symptom for each log with damage, for as long as the damage stays.

@@ -440,6 +440,7 @@ fn run_tasks(broker: &Rc<Broker>) {
         while broker.life.stage() < Stage::Stopping {
             sleep(TICK).await;
             broker.metrics.tick();
+            broker.stages.tick(now());
             let quorum = broker.quorum().replica();
             broker.metrics.symptoms.borrow_mut().look(now(), &broker, &broker.store, quorum);
             broker.quotas.paces.borrow_mut().tick(now());

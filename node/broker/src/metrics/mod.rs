@@ -13,6 +13,7 @@ mod partitions;
 mod process;
 mod quorum;
 mod scrape;
+mod stages;
 mod text;
 mod tiered;
 mod transactions;
@@ -22,6 +23,7 @@ use flowstone_base::remote_counters::RemoteWork;
 use flowstone_quorum::Cause;
 use flowstone_quotas::Figures;
 use flowstone_runtime::{io_in_use, now, offload};
+use flowstone_shard::stages::Stage;
 use flowstone_share::AckType;
 use flowstone_transactions::State;
 use flowstone_types::{NodeId, Offset};
@@ -333,8 +335,26 @@ metrics! {
     Counter "kafka_network_requestmetrics_errors_total" [request, error]
         "Error codes in responses. Responses to other nodes on a controller listener count with their top-level code only." = |all, out| all.requests_by_error(out);
     Summary "kafka_network_requestmetrics_totaltimems" [request]
-        "Milliseconds from a request's decoding to its response's encoding, waiting included; quantiles of the last one to two minutes." =
+        "Milliseconds of a request in all stages but the send; quantiles of the last one to two minutes." =
         |all, out| all.request_times(out);
+    Summary "kafka_network_requestmetrics_requestqueuetimems" [request]
+        "Milliseconds that a Produce or a Fetch waited in its socket for a busy or stopped shard; less than 20 count as 0." =
+        |all, out| all.stage_times(out, Stage::RequestQueue);
+    Summary "kafka_network_requestmetrics_localtimems" [request]
+        "Milliseconds until the batches of a Produce were durable on the leader, or in which a Fetch read its partitions." =
+        |all, out| all.stage_times(out, Stage::Local);
+    Summary "kafka_network_requestmetrics_remotetimems" [request]
+        "Milliseconds that a Produce waited for followers after the leader's flush, or a Fetch for records." =
+        |all, out| all.stage_times(out, Stage::Remote);
+    Summary "kafka_network_requestmetrics_responsequeuetimems" [request]
+        "Milliseconds that the response to a Produce or a Fetch waited for earlier responses of its connection." =
+        |all, out| all.stage_times(out, Stage::ResponseQueue);
+    Summary "kafka_network_requestmetrics_responsesendtimems" [request]
+        "Milliseconds until the socket had taken the response to a Produce or a Fetch." =
+        |all, out| all.stage_times(out, Stage::ResponseSend);
+    Counter "flowstone_slow_requests_total" [cause]
+        "Produces and fetches that took flowstone.slow.request.ms or longer, by the cause of their longest wait." =
+        Scrape::slow_requests;
     Gauge "kafka_server_socket_server_metrics_connection_count" [listener, networkProcessor]
         "Open connections, by listener and shard." = |all, out| all.connections_by_listener(out);
     Counter "kafka_server_socket_server_metrics_successful_authentication_total" [listener, networkProcessor]
@@ -625,6 +645,9 @@ metrics! {
     Counter "flowstone_shard_busy_seconds_total" [shard]
         "Time that a shard was busy." =
         |all, out| all.by_shard(out, |shard| seconds(shard.busy_nanos));
+    Histogram "flowstone_shard_loop_delay_seconds" []
+        "For each turn of a shard's loop, the time in which it did not look at its sockets and disks: it ran tasks, waited in the kernel, or had no CPU." =
+        Scrape::loop_delays;
     Gauge "flowstone_shard_partitions" [shard]
         "Replicas that a shard owns." =
         |all, out| all.by_shard(out, |shard| shard.partitions.len() as f64);
@@ -691,6 +714,9 @@ metrics! {
     Counter "flowstone_commit_seconds_total" [shard]
         "Time spent in group commits. Divide by the number of commits for the average latency." =
         |all, out| all.by_shard(out, |shard| seconds(shard.store.commits.nanos));
+    Histogram "flowstone_commit_duration_seconds" [dir]
+        "Times of group commits, and of the segment rolls and allocations that batches waited for." =
+        Scrape::commit_times;
     Gauge "flowstone_commit_seconds_max" [shard]
         "The slowest group commit since the start." =
         |all, out| all.by_shard(out, |shard| seconds(shard.store.commits.nanos_max));
@@ -764,6 +790,7 @@ mod tests {
         let is_served = |word: &str| {
             METRICS.iter().any(|Metric { family: metric, .. }| match metric.kind {
                 Kind::Summary => word.strip_suffix("_count").unwrap_or(word) == metric.name,
+                Kind::Histogram => word.strip_suffix("_bucket") == Some(metric.name),
                 Kind::Counter | Kind::Gauge => word == metric.name,
             })
         };

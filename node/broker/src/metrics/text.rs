@@ -1,6 +1,16 @@
 //! Prometheus' text format, version 0.0.4.
 
+use flowstone_runtime::Histogram;
 use std::fmt::{Display, Write};
+use std::ops::RangeInclusive;
+
+/// The quantiles of a summary.
+pub const QUANTILES: [f64; 6] = [0.5, 0.75, 0.95, 0.98, 0.99, 0.999];
+/// Written as Kafka's exporters do: the median is "0.50".
+pub const QUANTILE_LABELS: [&str; 6] = ["0.50", "0.75", "0.95", "0.98", "0.99", "0.999"];
+
+/// The buckets of a histogram end at these powers of two, in microseconds: from 64 microseconds to 17 seconds.
+const BUCKET_BITS: RangeInclusive<u32> = 6..=24;
 
 /// Writing into a `String` cannot fail.
 const TEXT_GROWS: &str = "a String takes any text";
@@ -26,6 +36,8 @@ pub enum Kind {
     Gauge,
     /// A count, and quantiles of the last one to two minutes.
     Summary,
+    /// Durations since the start of the process, in seconds.
+    Histogram,
 }
 
 impl Kind {
@@ -35,6 +47,7 @@ impl Kind {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
             Self::Summary => "summary",
+            Self::Histogram => "histogram",
         }
     }
 }
@@ -60,12 +73,29 @@ impl<'a> Series<'a> {
     /// Writes a summary: the count, and the value at each quantile.
     pub fn summary(&mut self, labels: &[&str], count: u64, quantiles: &[(&str, f64)]) {
         for (quantile, value) in quantiles {
-            self.line("", labels, Some(quantile), value);
+            self.line("", labels, Some(("quantile", quantile)), value);
         }
         self.line("_count", labels, None, count);
     }
 
-    fn line(&mut self, suffix: &str, labels: &[&str], quantile: Option<&str>, value: impl Display) {
+    /// Writes a histogram: its buckets, its sum and its count.
+    pub fn histogram(&mut self, labels: &[&str], times: &Histogram) {
+        for micros in BUCKET_BITS.map(|bits| 1_u64 << bits) {
+            let seconds = (micros as f64 / 1e6).to_string();
+            self.line("_bucket", labels, Some(("le", &seconds)), times.count_below(micros));
+        }
+        self.line("_bucket", labels, Some(("le", "+Inf")), times.count());
+        self.line("_sum", labels, None, times.sum().as_secs_f64());
+        self.line("_count", labels, None, times.count());
+    }
+
+    fn line(
+        &mut self,
+        suffix: &str,
+        labels: &[&str],
+        last: Option<(&str, &str)>,
+        value: impl Display,
+    ) {
         let metric = self.metric;
         assert_eq!(labels.len(), metric.labels.len(), "labels of {}", metric.name);
         if !std::mem::replace(&mut self.begun, true) {
@@ -76,7 +106,7 @@ impl<'a> Series<'a> {
         self.text.push_str(metric.name);
         self.text.push_str(suffix);
         let named = metric.labels.iter().copied().zip(labels.iter().copied());
-        let all = named.chain(quantile.map(|value| ("quantile", value)));
+        let all = named.chain(last);
         let mut separator = '{';
         for (label, value) in all.filter(|(_, value)| !value.is_empty()) {
             self.text.push(separator);
@@ -130,5 +160,18 @@ mod tests {
              latency_ms_count{{request=\"Fetch\",{escaped}}} 7\n"
         );
         assert_eq!(text, want);
+    }
+
+    #[test]
+    fn the_buckets_of_a_histogram_add_up() {
+        static WAIT: Family =
+            Family { name: "wait", kind: Kind::Histogram, labels: &[], help: "How long." };
+        let (mut text, mut times) = (String::new(), Histogram::default());
+        times.record(500_000);
+        times.record(20_000_000_000);
+        Series::new(&WAIT, &mut text).histogram(&[], &times);
+        assert!(text.contains("{le=\"0.000256\"} 0\nwait_bucket{le=\"0.000512\"} 1\n"), "{text}");
+        let end = "\"16.777216\"} 1\nwait_bucket{le=\"+Inf\"} 2\nwait_sum 20.0005\nwait_count 2\n";
+        assert!(text.ends_with(end), "{text}");
     }
 }

@@ -8,7 +8,6 @@ use flowstone_placement::Move;
 use flowstone_replicas::partition::hand_over::DetachedPartition;
 use flowstone_replicas::partition::shell::Ack;
 use flowstone_replicas::traffic::add;
-use flowstone_runtime::local::oneshot;
 use flowstone_runtime::{now, spawn, yield_now};
 use flowstone_shard::shard::Shard;
 use flowstone_store::Log;
@@ -116,7 +115,7 @@ fn await_outcome(shard: &Shard, ack: Ack) -> u64 {
     let (key, answer) = shard.mail.expect_answer::<Outcome>();
     spawn(async move {
         if let Some(outcome) = answer.get().await {
-            let _ = ack.send(outcome); // The client may be gone.
+            ack.forward(outcome);
         }
     });
     key
@@ -124,7 +123,7 @@ fn await_outcome(shard: &Shard, ack: Ack) -> u64 {
 
 /// Stands in for a produce that waits on shard `to`.
 fn send_outcome(shard: &Rc<Shard>, to: usize, key: u64) -> Ack {
-    let ((ack, acknowledged), shard) = (oneshot(), Rc::clone(shard));
+    let ((ack, acknowledged), shard) = (Ack::stand_in(), Rc::clone(shard));
     spawn(async move {
         let outcome: Outcome = acknowledged.await;
         shard.dispatch(to, Box::new(move |it| it.mail.answered(key, Box::new(outcome))));

@@ -445,7 +445,10 @@ fn ask_by_http(limit: Duration) {
         let (series, value) = line.rsplit_once(' ').unwrap();
         assert!(value.parse::<f64>().is_ok(), "{line}");
         let name = series.split('{').next().unwrap();
-        let known = name.strip_suffix("_count").unwrap_or(name);
+        let known = ["_count", "_sum", "_bucket"]
+            .iter()
+            .find_map(|it| name.strip_suffix(it))
+            .unwrap_or(name);
         assert!(text.contains(&format!("# TYPE {known}")), "{line}");
     }
     for name in DASHBOARDS {

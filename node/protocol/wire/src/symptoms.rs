@@ -41,6 +41,46 @@ schema! {
         broken: Vec<BrokenReplicas> [tag(0)],
         /// Why the broker does not follow the metadata now. Empty if it does.
         metadata_problem: String [tag(1)],
+        /// One for each kind of request that the broker has answered.
+        times: Vec<RequestTimes> [tag(2)],
+        /// One for each kind of request and cause.
+        slow: Vec<SlowRequests> [tag(3)],
+    }
+
+    /// Where the time of the recent requests of one kind went.
+    struct RequestTimes {
+        /// Kafka's name for them, such as `FetchConsumer`.
+        request: String,
+        /// In the order in which a request passes them.
+        stages: Vec<StageTimes>,
+    }
+
+    /// The time that requests spend in one stage.
+    struct StageTimes {
+        /// Its name, such as `request queue`.
+        stage: String,
+        /// The median.
+        median_micros: i64,
+        /// The 99th percentile.
+        p99_micros: i64,
+    }
+
+    /// The recent slow requests of one kind that waited for the same thing. The other fields describe the latest.
+    struct SlowRequests {
+        /// Kafka's name for them.
+        request: String,
+        /// What they waited for, such as `follower 5`.
+        waited_for: String,
+        /// How many there were in a row, less than five minutes apart.
+        count: i64,
+        /// The longest stage.
+        stage: String,
+        /// The partition, such as `orders-3`. Empty if the wait was not for a partition.
+        partition: String,
+        /// The time of the request.
+        micros: i64,
+        /// How long ago it was answered.
+        age_seconds: i32,
     }
 
     /// The replicas of one topic that take no records for one reason.

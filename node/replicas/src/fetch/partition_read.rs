@@ -5,12 +5,14 @@ use super::memory::{Allowance, DISK_READ_BYTES_MIN};
 use super::reader::{MayRead, Reader};
 use super::session::{Said, Wanted};
 use super::tiered::{self, NotRead};
+use crate::causes::{self, Cause};
 use crate::partition::Partition;
 use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
+use flowstone_runtime::turn_began;
 use flowstone_types::{NodeId, Offset};
 use flowstone_wire::tombstones::ExpiredBelow;
 
@@ -44,6 +46,8 @@ pub struct PartitionRead {
     pub has_news: bool,
     /// Whether the same read finds nothing to tell until the partition changes.
     pub is_at_rest: bool,
+    /// How many nanoseconds the read has waited, and for what.
+    pub wait: Option<(u64, Cause)>,
 }
 
 impl PartitionRead {
@@ -65,6 +69,7 @@ impl PartitionRead {
             expired: None,
             has_news: false,
             is_at_rest: false,
+            wait: None,
         }
     }
 
@@ -160,7 +165,7 @@ pub async fn read_partition<K>(
             read.is_at_rest =
                 next.from >= next.below && !next.has_news && reader.may_rest(partition, wanted);
             if next.from < next.below && !reader.is_held_back(partition) {
-                let end = next.below;
+                let (end, began) = (next.below, turn_began());
                 match read_records(partition, wanted, (reader, end), room, &mut read, memory).await
                 {
                     Ok(when) => again = when,
@@ -168,6 +173,7 @@ pub async fn read_partition<K>(
                     Err(NotRead::Moved) => {}
                     Err(NotRead::Refused(refusal)) => return refused(partition, refusal),
                 }
+                read.wait = causes::of_read(&partition.log, Offset(wanted.offset), began);
             }
         }
     }

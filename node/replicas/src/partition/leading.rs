@@ -28,6 +28,7 @@ impl Partition {
         }
         let answer =
             self.ask(|replica, effects| replica.follower_fetched(fetch, &epochs, now(), effects));
+        self.shell.replication.borrow_mut().fetched(&self.replica());
         self.shell.set_alarm(); // The follower may have fewer records than before.
         answer
     }

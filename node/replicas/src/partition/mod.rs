@@ -4,6 +4,7 @@
 //! questions of clients. `shell.rs` performs its effects, `following.rs` has what only followers do, `leading.rs` what the
 //! leader does for followers and for the controller, `throttled.rs` slows replication.
 
+mod acks;
 mod following;
 pub mod hand_over;
 mod leading;
@@ -27,7 +28,7 @@ use flowstone_partition::{
     Acks, Broker, ConsumerAnswer, ConsumerRead, EpochEnd, Isolation, Metadata, NotCommitted, On,
     Rack, Refused, Replica, Role, Rules, WaitKey, WhyOffline,
 };
-use flowstone_runtime::{local, now, wall_clock};
+use flowstone_runtime::{now, wall_clock};
 use flowstone_store::{AppendError, Appended, Log, LogState};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
@@ -38,8 +39,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use tracing::{debug, error};
 
-/// What a produce waits for: `Ok` once its records are as safe as its producer wants, `Err` if they may never be.
-pub type Acknowledged = local::Receiver<Result<(), NotCommitted>>;
+pub use acks::{Acknowledged, CommitWait};
 
 /// Why records are not committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -270,15 +270,15 @@ impl Partition {
     /// Resolves once the records below `end` are as safe as `acks` says, or may never be. Other replicas have until
     /// `until`. The own disk is not limited by that.
     pub fn acknowledged(&self, acks: Acks, end: Offset, until: Instant) -> Acknowledged {
-        let (ack, acknowledged) = local::oneshot();
+        let shell = Rc::downgrade(&self.shell);
+        let (ack, acknowledged) = acks::Ack::new(Some(shell), end);
         let until = match acks {
             Acks::All if self.has_followers() => until,
             Acks::All | Acks::Leader => Instant::NEVER,
         };
         let done = self.shell.waits(|replica| replica.await_acks(acks, end, until, ack));
         match done {
-            // The receiver still exists: it was made above.
-            Some((ack, outcome)) => drop(ack.send(outcome)),
+            Some((ack, outcome)) => ack.send(outcome, &*self.shell),
             None => self.shell.ring_by(until),
         }
         acknowledged
@@ -308,10 +308,7 @@ impl Partition {
     /// Whether this broker leads it, and it has other replicas.
     #[inline]
     pub fn has_followers(&self) -> bool {
-        match self.shell.replica().role() {
-            Role::Leader(leader) => !leader.followers().is_empty(),
-            Role::Follower(_) | Role::Offline(_) => false,
-        }
+        acks::has_followers(&self.shell.replica())
     }
 
     /// Asks the replica. It is told the log start first, because retention moves it.

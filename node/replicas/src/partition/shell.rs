@@ -6,6 +6,7 @@
 //! Invariant: the replica gets no input before the effects of the last one are done. An effect that needs the disk takes time.
 //! Until it is done, all inputs that change the replica wait.
 
+use super::acks::{Awaited, CommitWait, Replication, Wanted};
 use super::truncated;
 use crate::fetch::watch::Watches;
 use crate::replication::work::{Class, Source, Work};
@@ -14,11 +15,11 @@ use bytes::Bytes;
 use flowstone_base::throttles::Throttles;
 use flowstone_log::{ProducerState, RemotePart};
 use flowstone_partition::{
-    Acks, Changes, Compacted, Effect, EpochCache, EpochEnd, LogEnds, NotCommitted, On, Refused,
-    Replica, Role, Rules, WhyCopyAgain,
+    Acks, Changes, Compacted, Effect, EpochCache, EpochEnd, LogEnds, On, Refused, Replica, Role,
+    Rules, WhyCopyAgain,
 };
 use flowstone_remote::RemoteLog;
-use flowstone_runtime::{local, now, spawn, wall_clock};
+use flowstone_runtime::{now, spawn, wall_clock};
 use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
@@ -30,8 +31,8 @@ use tracing::{info, warn};
 /// A follower with so many bytes that are not durable stops fetching, and leaves the directory's write buffer to other logs.
 const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 
-/// Is told whether the records of a produce are as safe as its producer wants.
-pub type Ack = local::Sender<Result<(), NotCommitted>>;
+pub use super::acks::Ack;
+
 /// The replica itself.
 pub type Core = Replica<Ack, Wake>;
 /// What it wants to have done.
@@ -57,6 +58,7 @@ pub struct Shell {
     source: Cell<Option<Source>>,
     /// The fetches that want to know of the next change.
     pub(super) watches: RefCell<Watches>,
+    pub(super) replication: RefCell<Replication>,
     pub(super) remote: OnceCell<Rc<RemoteLog>>,
     /// For the [`Effect::StartAt`] of the current input: the remote records that the new log continues.
     pub(super) skipped: Cell<Option<Box<(RemotePart, ProducerState)>>>,
@@ -97,6 +99,7 @@ impl Shell {
             is_listed: Cell::new(false),
             source: Cell::new(None),
             watches: RefCell::default(),
+            replication: RefCell::default(),
             remote: OnceCell::new(),
             skipped: Cell::new(None),
             work,
@@ -208,8 +211,7 @@ impl Shell {
         let (mut disk_work, mut copying) = (None, None);
         for effect in effects.drain(..) {
             match effect {
-                // The receiver may be gone. The append is done all the same.
-                Effect::Acknowledge { ack, outcome } => drop(ack.send(outcome)),
+                Effect::Acknowledge { ack, outcome } => ack.send(outcome, self),
                 Effect::Wake(wake) => wake.wake(),
                 Effect::HighWatermark(to) => self.set_high_watermark(to),
                 Effect::AlterPartition(change) => self.work.change_isr(self.id, change),
@@ -254,9 +256,13 @@ impl Shell {
         &self.work.throttles
     }
 
+    /// A closed partition has no log any more.
+    fn log(&self) -> Option<Rc<Log>> {
+        self.log.get()?.upgrade()
+    }
+
     fn with_log(&self, act: impl FnOnce(&Log)) {
-        // A closed partition has no log any more.
-        if let Some(log) = self.log.get().and_then(Weak::upgrade) {
+        if let Some(log) = self.log() {
             act(&log);
         }
     }
@@ -292,7 +298,7 @@ impl Shell {
 
     /// Appends batches of the leader.
     fn copy(&self, leader_epoch: LeaderEpoch, records: Bytes) {
-        let Some(log) = self.log.get().and_then(Weak::upgrade) else { return };
+        let Some(log) = self.log() else { return };
         match log.append_as_follower(records, leader_epoch, wall_clock()) {
             Ok(copied) => {
                 if copied.end == self.replica().log().end {
@@ -355,7 +361,7 @@ impl Shell {
 
     /// Lets other inputs wait until `disk_work` is done. `copying` has the batches to append afterwards.
     fn hold_inputs(&self, disk_work: DiskWork, copying: Option<Copying>) {
-        let Some(log) = self.log.get().and_then(Weak::upgrade) else { return };
+        let Some(log) = self.log() else { return };
         let before = self.held.replace(Some(Vec::new()));
         assert!(before.is_none(), "the replica gets no input during disk work");
         let this = self.this.upgrade().expect("it is in use");
@@ -505,8 +511,15 @@ fn log_copy_again(log: &Log, why: WhyCopyAgain) {
     info!(topic, partition, "emptying the log of a {what}, and is copied again");
 }
 
+impl Awaited for Shell {
+    fn commit_wait(&self, wanted: Wanted) -> CommitWait {
+        self.replication.borrow().commit_wait(&self.replica(), self.log(), wanted)
+    }
+}
+
 impl Watcher for Shell {
     fn durable(&self, end: Offset) {
+        self.replication.borrow_mut().flushed(&self.replica(), end);
         self.tell(move |replica, effects| replica.durable(end, effects));
     }
 

@@ -44,6 +44,8 @@ pub struct Client {
     pub last_refusal: LastRefusal,
     /// When it last sent a Produce.
     pub produced_at: Cell<Option<Instant>>,
+    /// For how long its last request waited in the socket.
+    pub queued_nanos: u64,
     /// Whether it waits for the answers to its offset commits.
     pub commit_pace: CommitPace,
     /// The connection is closed after this response, so that the client asks another broker for metadata.
@@ -126,6 +128,7 @@ impl Client {
             has_joined_group: Cell::new(false),
             last_refusal: LastRefusal::default(),
             produced_at: Cell::new(None),
+            queued_nanos: 0,
             commit_pace: CommitPace::default(),
             is_sent_away: Cell::new(false),
             limits: Limits::default(),
@@ -135,6 +138,11 @@ impl Client {
             first_shard: OnceCell::new(),
             followed_in: None,
         }
+    }
+
+    /// When its last request arrived, whose handler `began` then.
+    pub const fn arrived(&self, began: Instant) -> Instant {
+        Instant(began.0.saturating_sub(self.queued_nanos))
     }
 
     /// Notes the header of a request.

@@ -77,9 +77,15 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
         handle.replies.complete();
         ended
     };
+    let sent = |count, began| {
+        if let Some(timed) = handle.timed.get() {
+            shard.stages.note_sent(timed, count, began, &socket);
+        }
+    };
     let locate = |id, from| locate(Rc::clone(&shard), id, from);
     let Connections { fetched, storage, .. } = &shard.connections;
-    let sending = handle.replies.send_all(&socket, &memory.responses, fetched, (storage, &locate));
+    let sending =
+        handle.replies.send_all(&socket, &memory.responses, fetched, (storage, &locate), sent);
     // In this order: `sending` finds a new reply only because it is polled after `reading`.
     let (ended, ()) = zip(reading, sending).await;
     // If a reply failed, that is the reason. The read error only followed from it.

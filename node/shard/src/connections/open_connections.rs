@@ -8,6 +8,7 @@ use super::parked_response::Storage;
 use super::parking::{SILENCE_MAX, silence_max};
 use super::partial_frames::Arrival;
 use super::replies::Replies;
+use crate::stages::Timed;
 use flowstone_base::node::Node;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{Sent, now, turn_began};
@@ -47,6 +48,8 @@ pub struct Handle {
     pub waiting: Rc<FetchWait>,
     /// Its replies.
     pub replies: Replies,
+    /// The kind of its last request, if the stages of that are measured.
+    pub timed: Cell<Option<Timed>>,
     /// Whether this node has closed it.
     pub is_closed: Cell<bool>,
 }
@@ -65,6 +68,7 @@ impl Handle {
             backlog: Backlog::new(&memory.backlogs),
             waiting: Rc::default(),
             replies: Replies::new(&memory.unanswered),
+            timed: Cell::new(None),
             is_closed: Cell::new(false),
         }
     }

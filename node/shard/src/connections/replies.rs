@@ -186,13 +186,14 @@ impl Replies {
 
     /// Sends replies until no more follow. If one cannot be sent, the socket is shut down, which also ends the
     /// reading. Queued requests are still completed. `fetched` counts the bytes of fetch responses.
-    /// Other responses count in `budget`.
+    /// Other responses count in `budget`. After each send, `sent` gets the number of its replies and its beginning.
     pub async fn send_all(
         &self,
         socket: &Stream,
         budget: &Rc<Budget>,
         fetched: &Cell<Sent>,
         parking: (&Storage, &impl Fn(PartitionId, Offset) -> Locating),
+        sent: impl Fn(usize, Instant),
     ) {
         while let Some(first) = poll_fn(|_| self.poll_next()).await {
             let mut batch = Batch::default();
@@ -229,6 +230,7 @@ impl Replies {
                     *self.broken.borrow_mut() = Some(why);
                 }
             }
+            sent(count, now);
             self.sending.set(None);
             self.count_unanswered(|before| before - request_bytes);
             self.open.set(self.open.get() - count);

@@ -108,7 +108,10 @@ impl<'a> Requests<'a> {
             Box::pin(handle.replies.capacity()).await;
             handle.working.set(false);
         }
-        let Frame { bytes: frame, memory: buffer } = match self.frames.next(&handle.socket).await? {
+        let ready_at = turn_began();
+        let next = self.frames.next(&handle.socket).await?;
+        self.state.client.queued_nanos = shard.stages.unread_nanos(ready_at, &handle.socket);
+        let Frame { bytes: frame, memory: buffer } = match next {
             Next::Whole(bytes) => Frame { bytes, memory: None },
             Next::Begun => self.receive_large().await?,
         };
@@ -168,6 +171,7 @@ impl<'a> Requests<'a> {
         let has_quota = client.limits.pace(Kind::Request).is_some();
         let is_pipelined =
             matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
+        handle.timed.set(dispatch::timed(&request.body));
         handle.awaits_others.set(row.wait != Wait::Short);
         let answer = dispatch::answer(shard, self.state, &handle.waiting, request);
         let answer = enforce::measured(shard, has_quota, answer);

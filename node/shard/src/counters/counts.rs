@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Quantiles cover the last one to two of these windows. Prometheus scrapes several times within one.
-const WINDOW: Duration = Duration::from_mins(1);
+pub(crate) const WINDOW: Duration = Duration::from_mins(1);
 /// Significant digits of a latency. An error of 1 % is small enough, and keeps a histogram at some KiB.
 const DIGITS: u8 = 2;
 /// Weight of the last second in the moving average of the idle share. It gives an average over about a minute,

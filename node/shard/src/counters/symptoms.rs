@@ -13,9 +13,9 @@ use std::time::Duration;
 use tracing::warn;
 
 /// How long a symptom is told after it last happened.
-const KEPT: Duration = Duration::from_mins(5);
+pub(crate) const KEPT: Duration = Duration::from_mins(5);
 /// A symptom that goes on is logged again after this time.
-const LOG_EVERY: Duration = Duration::from_mins(1);
+pub(crate) const LOG_EVERY: Duration = Duration::from_mins(1);
 /// The subjects of one kind that a shard keeps. Others are neither logged nor told until one has expired.
 const SUBJECTS_MAX: usize = 32;
 

@@ -31,7 +31,7 @@ use flowstone_replicas::fetch::partition_read::ReadResult;
 use flowstone_replicas::fetch::places::Places;
 use flowstone_replicas::fetch::session::PartitionKey;
 use flowstone_replicas::wakes::FetchWait;
-use flowstone_runtime::now;
+use flowstone_runtime::{now, turn_began};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::AclOperation;
 use futures_lite::future::or;
@@ -49,6 +49,8 @@ pub struct Reads {
     pub memory: Held,
     /// Whether the first round found too little.
     pub has_waited: bool,
+    /// For how long it has waited between its rounds.
+    pub waited_nanos: u64,
 }
 
 /// Reads partitions until the limits are met. Errors and diverging logs end the wait at once.
@@ -73,7 +75,7 @@ pub async fn read(
     let budgets = memory.for_responses(lookup.sender == Sender::Follower);
     let mut early_end = EarlyEnd::new(&limits);
     let mut is_extended = false;
-    let mut has_waited = false;
+    let (mut has_waited, mut waited_nanos) = (false, 0);
     loop {
         places.refresh(lookup.standpoint(&limits.reader));
         if lookup.sender == Sender::Consumer && permissions.needs_foresight() {
@@ -102,7 +104,7 @@ pub async fn read(
         if is_last {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
-            return Some(Reads { results, memory, has_waited });
+            return Some(Reads { results, memory, has_waited, waited_nanos });
         }
         drop(memory);
         let resting = |read: ReadResult| read.ok().filter(|_| limits.is_session)?.resting();
@@ -110,6 +112,8 @@ pub async fn read(
         limits.reader = limits.reader.seen();
         has_waited = true;
         let until = limits.until.min(early_end.yields_at);
+        let since = turn_began();
         shard.replicas.work.waiting.wait(waiting, places.changes(), until).await;
+        waited_nanos += turn_began().0 - since.0;
     }
 }

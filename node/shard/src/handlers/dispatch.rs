@@ -4,6 +4,7 @@ use super::call::{Answering, Call, Fetching};
 use super::{fetch, produce};
 use crate::connections::client::{Client, ConnectionState};
 use crate::shard::Shard;
+use crate::stages::Timed;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::turn_began;
 use flowstone_security::permissions::Permissions;
@@ -43,6 +44,16 @@ pub fn answer<'a>(
             })
         }
         _ => shard.services().answer(state, waiting, *request),
+    }
+}
+
+/// The kind of a request, if its stages are measured.
+#[inline]
+pub fn timed(request: &RequestBody) -> Option<Timed> {
+    match request {
+        RequestBody::Produce(_) => Some(Timed::Produce),
+        RequestBody::Fetch(it) => Some(Timed::fetch(fetch::follower(it).is_some())),
+        _ => None,
     }
 }
 

@@ -11,6 +11,7 @@ use crate::connections::replies::{Pending, Reply};
 use crate::fetch::{self, FetchLimits, Reads};
 use crate::quotas::enforce;
 use crate::shard::Shard;
+use crate::stages::{Timed, Timeline};
 use bytes::Bytes;
 use flowstone_base::session_room::PARTITION_BYTES;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
@@ -48,7 +49,8 @@ pub(super) async fn answer(
     call: Call<'_>,
     Fetching { sessions, waiting, .. }: Fetching<'_>,
 ) -> Pending {
-    let Call { shard, client, permissions, .. } = call;
+    let Call { shard, client, permissions, began, .. } = call;
+    let call = Call { began: client.arrived(began), ..call };
     let is_follower = follower(&request).is_some();
     let unanswered = unanswered(&request);
     let mut plan = match plan(shard, client, sessions, &request) {
@@ -63,9 +65,13 @@ pub(super) async fn answer(
     // The request holds its frame, and a fetch at the tail waits.
     drop(request);
     let read = fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
-    let Some(Reads { results: mut reads, memory, has_waited }) = read else {
+    let Some(Reads { results: mut reads, memory, has_waited, waited_nanos }) = read else {
         return without_partitions(call, is_follower, FetchResponse::default());
     };
+    let timeline =
+        Timeline::of_fetch(shard.index, client.queued_nanos, began, waited_nanos, &reads);
+    let partition = |(_, at)| Some(plan.places.at(at).found().ok()?.id);
+    shard.stages.note_ready(Timed::fetch(is_follower), &timeline, partition);
     let is_session = plan.session_id != 0;
     let bytes = reads.iter().flatten().map(|read| read.bytes).sum();
     if !is_follower {

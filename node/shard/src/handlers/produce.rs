@@ -15,13 +15,15 @@ use crate::connections::shares::Share;
 use crate::quotas::enforce;
 use crate::services::Writer;
 use crate::shard::Shard;
+use crate::stages::{Position, Stage, Timed, Timeline};
 use crate::verification::{Unverified, verify};
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_batch::{Checked, Origin};
 use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
-use flowstone_replicas::partition::Acknowledged;
+use flowstone_replicas::causes::Cause;
+use flowstone_replicas::partition::{Acknowledged, CommitWait};
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
@@ -59,12 +61,13 @@ struct Begun {
     /// Batches appended on this shard, with their positions in the response.
     local: Vec<(Position, Appended, Acknowledged)>,
     /// The outcomes from other shards.
-    remote: Vec<crate::shard_mail::Answer<Vec<(Position, Outcome)>>>,
+    remote: Vec<crate::shard_mail::Answer<Outcomes>>,
     /// When the wait for the commits ends.
     until: Instant,
     /// The client's listener, for the leaders of partitions that this broker does not lead. `None` if the client does not know
     /// such hints.
     hints: Option<&'static str>,
+    timeline: Timeline,
 }
 
 /// What the producer waits for.
@@ -80,8 +83,21 @@ type Outcome = Result<Appended, Refusal>;
 /// The result of an append: the data for the answer, and what to wait for.
 type Appending = Result<(Appended, Acknowledged), Refusal>;
 
-/// The index of a topic, and of a partition within it. Request and response have the same order.
-type Position = (usize, usize);
+/// The batch of a request that was acknowledged last, with the shard that owns its partition.
+#[derive(Clone, Copy, Default)]
+struct LastBatch(Option<(usize, Position, CommitWait)>);
+
+impl LastBatch {
+    #[inline]
+    fn note(&mut self, owner: usize, position: Position, wait: CommitWait) {
+        if self.0.is_none_or(|(.., last)| (wait.ended, wait.durable) > (last.ended, last.durable)) {
+            self.0 = Some((owner, position, wait));
+        }
+    }
+}
+
+/// The outcomes of the batches of one shard.
+type Outcomes = (Vec<(Position, Outcome)>, LastBatch);
 
 /// One batch on its way to the shard that owns its partition.
 struct Entry {
@@ -135,18 +151,18 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     shard.node.status.record_flow.note(began);
     shard.connections.produced.update(|it| it + client.limits.request_bytes as u64);
     let last_refusal = client.last_refusal.clone();
-    let shard = Rc::clone(shard);
+    let (shard, arrived) = (Rc::clone(shard), client.arrived(began));
     Box::pin(async move {
         begun.answer(&shard, began).await;
         let response = begun.response.with_throttle_time_ms(throttle_ms);
         if acks == 0 {
             let failed = failure(&response);
-            counted(response).count(&shard, reply_to, began);
+            counted(response).count(&shard, reply_to, arrived);
             return failed.map_or(Reply::Nothing, Reply::HangUp);
         }
         let response = counted(response);
         response.note_refusal(&last_refusal);
-        response.encode(&shard, reply_to, began)
+        response.encode(&shard, reply_to, arrived)
     })
 }
 
@@ -154,7 +170,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
 ///
 /// The next request of the connection is not read before this returns, so batches keep their order.
 async fn begin(call: Call<'_>, request: ProduceRequest) -> Begun {
-    let mut begun = Begun::new(call.client, &request, call.began);
+    let mut begun = Begun::new(call, &request);
     let refused = refuse_whole(call.permissions, &request);
     let transactional_id = request.transactional_id.as_ref().map_or("", |id| id);
     let entries = begun.check_all(call, transactional_id, request.topic_data, refused).await;
@@ -205,15 +221,16 @@ pub async fn append_own(
     let rules = shard.view.settings(id.topic)?.rules(true);
     let batch =
         check_with_codec(shard, records, rules, wall_clock(), &mut TimeSlice::default()).await?;
-    if !produce_room::wait(shard, shard.owners.of(id), std::iter::once(id), None).await.is_empty() {
+    let room = produce_room::wait(shard, shard.owners.of(id), std::iter::once(id), None).await;
+    if !room.hanging.is_empty() {
         return Err(disk_hangs());
     }
     let until = now().after(time);
     let work = move |owner: &Rc<Shard>| {
         let appending = append(owner, id, batch, Acking { acks: Some(Acks::All), until });
         async move {
-            let (appended, waits) = appending?;
-            commit(appended, waits, until).await.map(drop)
+            let (appended, mut waits) = appending?;
+            commit(appended, &mut waits, until).await.map(drop)
         }
     };
     shard.owners.settled(std::iter::once(id)).await;
@@ -221,7 +238,7 @@ pub async fn append_own(
 }
 
 impl Begun {
-    fn new(client: &Client, request: &ProduceRequest, began: Instant) -> Self {
+    fn new(Call { shard, client, began, .. }: Call<'_>, request: &ProduceRequest) -> Self {
         let timeout = millis(request.timeout_ms);
         let acks = match request.acks {
             0 => None,
@@ -235,6 +252,7 @@ impl Begun {
             remote: Vec::new(),
             until: began.after(timeout.max(COMMIT_TIMEOUT_MIN)),
             hints: (client.version >= LEADER_HINTS_SINCE_VERSION).then_some(client.listener),
+            timeline: Timeline::new(shard.index, client.queued_nanos, began),
         }
     }
 
@@ -284,16 +302,20 @@ impl Begun {
     /// Appends checked batches, once their logs are open and their transaction is verified.
     async fn submit(&mut self, call: Call<'_>, transactional_id: &str, mut entries: Vec<Entry>) {
         let Call { shard, client, .. } = call;
+        self.timeline.waited(Stage::Local, Cause::Checks, None);
         if shard.node.status.pause.is_suspected(call.began) {
             Box::pin(produce_paused::wait(shard, entries.iter().map(|entry| entry.id))).await;
+            self.timeline.waited(Stage::Local, Cause::Shard(shard.index as u16), None);
             self.until = self.until.max(now().after(COMMIT_TIMEOUT_MIN));
         }
         if shard.new_logs.has_any() {
             Box::pin(shard.wait_for_new_logs(entries.iter().map(|entry| entry.id), true)).await;
+            self.timeline.waited(Stage::Local, Cause::NewLog, None);
             self.until = self.until.max(now().after(COMMIT_TIMEOUT_MIN));
         }
         if entries.iter().any(Entry::is_transactional) {
             let refused = Box::pin(unverified(shard, client, transactional_id, &entries)).await;
+            self.timeline.waited(Stage::Local, Cause::Transaction, None);
             entries.retain(|entry| !refused.contains_key(&entry.position));
             for (position, refusal) in refused {
                 self.fill(position, &Err(refusal));
@@ -310,6 +332,7 @@ impl Begun {
             if routed_in != Some(shard.owners.generation()) {
                 if shard.owners.holds_any() {
                     Box::pin(shard.owners.settled(entries.as_slice().iter().map(|it| it.id))).await;
+                    self.timeline.waited(Stage::Local, Cause::Move, None);
                 }
                 routed_in = Some(shard.owners.generation());
                 sort_by_owner(shard, entries.as_mut_slice());
@@ -321,6 +344,7 @@ impl Begun {
                 let of_owner = &entries.as_slice()[..count];
                 let ids = of_owner.iter().map(|entry| entry.id).collect();
                 Box::pin(produce_tiered::wait(shard, owner, ids)).await;
+                self.timeline.waited(Stage::Local, Cause::TieredStorage, None);
                 if of_owner.iter().any(|entry| entry.has_moved(shard)) {
                     continue;
                 }
@@ -331,7 +355,12 @@ impl Begun {
                 let ids = of_owner.iter().map(|entry| entry.id);
                 // A producer with acks=0 would not send its batches again.
                 let share = self.acking.acks.and(Some(Share::Produce));
-                hanging = Box::pin(produce_room::wait(shard, owner, ids, share)).await;
+                let room = Box::pin(produce_room::wait(shard, owner, ids, share)).await;
+                if let Some((id, dir)) = room.last {
+                    let position = of_owner.iter().find(|it| it.id == id).map(|it| it.position);
+                    self.timeline.waited(Stage::Local, Cause::Write(dir as u16), position);
+                }
+                hanging = room.hanging;
                 if of_owner.iter().any(|entry| entry.has_moved(shard)) {
                     continue;
                 }
@@ -373,28 +402,46 @@ impl Begun {
         let Self { acking, until, .. } = *self;
         let work = move |owner: &Rc<Shard>| {
             let append = |it: Entry| (it.position, it.append(owner, acking, &hanging));
-            commit_all(entries.into_iter().map(append).collect(), until)
+            commit_all(owner.index, entries.into_iter().map(append).collect(), until)
         };
         self.remote.push(shard.post(owner, work).await);
     }
 
     /// Waits until all appended batches are committed, or the request's time is over.
     async fn answer(&mut self, shard: &Rc<Shard>, began: Instant) {
-        for (position, appended, waits) in take(&mut self.local) {
-            let outcome = commit(appended, waits, self.until).await;
+        let mut last = LastBatch::default();
+        for (position, appended, mut waits) in take(&mut self.local) {
+            let outcome = commit(appended, &mut waits, self.until).await;
+            last.note(shard.index, position, waits.wait());
             self.fill(position, &outcome);
         }
         for answer in take(&mut self.remote) {
-            for (position, outcome) in answer.get().await {
+            let (outcomes, of_owner) = answer.get().await;
+            if let Some((owner, position, wait)) = of_owner.0 {
+                last.note(owner, position, wait);
+            }
+            for (position, outcome) in outcomes {
                 self.fill(position, &outcome);
             }
         }
+        if let Some((owner, position, wait)) = last.0 {
+            self.timeline.committed(owner, position, wait);
+        }
+        self.timeline.waited(Stage::ResponseQueue, Cause::EarlierRequests, None);
         if produce_moved::has_moved(&self.response) {
             Box::pin(produce_moved::await_hand_overs(shard, &self.response, began)).await;
+            self.timeline.waited(Stage::Remote, Cause::Move, None);
             if let Some(listener) = self.hints {
                 produce_moved::tell_leaders(shard, listener, &mut self.response);
             }
         }
+        shard.stages.note_ready(Timed::Produce, &self.timeline, |(topic, at)| {
+            let topic = &self.response.responses[topic];
+            shard
+                .view
+                .resolve(&topic.name, topic.topic_id, topic.partition_responses[at].index)
+                .ok()
+        });
     }
 
     fn fill(&mut self, (topic, partition): Position, outcome: &Outcome) {
@@ -443,21 +490,26 @@ fn append(shard: &Shard, id: PartitionId, batch: Checked, acking: Acking) -> App
 }
 
 async fn commit_all(
+    owner: usize,
     appended: Vec<(Position, Appending)>,
     until: Instant,
-) -> Vec<(Position, Outcome)> {
-    let mut outcomes = Vec::with_capacity(appended.len());
+) -> Outcomes {
+    let (mut outcomes, mut last) = (Vec::with_capacity(appended.len()), LastBatch::default());
     for (position, one) in appended {
         let outcome = match one {
-            Ok((appended, waits)) => commit(appended, waits, until).await,
+            Ok((appended, mut waits)) => {
+                let outcome = commit(appended, &mut waits, until).await;
+                last.note(owner, position, waits.wait());
+                outcome
+            }
             Err(refusal) => Err(refusal),
         };
         outcomes.push((position, outcome));
     }
-    outcomes
+    (outcomes, last)
 }
 
-async fn commit(appended: Appended, waits: Acknowledged, until: Instant) -> Outcome {
+async fn commit(appended: Appended, waits: &mut Acknowledged, until: Instant) -> Outcome {
     match deadline(until, waits).await {
         Some(Some(Ok(()))) => Ok(appended),
         // The records may or may not be in the log. The client retries, and an idempotent producer's duplicates

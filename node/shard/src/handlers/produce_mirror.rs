@@ -64,8 +64,9 @@ pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
     }
     let mut with_room = Vec::new();
     for (owner, mut writes) in by_owner(shard, checked) {
-        let hanging =
-            produce_room::wait(shard, owner, writes.iter().map(|(_, it)| it.id), None).await;
+        let hanging = produce_room::wait(shard, owner, writes.iter().map(|(_, it)| it.id), None)
+            .await
+            .hanging;
         for (place, _) in writes.extract_if(.., |(_, write)| hanging.contains(&write.id)) {
             fill(&mut response, place, Err(ErrorCode::RequestTimedOut.into()));
         }

@@ -15,21 +15,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a disk may stall while requests wait for memory that may be for other log directories. Then its producers have to retry.
 const CROWDED_STALL_MAX: Duration = Duration::from_secs(1);
 
+/// The end of a wait for room.
+#[derive(Default)]
+pub struct Waited {
+    /// The partitions whose disk hangs.
+    pub hanging: Vec<PartitionId>,
+    /// The last partition that had no room, and the index of its log directory.
+    pub last: Option<(PartitionId, usize)>,
+}
+
 /// Whether all disks of shard `owner` have room for more batches. It costs no hop.
 pub fn is_at(shard: &Shard, owner: usize) -> bool {
     if owner == shard.index { shard.store.has_room() } else { shard.replicas.room.is_at(owner) }
 }
 
-/// Waits until shard `owner` has room for more batches for these partitions. Returns the partitions whose disk
-/// hangs. With a `share`, the request holds memory of it, and its client retries.
+/// Waits until shard `owner` has room for more batches for these partitions.
+/// With a `share`, the request holds memory of it, and its client retries.
 pub async fn wait(
     shard: &Rc<Shard>,
     owner: usize,
     ids: impl Iterator<Item = PartitionId>,
     share: Option<Share>,
-) -> Vec<PartitionId> {
+) -> Waited {
+    let mut waited = Waited::default();
     if is_at(shard, owner) {
-        return Vec::new();
+        return waited;
     }
     let ids: Vec<PartitionId> = ids.collect();
     loop {
@@ -45,33 +55,32 @@ pub async fn wait(
                 found
             }
         };
-        if let Some(hanging) = shard.call(owner, wait).await {
-            return hanging;
+        let (Waited { hanging, last }, is_over) = shard.call(owner, wait).await;
+        waited.last = last.or(waited.last);
+        if is_over {
+            return Waited { hanging, ..waited };
         }
         // Check again after a wait: other requests waited too.
         if shard.replicas.room.is_at(owner) {
-            return Vec::new();
+            return waited;
         }
     }
 }
 
-/// Returns those of these partitions of this shard whose disk has stalled for `stall_max`. If another one has no room, it waits
-/// a little for that, and returns `None`.
-async fn wait_here(
-    shard: &Shard,
-    ids: Vec<PartitionId>,
-    stall_max: Duration,
-) -> Option<Vec<PartitionId>> {
-    let mut hanging = Vec::new();
+/// Finds those of these partitions of this shard whose disk has stalled for `stall_max`. If another one has no room, it waits
+/// a little for that, and returns `false`: the wait is not over.
+async fn wait_here(shard: &Shard, ids: Vec<PartitionId>, stall_max: Duration) -> (Waited, bool) {
+    let mut waited = Waited::default();
     for id in ids {
         let Ok(partition) = shard.replicas.get(id) else { continue };
         let stalled = partition.log.no_room_since().filter(|_| partition.is_led());
         let Some(since) = stalled else { continue };
+        waited.last = Some((id, partition.log.dir_index()));
         if now().since(since) < stall_max {
             deadline(now().after(POLL_INTERVAL), partition.log.room()).await;
-            return None;
+            return (waited, false);
         }
-        hanging.push(id);
+        waited.hanging.push(id);
     }
-    Some(hanging)
+    (waited, true)
 }

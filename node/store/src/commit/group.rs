@@ -15,6 +15,7 @@ use crate::journal::Piece;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
 use crate::tasks::Guard;
+use crate::waits::LastRoll;
 
 /// A log's part of a group for the segments takes no further run from this size on.
 const LOG_BYTES_MAX: usize = 4 << 20;
@@ -26,6 +27,7 @@ pub(crate) struct GroupPart {
     pub is_queued: bool,
     /// Bytes of the log in the running group.
     pub bytes: usize,
+    pub last_roll: LastRoll,
     guard: Option<Guard>,
     is_report_due: bool,
 }

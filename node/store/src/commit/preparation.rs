@@ -29,10 +29,12 @@ pub(super) async fn prepare(log: Rc<Inner>, route: Route) {
     let committer = log.committer().clone();
     let Preparations { new_logs, other_logs } = &committer.preparations;
     let permits = if log.state.borrow().is_home_durable { other_logs } else { new_logs };
+    let rolling = log.note_roll();
     let _permit = permits.acquire().await;
     let began = committer.meter.begin();
     log.report(); // In memory mode, what was appended while nothing ran.
     let built = log.build().await;
+    drop(rolling);
     committer.meter.end(began, committer.stats.borrow().bytes);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
     let queue = committer.queue_of(route);

@@ -498,6 +498,8 @@ typed_keys! {
         "Least free space on the volume of a log directory; below it, deleted topics are removed before flowstone.undelete.ms is over.";
     "flowstone.repair.pending" repair_pending: bool = "false", ANY, ClusterWide,
         "Whether retention, compaction and the removal of deleted topics wait. A repair of the metadata sets it, and flowstone metadata confirm removes it.";
+    "flowstone.slow.request.ms" slow_request_ms: i32 = "100", at_least(0), ClusterWide,
+        "Time from which a Produce or a Fetch is logged with what it waited for. A fetch's wait for records does not count. With 0, no request is logged.";
     "flowstone.metrics.listener" metrics_listener: String = "127.0.0.1:9644", ANY, ReadOnly,
         "Address of /metrics, /healthz and /readyz, as host:port; empty is off.";
     "flowstone.metrics.tls" metrics_tls: bool = "false", ANY, ReadOnly,

@@ -110,6 +110,8 @@ fn healthy() -> Facts {
             broken: BTreeMap::new(),
             stuck: BTreeMap::new(),
             symptoms: Vec::new(),
+            times: BTreeMap::new(),
+            slow: Vec::new(),
             tiered: BTreeMap::new(),
             unanswered: Vec::new(),
         }),

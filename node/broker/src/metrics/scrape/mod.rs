@@ -18,10 +18,12 @@ use flowstone_quotas::Figures as QuotaFigures;
 use flowstone_raft::QuorumDescription;
 use flowstone_replicas::traffic::Totals;
 use flowstone_runtime::{
-    Memory, Sent, Space, busy_nanos, guarded_clock, memory, now, offload, pinned_bytes, wall_clock,
+    Histogram, Memory, Sent, Space, busy_nanos, guarded_clock, loop_delays, memory, now, offload,
+    pinned_bytes, wall_clock,
 };
 use flowstone_security::policy::decisions;
 use flowstone_shard::counters::counts::{Counted, Logins, OfApi};
+use flowstone_shard::stages::{SlowCounts, Times};
 use flowstone_store::{CleaningUsage, Usage};
 use flowstone_types::{Offset, Timestamp, Uuid};
 use flowstone_wire::tiered::TieredStatus;
@@ -129,6 +131,8 @@ pub struct OfShard {
     pub groups: Vec<GroupFigures>,
     /// Its work on tiered storage.
     pub remote: ByTopic,
+    /// Where its time goes.
+    pub stages: Box<OfStages>,
     /// Its transactions.
     pub transactions: OfTransactions,
     /// Its share partitions.
@@ -151,6 +155,29 @@ pub struct OfShard {
     /// The batches that never reached a partition, by topic.
     refused: BTreeMap<Uuid, Totals>,
     requests: BTreeMap<Counted, OfApi>,
+}
+
+/// Where the time of one shard goes.
+pub struct OfStages {
+    pub times: Times,
+    pub slow: SlowCounts,
+    pub loop_delays: Histogram,
+    /// By the path of the log directory.
+    pub commits: Vec<(String, Histogram)>,
+}
+
+impl OfStages {
+    fn look(shard: &Broker) -> Box<Self> {
+        let commits = shard.store.commit_times();
+        Box::new(Self {
+            times: shard.stages.times(),
+            slow: shard.stages.slow_counts(),
+            loop_delays: loop_delays(),
+            commits: commits
+                .map(|(dir, times)| (dir.path().display().to_string(), times))
+                .collect(),
+        })
+    }
 }
 
 /// One partition's figures.
@@ -291,6 +318,7 @@ impl OfShard {
             idle_share: broker.metrics.idle_share(),
             groups,
             remote: remote.unwrap_or_default(),
+            stages: OfStages::look(broker),
             transactions,
             shares: OfShares::look(broker.shares()),
             isr_shrinks: changes.shrinks.get(),

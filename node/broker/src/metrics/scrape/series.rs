@@ -2,7 +2,7 @@
 
 use super::{Cluster, OfPartition, OfShard, Scrape};
 use crate::cluster::node_apis;
-use crate::metrics::text::Series;
+use crate::metrics::text::{QUANTILE_LABELS, QUANTILES, Series};
 use crate::metrics::transactions::OfTransactions;
 use crate::share::dead_letter_writes::DeadLetterCounts;
 use crate::share::figures::OfShares;
@@ -22,11 +22,6 @@ use flowstone_wire::{Api, ErrorCode};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
-
-/// The quantiles of a summary.
-const QUANTILES: [f64; 6] = [0.5, 0.75, 0.95, 0.98, 0.99, 0.999];
-/// Written as Kafka's exporters do: the median is "0.50".
-const QUANTILE_LABELS: [&str; 6] = ["0.50", "0.75", "0.95", "0.98", "0.99", "0.999"];
 
 /// These have a series before they happen. A series that begins above 0 has no rate, so the first burst would not show.
 const COMMON_PRODUCE_ERRORS: [ErrorCode; 9] = [

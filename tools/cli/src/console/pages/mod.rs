@@ -11,6 +11,7 @@ mod overview;
 mod parts;
 mod records;
 mod search;
+mod times;
 mod topics;
 
 use std::time::Duration;

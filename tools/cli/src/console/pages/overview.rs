@@ -7,7 +7,7 @@ use flowstone_health::quorum::SILENCE_MS_MAX;
 use maud::{Markup, html};
 
 use super::parts::{UNKNOWN, advice, badge, bytes, count, known, link, span, tile};
-use super::{View, chart};
+use super::{View, chart, times};
 use crate::client::Partition;
 use crate::doctor::{self, Broker, ClusterFacts, Disk, Quorum};
 use crate::failure::Failure;
@@ -42,6 +42,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             h2 { "Metadata quorum" }
             (voters(&facts, quorum))
         }
+        (times::sections(&facts))
         h2 { "Traffic" }
         (chart::large(&rates))
         details {

@@ -1,0 +1,67 @@
+//! What the writes of a log have waited for, so that a slow request can name it.
+
+use std::time::Duration;
+
+use flowstone_runtime::{Histogram, turn_began};
+use flowstone_types::Instant;
+
+use crate::dir::LogDir;
+use crate::log::{Inner, Log};
+use crate::store::Store;
+
+/// The last time that batches of a log waited for a new segment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LastRoll {
+    began: Instant,
+    /// [`Instant::NEVER`] while they wait.
+    ended: Instant,
+}
+
+/// The batches of a log wait for a new segment until this is dropped.
+#[must_use]
+pub(crate) struct Rolling<'a>(&'a Inner);
+
+impl Inner {
+    /// Notes that the next batch waits for a new segment, if it does.
+    pub fn note_roll(&self) -> Option<Rolling<'_>> {
+        let mut state = self.state.borrow_mut();
+        if state.writer.created && state.begins_with_batch() {
+            return None;
+        }
+        state.group.last_roll = LastRoll { began: turn_began(), ended: Instant::NEVER };
+        Some(Rolling(self))
+    }
+}
+
+impl Drop for Rolling<'_> {
+    fn drop(&mut self) {
+        self.0.state.borrow_mut().group.last_roll.ended = turn_began();
+    }
+}
+
+impl Log {
+    /// For how much of this time its batches waited for its newest segment.
+    pub fn rolled_between(&self, from: Instant, to: Instant) -> Duration {
+        let LastRoll { began, ended } = self.0.state.borrow().group.last_roll;
+        ended.min(to).since(began.max(from))
+    }
+
+    /// The index of its log directory, for [`Store::dir`] on any shard.
+    #[inline]
+    pub fn dir_index(&self) -> usize {
+        self.0.dir()
+    }
+}
+
+impl Store {
+    /// The log directory with this index.
+    pub fn dir(&self, index: usize) -> &LogDir {
+        &self.0.config.dirs[index]
+    }
+
+    /// Each log directory with the times of this shard's group commits, and of the rolls and allocations that batches waited for.
+    pub fn commit_times(&self) -> impl Iterator<Item = (&LogDir, Histogram)> {
+        let all = self.0.config.dirs.iter().zip(&self.0.committers);
+        all.map(|(dir, committer)| (dir, committer.meter.times()))
+    }
+}

@@ -1,0 +1,189 @@
+//! A slow request names what it has waited for, in the log and in the report that the console shows.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::cluster::{Cluster, PATIENCE};
+use super::health::TIMEOUTS;
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{sleep, spawn};
+use flowstone_simulator::client::{Client, one_record, produce_request};
+use flowstone_simulator::scenarios::cluster::Member;
+use flowstone_wire::messages::FetchRequest;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::topic_name;
+
+/// Three times `flowstone.slow.request.ms`.
+const DELAY: Duration = Duration::from_millis(300);
+/// The lines of the trace that are searched for the log's lines.
+const TRACE_LINES: usize = 100_000;
+
+/// A cluster, and a connection to the leader of its partition.
+struct Scene {
+    cluster: Rc<Cluster>,
+    leader: i32,
+    followers: Vec<i32>,
+    client: Client,
+}
+
+impl Scene {
+    async fn new(cluster: Rc<Cluster>) -> Self {
+        let (leader, mut followers) = cluster.led().await;
+        followers.retain(|id| *id != leader);
+        let client = Client::connect(cluster.broker(leader).unwrap().1, PATIENCE).await.unwrap();
+        let mut scene = Self { cluster, leader, followers, client };
+        scene.produce(10).await;
+        scene.cluster.control.keep_trace(TRACE_LINES);
+        scene
+    }
+
+    async fn produce(&mut self, bytes: usize) -> i16 {
+        let request = produce_request("t", 0, one_record(&vec![7; bytes])).with_acks(-1);
+        let response = self.client.ask(8, &request.with_timeout_ms(2_000)).await.unwrap();
+        response.responses[0].partition_responses[0].error_code
+    }
+
+    async fn fetch(&mut self, offset: i64, min_bytes: i32) {
+        let partition =
+            FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1_000);
+        let topic =
+            FetchTopic::default().with_topic(topic_name("t")).with_partitions(vec![partition]);
+        let request = FetchRequest::default().with_topics(vec![topic]).with_max_wait_ms(500);
+        let response = self.client.ask(11, &request.with_min_bytes(min_bytes)).await.unwrap();
+        assert_eq!(response.responses[0].partitions[0].error_code, 0);
+    }
+
+    /// Each operation on the disk of this broker takes so long.
+    fn set_latency(&self, broker: i32, time: Duration) {
+        let faults = DiskFaults {
+            latency: (time, time),
+            sync_latency: (time, time),
+            ..DiskFaults::default()
+        };
+        self.cluster.control.set_disk_faults(self.cluster.node(broker).machine, faults);
+    }
+
+    /// Checks that the leader reports these slow requests of one kind and no others: what they waited for, the stage, the partition.
+    async fn expect(&self, request: &str, want: &[(&str, &str, &str)]) {
+        let trace = self.cluster.control.trace();
+        for (waited_for, stage, partition) in want {
+            let start = format!("slow request: a {request} took");
+            let mut lines =
+                trace.lines().filter(|it| it.contains(&start) && it.contains(waited_for));
+            let line = lines.next().unwrap_or_else(|| panic!("no line names {waited_for}"));
+            assert!(
+                line.contains(&format!("stage={stage:?}")) && line.contains(partition),
+                "{line}"
+            );
+            assert_eq!(lines.next(), None, "one line in a minute");
+        }
+        let slow = self.cluster.symptoms(self.leader).await.slow;
+        let of_request = slow.iter().filter(|it| it.request == request);
+        let got: Vec<_> =
+            of_request.map(|it| (&*it.waited_for, &*it.stage, &*it.partition)).collect();
+        assert_eq!(got, want);
+    }
+}
+
+fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
+    Cluster::with_properties(&[TIMEOUTS, "flowstone.silence.ms=0\n"].concat(), story);
+}
+
+#[test]
+fn a_slow_drive_is_named_once_and_a_waiting_fetch_is_not() {
+    play(|cluster, _| async move {
+        let mut scene = Scene::new(cluster).await;
+        scene.fetch(0, 1 << 20).await;
+        scene.set_latency(scene.leader, DELAY);
+        for _ in 0..3 {
+            assert_eq!(scene.produce(10).await, 0);
+        }
+        scene.expect("Produce", &[("a write to the disk of /data", "local", "t-0")]).await;
+        let symptoms = scene.cluster.symptoms(scene.leader).await;
+        assert_eq!(symptoms.slow.iter().map(|it| it.count).collect::<Vec<_>>(), [3]);
+        let long_stages = |request: &str| {
+            let stages = &symptoms.times.iter().find(|it| it.request == request).unwrap().stages;
+            stages
+                .iter()
+                .filter(|it| it.p99_micros > 250_000)
+                .map(|it| &*it.stage)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!([long_stages("Produce"), long_stages("FetchConsumer")], [["local"], ["remote"]]);
+    });
+}
+
+/// On this drive, only a roll takes long enough.
+#[test]
+fn a_roll_is_named() {
+    play(|cluster, _| async move {
+        assert!(cluster.configure(2, "segment.ms", "1000").await);
+        sleep(Duration::from_secs(2)).await;
+        let mut scene = Scene::new(cluster).await;
+        scene.set_latency(scene.leader, Duration::from_millis(25));
+        assert_eq!(scene.produce(10).await, 0);
+        scene.expect("Produce", &[]).await;
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(scene.produce(10).await, 0);
+        scene.expect("Produce", &[("a segment roll in /data", "local", "t-0")]).await;
+    });
+}
+
+/// The first follower is slow. The second one then does not respond, and the produce times out.
+#[test]
+fn the_follower_that_is_last_is_named() {
+    play(|cluster, _| async move {
+        let mut scene = Scene::new(cluster).await;
+        scene.followers.sort_unstable();
+        let [slow, stopped] = scene.followers[..] else { panic!("two followers") };
+        scene.set_latency(slow, DELAY);
+        assert_eq!(scene.produce(10).await, 0);
+        let names = [slow, stopped].map(|id| format!("follower {id}"));
+        let want = names.each_ref().map(|name| (&**name, "remote", "t-0"));
+        scene.expect("Produce", &want[..1]).await;
+        scene.cluster.control.pause(scene.cluster.node(stopped).machine, Duration::from_secs(3));
+        assert_ne!(scene.produce(10).await, 0);
+        scene.expect("Produce", &want).await;
+    });
+}
+
+/// The shard stops before it reads a fetch, and then while a produce waits for its flush.
+#[test]
+fn a_stopped_shard_is_named() {
+    play(|cluster, _| async move {
+        const SHARD: &str = "shard 0, which was busy or stopped";
+        let mut scene = Scene::new(cluster).await;
+        let (control, machine) =
+            (scene.cluster.control.clone(), scene.cluster.node(scene.leader).machine);
+        sleep(Duration::from_millis(10)).await;
+        control.pause(machine, DELAY);
+        scene.fetch(0, 1).await;
+        scene.expect("FetchConsumer", &[(SHARD, "request queue", "")]).await;
+        scene.set_latency(scene.leader, Duration::from_millis(20));
+        spawn(async move {
+            sleep(Duration::from_millis(10)).await;
+            control.pause(machine, DELAY);
+        });
+        assert_eq!(scene.produce(10).await, 0);
+        scene.expect("Produce", &[(SHARD, "local", "t-0")]).await;
+    });
+}
+
+/// After a restart, the broker has no records in memory.
+#[test]
+fn a_slow_read_is_named() {
+    play(|cluster, _| async move {
+        let broker = cluster.led().await.0;
+        cluster.until("it moves", async |it| it.assign(&[broker]).await).await;
+        cluster.until("it has moved", async |it| it.led().await.1 == [broker]).await;
+        let member = cluster.node(broker);
+        cluster.control.terminate(member.machine);
+        cluster.control.ended(member.machine).await;
+        member.boot(&cluster.control);
+        cluster.until("it leads", async |it| it.produce(10).await).await;
+        let mut scene = Scene::new(cluster).await;
+        scene.set_latency(broker, DELAY);
+        scene.fetch(0, 1).await;
+        scene.expect("FetchConsumer", &[("a read from the disk of /data", "local", "t-0")]).await;
+    });
+}
