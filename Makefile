@@ -124,6 +124,7 @@ endif
 
 bench: dist ## Flowstone beside Apache Kafka. ROWS= chooses the rows (benches/README.md).
 	@$(SETUP) base python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars rdkafka-perf charts) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
+	@if [ -z "$(MEASURE_CLUSTER)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs && cargo build --profile dist --locked -p flowstone-faults; fi
 	@$(COMPARE) $(BENCH)
 
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.

@@ -1,6 +1,7 @@
 """`make bench`: Flowstone beside Apache Kafka on this machine, row by row. `--help` says the rest."""
 
 import argparse
+import contextlib
 import fcntl
 import json
 import os
@@ -14,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import places  # First: it makes tools/testing/clients/harness importable.
+import drives
 import flame
 import keyed
 import omb
@@ -95,7 +97,8 @@ def sample_of(bench, row, side):
     """Runs a row on a fresh broker. A row without a load starts its brokers itself."""
     if not row.load:
         return row.run(bench, row, side)
-    with running(row.new(as_packaged(side.kind))) as broker:
+    drive = drives.mounted(places.DATA, row.drive_ms) if row.drive_ms else contextlib.nullcontext()
+    with drive, running(row.new(as_packaged(side.kind))) as broker:
         return row.run(bench, row, side, broker, row.name)
 
 
@@ -114,7 +117,7 @@ def options_of(arguments):
     options = parser.parse_args(arguments)
     check_keyed_options(parser, options)
     options.rounds = options.rounds or (1 if options.quick else 3)
-    checkouts = {"omb": omb.CHECKOUT, "tiered": aiven.CHECKOUT}
+    checkouts = {"omb": omb.CHECKOUT, "tiered": aiven.CHECKOUT, "drive": not drives.missing()}
     possible = [name for name in names if checkouts.get(name.split("-")[0], True)]
     usual = ["keyed-rf3"] if options.cluster else ["keyed"] if options.cores or options.drives else QUICK_ROWS if options.quick else possible
     options.rows = options.rows.split(",") if options.rows else usual
@@ -125,6 +128,8 @@ def options_of(arguments):
         for name in given:
             if name not in known:
                 parser.error(f"{name!r} is none of {', '.join(known)}")
+    if has_drives(options) and drives.missing():
+        parser.error(f"the rows drive-* need {drives.missing()}")
     searches = [row.name for row in ROWS if isinstance(row.run, keyed.Search)]
     if options.cluster and (options.brokers != ["cluster"] or not set(options.rows) <= set(searches)):
         parser.error(f"with MEASURE_CLUSTER=, leave out BROKERS=, and choose among the rows {', '.join(searches)}")
@@ -132,6 +137,10 @@ def options_of(arguments):
         if name in options.brokers and not getattr(options, name):
             parser.error(f"the broker {name} needs {option}=")
     return options
+
+
+def has_drives(options):
+    return any(name.startswith("drive-") for name in options.rows)
 
 
 def add_keyed_options(parser):
@@ -195,7 +204,7 @@ def rows_of(options):
 
 def check_space(options):
     needs = {} if options.cluster else dict.fromkeys(options.drives or [places.BENCH], KEYED_DISK_BYTES_MIN)
-    if any("keyed" not in name for name in options.rows):
+    if any("keyed" not in name and not name.startswith("drive-") for name in options.rows):
         needs[places.BENCH] = DISK_BYTES_MIN
     for folder, needed in needs.items():
         if shutil.disk_usage(folder).free < needed:
@@ -223,9 +232,11 @@ def draw(folder):
 
 def main():
     options = options_of(sys.argv[1:])
-    for needed in (places.BLAST, *([] if options.cluster else [places.FLOWSTONED])):
+    for needed in (places.BLAST, *([] if options.cluster else [places.FLOWSTONED]), *([places.FAULTS] if has_drives(options) else [])):
         if not needed.exists():
             sys.exit(f"{needed} is missing: run `make bench`, which builds it")
+    if has_drives(options):
+        drives.make_mounts_private()
     # One at a time: both would use the same CPUs and the same data folder.
     places.BENCH.mkdir(parents=True, exist_ok=True)
     lock = (places.BENCH / "lock").open("w")

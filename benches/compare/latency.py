@@ -9,7 +9,7 @@ from typing import Any
 
 import steady
 from brokers import Side
-from places import BENCH
+from places import DATA
 
 BARE_SECONDS = 8
 PAGE_BYTES, FILE_PAGES = 4096, 4096
@@ -38,6 +38,6 @@ def bare_p99_ms(path: Path, rate: float, seconds: float) -> float:
 def run(bench: object, row: Any, side: Side, broker: object, topic: str) -> dict[str, float]:  # noqa: ANN401 (rows.py imports this file)
     """Measures the bare writer, then the row's load."""
     os.sync()
-    bare = bare_p99_ms(BENCH / f"bare-{os.getpid()}", row.load.options["rate"], BARE_SECONDS)
+    bare = bare_p99_ms(DATA / f"bare-{os.getpid()}", row.load.options["rate"], BARE_SECONDS)
     sample: dict[str, float] = steady.run(bench, row, side, broker, topic)
     return sample | {"bare_p99_ms": bare, "p99_by_bare": sample["p99_ms"] / bare}

@@ -17,6 +17,8 @@ KTHREADD = 2
 COMPILER_THREADS = ("C1 CompilerThre", "C2 CompilerThre")  # Of a JVM. The kernel keeps 15 characters of a name.
 FOREIGN_SHARE_MAX = 0.05  # Of one core; more by other processes spoils a window.
 
+DRIVE_SERVERS = set()  # The processes that play a drive. They are no other users of the machine.
+
 
 def fields_of(pid):
     return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
@@ -130,7 +132,7 @@ class Moment:
 
 def look(broker_pids, client_pids, folder):
     """The counters now. Dear ones first, so that the clock and the CPU times are read close together."""
-    found, threads = processes({*broker_pids, os.getpid(), *client_pids}), scheduled(broker_pids)
+    found, threads = processes({*broker_pids, os.getpid(), *client_pids, *DRIVE_SERVERS}), scheduled(broker_pids)
     clients = {pid: cpu_of(pid) for pid in client_pids}
     idle, steal = box()
     times = os.times()

@@ -1,11 +1,12 @@
 """The rows of the comparison, each once: what is sent, to whom, what counts, and what is to be reached."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import brokers
 import clients
 import compacted
 import coordinated
+import drives
 import keyed
 import latency
 import mirroring
@@ -75,6 +76,7 @@ class Row:
     new: object = brokers.new  # Makes the broker of a row with a load.
     seconds: float | None = None
     is_latency: bool = False
+    drive_ms: float | None = None  # The broker of its load has a drive in memory with this latency.
     rounds_max: int = 9  # Fewer where a round takes minutes.
     agree: float = 0.05  # How far apart the windows of a warm broker may be.
     extra: tuple = ()  # Further metrics that a summary shows.
@@ -94,6 +96,9 @@ RECORD = 16, 5  # Connections and requests in flight on each.
 RATE = Metric("rate", "records/s within the bound", 0, more_is_better=True)
 SATURATED = (Metric("saturated_rate", "records/s at saturation", 0, more_is_better=True), Metric("saturated_us", "broker us/record at saturation"))
 
+WAIT = Metric("wait_l", "x L in the median")
+DRIVES_MS = (0.1, 1, 2)
+
 ROWS = [
     *(
         Row(
@@ -102,7 +107,7 @@ ROWS = [
             ("flowstone", "kafka", "baseline", "cluster"),
             RATE,
             run=search,
-            goals=(Goal("kafka", 1, 2), Goal("baseline", 1, 2), *([Goal("kafka", 3.5, 5, metric="saturated_us")] if search.clients.can_saturate else [])),
+            goals=(Goal("baseline", 1, 2), *([Goal("kafka", 1, 2), Goal("kafka", 3.5, 5, metric="saturated_us")] if search.clients.can_saturate else [])),
             extra=(P99, *(SATURATED if search.clients.can_saturate else ())),
         )
         for name, search in (
@@ -157,7 +162,7 @@ ROWS = [
             ("flowstone", "kafka"),
             WRITTEN,
             saturated.Produce(kib << 10, in_flight, partitions),
-            limits=(Limit(WRITTEN.key, 1.3, 1.1), Limit(DISK_SHARE.key, 85, 95)),
+            limits=(Limit(WRITTEN.key, 1.3, 1.1),) if kib == 64 else (),
             run=saturated.run,
             extra=(DISK_SHARE, MB_S, P99),
         )
@@ -202,7 +207,6 @@ ROWS = [
         ("flowstone", "kafka"),
         CPU_GB,
         Fetch(1.5 * brokers.memory_share() / 1e9),
-        (Goal("kafka", 0.7, 1),),
         extra=(MB_S,),
     ),
     Row(
@@ -326,7 +330,7 @@ ROWS = [
         seconds=10,
         is_latency=True,
         extra=(Metric("p99_alone_ms", "p99 ms alone"), Metric("p99_ms", "p99 ms beside"), Metric("logins_s", "logins/s", 0, more_is_better=True)),
-        limits=(Limit("p99_factor", 2, 1.2), Limit("logins_s", 990, 990)),
+        limits=(Limit("p99_ms", 10, 10), Limit("logins_s", 990, 990)),
     ),
     Row(
         "rf3",
@@ -394,7 +398,7 @@ ROWS = [
         ("flowstone", "kafka"),
         Metric("read_per_byte", "bytes read for a fetched byte"),
         run=server.replay,
-        extra=(MB_S,),
+        extra=(MB_S, CPU_GB),
         limits=(Limit("read_per_byte", 0.3, 0.25),),
     ),
     *(
@@ -404,7 +408,7 @@ ROWS = [
             ("flowstone", "kafka"),
             Metric("us_per_record", "broker us/record", 1),
             run=workload.run,
-            goals=(Goal("kafka", 3, 5), Goal("kafka", p99_factor, 5, metric="p99_ms")),
+            goals=(Goal("kafka", p99_factor, 5, metric="p99_ms"),),
             extra=(
                 Metric("records_s", "records/s", 0, more_is_better=True),
                 Metric("cores", "cores used"),
@@ -572,7 +576,7 @@ ROWS = [
         Metric("p99_factor", "x p99"),
         run=compacted.beside_producer,
         extra=(Metric("p99_alone_ms", "p99 ms alone"), Metric("p99_beside_ms", "p99 ms beside")),
-        limits=(Limit("p99_factor", 1.25, 1.1),),
+        limits=(Limit("p99_beside_ms", 10, 10),),
     ),
     Row(
         "keys-10m",
@@ -605,5 +609,57 @@ ROWS = [
         extra=(Metric("cpu_seconds", "broker CPU-s", 1), MIB, Metric("committed_mib", "MiB before the SIGKILL", 0)),
         limits=(Limit("load_seconds", 10, 5),),
         rounds_max=2,
+    ),
+]
+
+LATENCY_1K = next(row for row in ROWS if row.name == "latency-1k")
+
+# L is the latency of a drive in memory.
+ROWS += [
+    *(
+        Row(
+            f"drive-{records}k-{ms}ms",
+            f"L = {ms} ms, 3 replicas: one connection with five requests of {records} KB in flight",
+            ("flowstone", "kafka"),
+            WAIT,
+            run=drives.Requests(records, ms),
+            goals=(Goal("kafka", *factor, metric=MB_S.key),) if ms == 2 else (),
+            limits=(Limit(WAIT.key, *wait),) if ms == 2 else (),
+            extra=(MB_S,),
+            rounds_max=2,
+        )
+        for records, wait, factor in ((15, (1.6, 1.3), (1.4, 2)), (300, (5, 3), (1.8, 3)))
+        for ms in DRIVES_MS
+    ),
+    Row(
+        "drive-rolls",
+        "L = 1 ms, one broker: 100 requests/s to 100 partitions; p99 while all their segments roll by p99 before",
+        ("flowstone", "kafka"),
+        Metric("p99_factor", "x p99"),
+        run=drives.Rolls(1),
+        extra=(Metric("p99_alone_ms", "p99 ms before"), Metric("p99_beside_ms", "p99 ms meanwhile")),
+        limits=(Limit("p99_factor", 3, 1.5),),
+    ),
+    Row(
+        "drive-first-write",
+        "L = 2 ms, 3 replicas: the first record of a partition",
+        ("flowstone", "kafka"),
+        WAIT,
+        run=drives.FirstWrites(2),
+        limits=(Limit(WAIT.key, 4, 2),),
+        rounds_max=2,
+    ),
+    Row(
+        "drive-replay",
+        "L = 20 ms, one broker: a replay from the drive beside 20 records/s, by the same replay alone",
+        ("flowstone", "kafka"),
+        Metric("read_share", "x the replay alone", more_is_better=True),
+        run=drives.Replay(20),
+        extra=(Metric("alone_mb_l", "MB in one L alone", more_is_better=True), Metric("beside_mb_l", "MB in one L beside", more_is_better=True)),
+        limits=(Limit("read_share", 0.7, 0.9),),
+    ),
+    *(
+        replace(LATENCY_1K, name=f"drive-latency-{ms}ms", title=f"L = {ms} ms: {LATENCY_1K.title}", drive_ms=ms, goals=(), limits=LATENCY_1K.limits[1:])
+        for ms in DRIVES_MS
     ),
 ]

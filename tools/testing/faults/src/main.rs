@@ -27,7 +27,7 @@ use clap::{Parser, Subcommand};
 use crate::report::{Outcome, Report, Run};
 use crate::scenario::{SCENARIOS, Scenario};
 use crate::scenarios::cluster;
-use crate::stage::{FileSystem, Kind, Options, Size, Stage};
+use crate::stage::{FileSystem, Kind, LatencyDrive, Options, Size, Stage};
 
 /// Does to a real daemon what machines, disks and networks do, and says whether it kept its promises.
 #[derive(Parser)]
@@ -46,6 +46,18 @@ enum What {
         /// Where its files are kept, until the input ends.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
+    },
+    /// Mounts an XFS in memory whose every request takes the same time, and prints where. It lasts until the input ends.
+    LatencyDrive {
+        /// Where it is mounted.
+        #[arg(value_name = "DIR")]
+        mount: PathBuf,
+        /// The time of a request.
+        #[arg(long, value_name = "MICROSECONDS")]
+        latency: u64,
+        /// Its size, and so the most memory that it takes.
+        #[arg(long, value_name = "N")]
+        gib: u32,
     },
     /// Runs scenarios, one after another.
     Run {
@@ -98,6 +110,9 @@ fn main() -> ExitCode {
             Ok(true)
         }
         What::Disk { folder } => serve_disk(&folder).map(|()| true),
+        What::LatencyDrive { mount, latency, gib } => {
+            serve_latency_drive(&mount, Duration::from_micros(latency), gib).map(|()| true)
+        }
         What::Run { ids, quick, seed, rounds, partitions, flowstoned, work, json } => {
             run(&ids, Size { quick, rounds, partitions }, seed, flowstoned, work, json)
         }
@@ -121,6 +136,18 @@ fn serve_disk(folder: &Path) -> anyhow::Result<()> {
         Ok(())
     });
     disk.beneath().slow_down(Duration::ZERO);
+    served
+}
+
+fn serve_latency_drive(mount: &Path, latency: Duration, gib: u32) -> anyhow::Result<()> {
+    let folder = std::env::temp_dir().join(format!("flowstone-drive-{}", std::process::id()));
+    let served =
+        LatencyDrive::make(&folder, mount, u64::from(gib) << 30, latency).and_then(|_drive| {
+            println!("{}", mount.display());
+            std::io::copy(&mut std::io::stdin(), &mut std::io::sink())?;
+            Ok(())
+        });
+    let _ = std::fs::remove_dir(&folder);
     served
 }
 

@@ -24,15 +24,15 @@ use fuser::{
 /// Bytes that the cache holds together.
 const BLOCK: u64 = 4096;
 /// The one file.
-const NAME: &str = "disk";
-const INODE: INodeNo = INodeNo(2);
+pub(super) const NAME: &str = "disk";
+pub(super) const INODE: INodeNo = INodeNo(2);
 /// How long a drive that resets itself fails every flush. One that said yes again at once would lie to those
 /// whose bytes it lost, and no host could tell: the error goes to one of them, and takes its way.
 const RESET_TAKES: Duration = Duration::from_millis(50);
 /// How often a write that waits looks whether its fault has ended.
 const FAULTS_LOOK: Duration = Duration::from_millis(100);
 /// How long the kernel may believe what it was told of the file, which never changes.
-const KNOWN_FOR: Duration = Duration::from_mins(10);
+pub(super) const KNOWN_FOR: Duration = Duration::from_mins(10);
 
 /// The disk; dropped, it is gone.
 pub struct Disk {
@@ -229,40 +229,39 @@ impl State {
 /// The disk, as the kernel asks for it.
 struct Served(Arc<State>);
 
-impl Served {
-    fn attributes(&self, inode: INodeNo) -> FileAttr {
-        let is_disk = inode == INODE;
-        FileAttr {
-            ino: inode,
-            size: if is_disk { self.0.bytes } else { 0 },
-            blocks: if is_disk { self.0.bytes / 512 } else { 0 },
-            atime: UNIX_EPOCH,
-            mtime: UNIX_EPOCH,
-            ctime: UNIX_EPOCH,
-            crtime: UNIX_EPOCH,
-            kind: if is_disk { FileType::RegularFile } else { FileType::Directory },
-            perm: if is_disk { 0o600 } else { 0o700 },
-            nlink: 1,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            flags: 0,
-            blksize: BLOCK as u32,
-        }
+/// Those of the one file, which has so many bytes, or of its directory.
+pub(super) fn attributes(inode: INodeNo, bytes: u64) -> FileAttr {
+    let is_disk = inode == INODE;
+    FileAttr {
+        ino: inode,
+        size: if is_disk { bytes } else { 0 },
+        blocks: if is_disk { bytes / 512 } else { 0 },
+        atime: UNIX_EPOCH,
+        mtime: UNIX_EPOCH,
+        ctime: UNIX_EPOCH,
+        crtime: UNIX_EPOCH,
+        kind: if is_disk { FileType::RegularFile } else { FileType::Directory },
+        perm: if is_disk { 0o600 } else { 0o700 },
+        nlink: 1,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        flags: 0,
+        blksize: BLOCK as u32,
     }
 }
 
 impl Filesystem for Served {
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if name == NAME {
-            reply.entry(&KNOWN_FOR, &self.attributes(INODE), Generation(0));
+            reply.entry(&KNOWN_FOR, &attributes(INODE, self.0.bytes), Generation(0));
         } else {
             reply.error(Errno::ENOENT);
         }
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&KNOWN_FOR, &self.attributes(inode));
+        reply.attr(&KNOWN_FOR, &attributes(inode, self.0.bytes));
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {

@@ -167,14 +167,7 @@ impl FileSystem {
     }
 
     fn detach(&mut self) -> anyhow::Result<()> {
-        let until = Instant::now() + UNMOUNT_MAX;
-        loop {
-            match run("umount", &[&text(&self.mount)]) {
-                Ok(_) => break,
-                Err(why) if Instant::now() > until => return Err(why),
-                Err(_) => sleep(Duration::from_millis(20)),
-            }
-        }
+        unmount(&self.mount)?;
         self.mounted = false;
         Ok(())
     }
@@ -205,7 +198,19 @@ pub fn missing(kinds: &[Kind]) -> Option<String> {
     tools.into_iter().find(lacking).map(|tool| format!("there is no {tool} on this machine"))
 }
 
-fn text(path: &Path) -> String {
+/// Waits until nothing holds the file system any more.
+pub(super) fn unmount(mount: &Path) -> anyhow::Result<()> {
+    let until = Instant::now() + UNMOUNT_MAX;
+    loop {
+        match run("umount", &[&text(mount)]) {
+            Ok(_) => return Ok(()),
+            Err(why) if Instant::now() > until => return Err(why),
+            Err(_) => sleep(Duration::from_millis(20)),
+        }
+    }
+}
+
+pub(super) fn text(path: &Path) -> String {
     path.display().to_string()
 }
 

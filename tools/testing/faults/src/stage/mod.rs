@@ -5,6 +5,7 @@ mod daemon;
 mod delay;
 mod disk;
 mod filesystem;
+mod latency;
 mod network;
 mod ports;
 
@@ -18,6 +19,7 @@ pub use daemon::{Daemon, Launch};
 pub use disk::AfterFailure;
 pub use filesystem::{FileSystem, Kind, run};
 pub use flowstone_random::Random;
+pub use latency::LatencyDrive;
 pub use network::{CLIENTS, Network, Rule};
 pub use ports::free_listener;
 
