@@ -214,6 +214,8 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
         std::mem::take(&mut state.room_in_flight)
     };
     log.disk().room.give(written);
+    // A log that has failed skips its writes, so the journal may have the only copy of its records.
+    log.state.borrow().must_go_on()?;
     log.committer().journal.cut(log).await?;
     let exclusive = log.tasks.begin(Activity::Exclusive).await;
     let state = log.state.borrow();
