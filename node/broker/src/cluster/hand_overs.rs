@@ -19,7 +19,9 @@ pub fn begin(shard: &Shard, image: &Image, delta: &Delta) {
         };
         let afterwards = if shuts_down {
             Afterwards::ShutsDown
-        } else if told.removing.contains(&me) || told.adding.contains(&me) {
+        } else if told.adding.contains(&me) {
+            Afterwards::MayBeCancelled
+        } else if told.removing.contains(&me) {
             Afterwards::IsRemoved
         } else {
             Afterwards::Follows

@@ -50,8 +50,10 @@ pub enum Afterwards {
     /// It follows the successor.
     #[default]
     Follows,
-    /// A reassignment or its cancellation may remove it.
+    /// A reassignment may remove it, and waits for the hand-over.
     IsRemoved,
+    /// A reassignment is adding it. A cancellation removes it after some seconds, also without a hand-over.
+    MayBeCancelled,
     /// Its broker shuts down.
     ShutsDown,
 }
@@ -154,9 +156,10 @@ impl<A, W> Replica<A, W> {
             || leader.step_down.is_some_and(|it| matches!(it.stage, Stage::Stopped | Stage::Asked))
     }
 
-    /// Whether this replica leads, and is trying to give up its partition.
+    /// Whether this replica leads, and has tried to give up its partition in this leader epoch.
     pub const fn is_stepping_down(&self) -> bool {
-        self.step_down().is_some()
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.step_down.is_some() || !leader.hand_over.successors.is_empty()
     }
 
     /// Call this before the metadata with a new leader is applied. Unless this leader has handed over to `successor`, returns how
@@ -328,7 +331,8 @@ impl<A, W> Replica<A, W> {
         let is_near = successor.is_some() && (may_leave_acks || !acks_lag);
         let gives_up = waited >= CATCH_UP_MAX && self.now >= it.until;
         let is_settled = leader.isr.is_settled();
-        if is_settled && (is_near || (gives_up && afterwards == Afterwards::ShutsDown)) {
+        let has_deadline = matches!(afterwards, Afterwards::ShutsDown | Afterwards::MayBeCancelled);
+        if is_settled && (is_near || (gives_up && has_deadline)) {
             leader.hand_over.successors.retain(|node| successor.is_none_or(|it| it == *node));
             (it.end, it.leaves_acks) = (self.log.end, acks_lag && may_leave_acks);
             it.enter(Stage::Stopped, self.now);

@@ -219,6 +219,26 @@ fn a_leader_that_loses_its_replica_serves_while_acks_all_waits_for_a_follower_th
 }
 
 #[test]
+fn an_added_leader_stops_for_followers_that_lag_before_a_cancellation_removes_it() {
+    let mut sut = leading();
+    ask_for(&mut sut, &[2, 3], Afterwards::MayBeCancelled);
+    sut.tick(3 * SECOND);
+    assert!(!sut.replica.is_handing_over());
+    assert_eq!(answer(&sut.tick(SECOND)), None);
+    assert!(sut.replica.is_handing_over());
+    assert_eq!(answer(&sut.fetch(2, 11)), Some((vec![2], false)));
+}
+
+#[test]
+fn a_move_after_a_failed_hand_over_counts_as_planned() {
+    let mut sut = leading();
+    assert!(!sut.replica.is_stepping_down());
+    ask(&mut sut);
+    assert_eq!(outrun(&mut sut, &[2, 3]), (vec![], false));
+    assert!(sut.replica.is_stepping_down());
+}
+
+#[test]
 fn a_leader_that_shuts_down_stops_at_once_and_does_not_resume() {
     let mut sut = leading();
     ask_for(&mut sut, &[2, 3], Afterwards::ShutsDown);
