@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //!
-//! - A row that loses, exposes or revives something needs consent, unless the command's options ask for it.
-//! - What cannot be compared has a row too, which needs consent.
+//! - A row that loses, exposes or revives something needs consent, unless the command clears that.
+//! - What cannot be compared has such a row too.
 
 #![no_std]
 
@@ -138,7 +138,7 @@ pub struct Difference {
     pub effect: Effect,
     /// How many offsets are lost or revived, if they can be counted.
     pub offsets: Option<i64>,
-    /// Whether the command must ask. The command clears it for what its options ask for.
+    /// Whether the command must ask. The command clears it for a row that it only prints.
     pub needs_consent: bool,
 }
 
