@@ -170,8 +170,10 @@ impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn acl_steps(
         &self,
         (source, target): &mut Clients<N>,
-        topics: Vec<Copying>,
+        mut topics: Vec<Copying>,
     ) -> Result<Vec<(Copying, AclSteps)>, Error> {
+        // In the mode `copy`, nothing shows that the clients have returned, so the target's topic may be the one in use.
+        topics.retain(|it| self.config.mode == Mode::Exact || it.scope != Scope::Changes);
         if topics.is_empty() || self.config.every.acls.is_none() {
             return Ok(Vec::new());
         }
