@@ -88,7 +88,7 @@ fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
 fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
     Cluster::with(|cluster, _| async move {
         let (control, machine) = (&cluster.control, cluster.members[3].machine);
-        control.set_capacity(machine, Some(control.disk_used(machine)));
+        control.set_capacity(machine, Some(0)); // Other programs take all that it gives back.
         control.pause(machine, Duration::from_secs(8));
         for controller in &cluster.members[..3] {
             control.terminate(controller.machine);
