@@ -182,10 +182,20 @@ impl Replicas {
             Err(why) => {
                 self.opening.borrow_mut().remove(&id);
                 // Lack of space or file descriptors may pass, and a config may change. All else waits for a restart.
-                let known = self.offline.borrow_mut().insert(id, why.may_pass() || lacks_store);
+                // An election lets a tiered partition begin on a new disk.
+                let awaits_election =
+                    settings.tiering.is_some() && matches!(why, StorageError::Missing { .. });
+                let is_retried = why.may_pass() || lacks_store || awaits_election;
+                let known = self.offline.borrow_mut().insert(id, is_retried);
                 self.work.place(id);
-                if known.is_none() {
-                    let topic = &*topic.name;
+                let (topic, index) = (&*topic.name, id.index);
+                if known.is_none() && awaits_election {
+                    error!(
+                        topic,
+                        partition = index,
+                        "partition is offline: its log directory is missing. Bring that directory back and restart. If the disks of all replicas are lost, `flowstone partitions elect {topic} --partition {index} --unclean` continues behind the records in tiered storage"
+                    );
+                } else if known.is_none() {
                     error!(topic, partition = id.index, "partition is offline: {why}");
                 }
                 return None;

@@ -116,7 +116,8 @@ impl Active {
                 Err(ErrorKind::ElectionNotNeeded)
             }
             ElectionType::Unclean => {
-                let record = self.election(id, Election::Unclean);
+                let record =
+                    self.election(id, Election::Unclean).or_else(|| self.elect_new_disk(id));
                 record.map(Some).ok_or(ErrorKind::EligibleLeadersNotAvailable)
             }
         };

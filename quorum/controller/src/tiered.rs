@@ -1,8 +1,11 @@
 //! When tiered storage may be turned on or off for a topic, which brokers may join a cluster that uses it, and how a topic
-//! comes back from the store.
+//! or a partition comes back from the store.
 
+use crate::active::Active;
 use crate::batch::check_batch;
+use crate::change::{Change, Election, Mover};
 use crate::error::{ApiError, ErrorKind};
+use crate::partitions::default_directory;
 use crate::topics::{CreatedTopic, NewTopic, TopicDefaults, create_topics};
 use crate::{Decision, Random};
 use alloc::collections::BTreeMap;
@@ -11,7 +14,7 @@ use alloc::vec::Vec;
 use flowstone_config::{Config, Overrides, TopicTiering};
 use flowstone_metadata::features::{self, TIERED};
 use flowstone_metadata::records::BrokerFeature;
-use flowstone_metadata::{Image, MetadataRecord, Partition, ResourceKind, Topic};
+use flowstone_metadata::{ConfigResource, Image, MetadataRecord, Partition, ResourceKind, Topic};
 use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
 
 /// Kafka reserves the ids below this one.
@@ -146,4 +149,22 @@ fn raise_epochs(image: &Image, topic: &Topic, leader_epoch: LeaderEpoch) -> Deci
         configs: BTreeMap::new(),
     };
     Decision::each(records, existing)
+}
+
+impl Active {
+    /// An operator's unclean election, if the log directories of all running replicas are gone. The leader of a tiered partition
+    /// begins a log on a new disk, and continues behind the store's records.
+    pub(crate) fn elect_new_disk(&self, id: PartitionId) -> Option<MetadataRecord> {
+        let (image, topic) = (&self.image, self.image.topics.with_id(id.topic)?);
+        image
+            .configs
+            .get(&ConfigResource::topic(&topic.name))
+            .filter(|it| TopicTiering::is_set(it))?;
+        let before = topic.partition(id.index)?;
+        let broker = *before.replicas.iter().find(|it| image.is_active(**it))?;
+        let mut change = Change::new(self, id, before, self.rules(id.topic), Mover::Nobody);
+        change.election = Election::Unclean;
+        change.directory = Some((broker, default_directory(image, broker)));
+        change.build().map(MetadataRecord::from)
+    }
 }
