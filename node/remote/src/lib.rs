@@ -6,16 +6,18 @@
 //! | `log.rs`, `lookup.rs` | one replica; listings and manifests for its catalogue |
 //! | `tasks.rs` | when a replica's work runs, and is tried again |
 //! | `reconciliation.rs`, `admission.rs` | the leader's comparison with the store; whether it takes records |
-//! | `upload.rs`, `offload.rs` | one upload; uploads and local retention |
-//! | `expiry.rs` | total retention, start markers and deletions |
+//! | `upload.rs` | uploads |
+//! | `offload.rs`, `checked.rs` | the check of each copy, and local retention; the file that remembers the checks |
+//! | `expiry.rs` | holes, total retention, start markers and deletions |
 //! | `ending.rs`, `peers.rs` | the end of tiered storage; questions to the other replicas |
 //! | `follower.rs` | the epochs and producers for a follower that skips the remote records |
 //! | `read/` | records, aborted transactions and searches by time, for consumers |
-//! | `topics/` | the objects of the cluster and of the broker, the descriptions of topics, and deleted topics |
+//! | `topics/` | the cluster's object, the fence, the descriptions of topics, and deleted topics |
 //!
 //! Invariant: no task holds a log while it waits for the store.
 
 mod admission;
+mod checked;
 mod ending;
 mod error;
 mod expiry;
@@ -29,7 +31,6 @@ mod reconciliation;
 mod tasks;
 mod tier;
 mod topics;
-mod unconfirmed;
 mod upload;
 
 pub use error::RemoteError;

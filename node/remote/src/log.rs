@@ -1,12 +1,9 @@
-//! The remote side of one replica. All of it is derived from the store, so a move to another shard or disk loses nothing.
+//! The remote side of one replica. All of it is derived from the store or from a file, so a move to another shard or disk loses nothing.
 
-use crate::admission::Admission;
+use crate::checked::Learned;
 use crate::error::RemoteError;
 use crate::peers::{Answers, Peers, Question};
-use crate::read::TimeBound;
-use crate::reconciliation::Findings;
 use crate::tier::Tier;
-use crate::unconfirmed::CONFIRMED;
 use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
@@ -15,8 +12,11 @@ use flowstone_runtime::local::{Notify, Receiver, Semaphore};
 use flowstone_runtime::{guarded_clock, now};
 use flowstone_segments::{Part, SegmentId, names};
 use flowstone_store::Log;
-use flowstone_tiering::{Catalogue, Extent, History, LocalSegments, RemoteSegment, Verdict};
-use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Uuid};
+use flowstone_tiering::{
+    Admission, Catalogue, History, LeaderView, LocalSegments, Reconciliation, RemoteSegment,
+    Undated, Verdict,
+};
+use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -64,12 +64,11 @@ pub struct Status {
 }
 
 /// What a replica has found out in one role and under one setting. A change of either begins anew.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Progress {
     pub term: Term,
     /// Where the next upload continues.
     pub tiered_end: Option<Offset>,
-    pub extent: Option<Extent>,
     /// See [`RemoteLog::is_off`].
     pub is_off: bool,
 }
@@ -97,7 +96,7 @@ pub struct RemoteLog {
     pub number: u64,
     pub(crate) prefix: String,
     pub(crate) started: Instant,
-    pub(crate) replica: Weak<dyn Leadership>,
+    replica: Weak<dyn Leadership>,
     pub(crate) catalogue: RefCell<Catalogue>,
     /// Held by the task that lists, or reads manifests, for the catalogue.
     pub(crate) looking: Semaphore,
@@ -108,23 +107,20 @@ pub struct RemoteLog {
     pub(crate) leftovers: RefCell<Vec<String>>,
     pub(crate) progress: Cell<Progress>,
     pub(crate) admission: RefCell<Admission>,
-    /// Whether the operator has given up records of the store since the last comparison: by an unclean election, or by turning tiered
-    /// storage off.
-    pub(crate) is_loss_accepted: Cell<bool>,
-    /// From this offset on, the log has taken records that were not compared with the store.
-    pub(crate) unconfirmed_from: Cell<Offset>,
-    /// What its file says. `None` until that is read.
-    pub(crate) stored_unconfirmed: Cell<Option<Offset>>,
-    /// The epoch in which this leader has continued behind the store's end, until it takes records.
-    pub(crate) continued_in: Cell<Option<LeaderEpoch>>,
-    pub(crate) findings: RefCell<Findings>,
-    /// Whether the next reconciliation is due at once.
-    pub(crate) is_suspect: Cell<bool>,
-    /// The end and the time of an upload that no listing may have shown yet.
-    pub(crate) unlisted: Cell<Option<(Offset, Instant)>>,
+    /// Held by the task that writes one of the two small files.
+    pub(crate) files: Semaphore,
+    /// What the file of the admission says, once it is read.
+    pub(crate) stored_doubt: Cell<Option<Offset>>,
+    pub(crate) is_doubt_read: Cell<bool>,
+    /// What is known about the copies. `None` until its file is read.
+    pub(crate) learned: Cell<Option<Learned>>,
+    pub(crate) is_learned_unstored: Cell<bool>,
+    /// The bytes and the number of the remote segments, once this leader has listed them.
+    pub(crate) size: Cell<Option<(u64, u64)>>,
+    /// The report of the first hole that this leader has found.
+    pub(crate) hole: RefCell<Option<String>>,
     /// Whether this replica has led since tiered storage was turned off.
     pub(crate) led_at_end: Cell<bool>,
-    pub(crate) time_bound: Cell<Option<TimeBound>>,
     pub(crate) changed: Notify,
     /// The tasks that keep failing, each with its last error.
     pub(crate) failing: RefCell<BTreeMap<&'static str, RemoteError>>,
@@ -150,16 +146,15 @@ impl RemoteLog {
             next_search: Cell::default(),
             leftovers: RefCell::default(),
             progress: Cell::default(),
-            admission: RefCell::new(Admission::Open),
-            is_loss_accepted: Cell::new(false),
-            unconfirmed_from: Cell::new(CONFIRMED),
-            stored_unconfirmed: Cell::new(None),
-            continued_in: Cell::new(None),
-            findings: RefCell::default(),
-            is_suspect: Cell::new(false),
-            unlisted: Cell::new(None),
+            admission: RefCell::default(),
+            files: Semaphore::new(1),
+            stored_doubt: Cell::new(None),
+            is_doubt_read: Cell::new(false),
+            learned: Cell::new(None),
+            is_learned_unstored: Cell::new(false),
+            size: Cell::new(None),
+            hole: RefCell::default(),
             led_at_end: Cell::new(false),
-            time_bound: Cell::new(None),
             changed: Notify::new(),
             failing: RefCell::default(),
             memory: RefCell::new(Held::none(&tier.catalogues)),
@@ -203,12 +198,12 @@ impl RemoteLog {
             |config| local_segments(&log, |it| it.copy_lag(tiered_end, &config, guarded_clock()));
         let (copy_lag_segments, copy_lag_bytes) = settings.tiering.map_or((0, 0), copy_lag);
         let (delete_lag_segments, delete_lag_bytes) = self.catalogue.borrow().size_below(start);
-        let extent = progress.extent.unwrap_or(Extent::at(start));
+        let (bytes, segments) = self.size.get().unwrap_or_default();
         Status {
             tiered_end: (tiered_end > start).then_some(tiered_end),
-            bytes: extent.bytes,
-            segments: extent.segments,
-            is_complete: extent.end >= log.local_start(),
+            bytes,
+            segments,
+            is_complete: self.size.get().is_some() || !log.has_remote_part(),
             copy_lag_bytes,
             copy_lag_segments,
             delete_lag_bytes,
@@ -218,20 +213,24 @@ impl RemoteLog {
 
     /// The uploads that have other batches than this leader's log.
     pub fn different(&self) -> Vec<Uuid> {
-        self.findings.borrow().different.iter().take(DIFFERENT_MAX).map(|it| it.id).collect()
-    }
-
-    /// Has the leader reconcile at once.
-    pub(crate) fn suspect(&self) {
-        self.is_suspect.set(true);
-        self.wake();
+        let catalogue = self.catalogue.borrow();
+        let most = if self.is_open() { 0 } else { DIFFERENT_MAX };
+        catalogue.different().take(most).map(|it| it.id).collect()
     }
 
     /// A segment is damaged, or cannot be decrypted. Readers prefer another copy, and it replaces no local segment.
     pub(crate) fn distrust(&self, id: SegmentId) {
-        let was_sound = self.catalogue.borrow_mut().judge(id, Verdict::Unusable(guarded_clock()));
-        if was_sound {
-            self.suspect();
+        self.catalogue.borrow_mut().judge(id, Verdict::Unusable(guarded_clock()));
+    }
+
+    pub(crate) fn replica(&self) -> Result<Rc<dyn Leadership>, RemoteError> {
+        self.replica.upgrade().ok_or(RemoteError::Closed)
+    }
+
+    /// A change wakes the tasks.
+    pub(crate) fn note_progress(&self, progress: Progress) {
+        if self.progress.replace(progress) != progress {
+            self.wake();
         }
     }
 
@@ -260,7 +259,8 @@ impl RemoteLog {
         if term != before {
             let leads_on = term.led_epoch.is_some() && term.led_epoch == before.led_epoch;
             self.led_at_end.update(|it| leads_on && term.deletes_all && (it || before.is_tiered));
-            self.progress.set(Progress { term, ..Progress::default() });
+            self.note_progress(Progress { term, ..Progress::default() });
+            self.size.take();
             self.catalogue.borrow_mut().outdate();
         }
         Ok(term)
@@ -286,6 +286,39 @@ impl RemoteLog {
         Ok(log
             .with_epochs(|epochs| question(&catalogue, History { epochs: epochs.entries(), end })))
     }
+
+    /// The same with all that a reconciliation needs of the log.
+    pub(crate) fn with_view<T>(
+        &self,
+        term: Term,
+        question: impl FnOnce(&Catalogue, LeaderView<'_>) -> T,
+    ) -> Result<T, RemoteError> {
+        let (start, local_start) =
+            self.log_in(term).map(|it| (it.log_start(), it.local_start()))?;
+        let (uploaded_end, epoch) = (local_start, term.led_epoch.unwrap_or(LeaderEpoch::NONE));
+        self.ask(|it, history| {
+            question(
+                it,
+                LeaderView {
+                    start,
+                    local_start,
+                    uploaded_end,
+                    history,
+                    epoch,
+                    expired_before: None,
+                },
+            )
+        })
+    }
+
+    /// Compares the known segments with the log.
+    pub(crate) fn reconcile(
+        &self,
+        term: Term,
+        expired_before: Option<Timestamp>,
+    ) -> Result<Reconciliation, RemoteError> {
+        self.with_view(term, |it, log| it.reconcile(&LeaderView { expired_before, ..log }))
+    }
 }
 
 /// The base of the first local segment. It is above the local start if a mirror or a restore has skipped 2^31 offsets there.
@@ -300,4 +333,18 @@ pub(crate) fn local_segments<T>(log: &Log, question: impl FnOnce(&LocalSegments<
         end: log.log_end(),
         decided: log.decided_end(),
     })
+}
+
+/// The same, after reading the timestamps that the answer needs.
+pub(crate) async fn dated<T>(
+    remote: &RemoteLog,
+    question: impl Fn(&LocalSegments<'_>) -> Result<T, Undated>,
+) -> Result<T, RemoteError> {
+    loop {
+        let log = remote.log()?;
+        match local_segments(&log, &question) {
+            Ok(answer) => return Ok(answer),
+            Err(Undated(base)) => log.date_segment(base).await?,
+        }
+    }
 }

@@ -5,13 +5,16 @@ use crate::log::{Progress, RemoteLog, Term, first_base};
 use crate::tier::Tier;
 use flowstone_log::names::MANIFEST_CACHE;
 use flowstone_objects::ObjectError;
-use flowstone_runtime::{guarded_clock, now, offload};
+use flowstone_runtime::local::Permit;
+use flowstone_runtime::{guarded_clock, now, offload, yield_now};
 use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, names};
 use flowstone_store::gather;
 use flowstone_tiering::{
-    ABANDONED_AFTER_MS, Catalogue, Depth, History, Listed, Missing, RemoteSegment, Summary, Wanted,
+    ABANDONED_AFTER_MS, Catalogue, Depth, History, Listed, Missing, RemoteSegment, Stage, Summary,
+    Wanted,
 };
 use flowstone_types::{Offset, PartitionId};
+use futures_lite::future::or;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};
@@ -35,11 +38,7 @@ impl RemoteLog {
         if offset < self.log()?.log_start() {
             return Err(RemoteError::Hole(offset));
         }
-        let found = self.search(offset, Wanted::Records).await;
-        if matches!(found, Err(RemoteError::Hole(_))) && self.findings.borrow().mismatch.is_none() {
-            self.suspect();
-        }
-        found
+        self.search(offset, Wanted::Records).await
     }
 
     /// The segment with this offset and some that follow it, up to the local start. Empty from the local start on.
@@ -107,9 +106,8 @@ impl RemoteLog {
             end = copy.end;
         }
         self.log_in(term)?;
-        if term.led_epoch.is_some() && self.progress.get().tiered_end != Some(end) {
-            self.progress.update(|it| Progress { tiered_end: Some(end), ..it });
-            self.wake();
+        if term.led_epoch.is_some() {
+            self.note_progress(Progress { tiered_end: Some(end), ..self.progress.get() });
         }
         Ok(end)
     }
@@ -143,6 +141,32 @@ impl RemoteLog {
         depth: Depth,
     ) -> Result<Option<RemoteSegment>, RemoteError> {
         self.resolve(|it, history| it.find(offset, wanted, depth, history)).await
+    }
+
+    /// Lists the segments `from` this base offset on, and reads their manifests, unless they are known.
+    pub(crate) async fn read_all(&self, term: Term, mut from: Offset) -> Result<(), RemoteError> {
+        while from < Offset(i64::MAX) {
+            let _permit = self.permit().await;
+            self.log_in(term)?;
+            from = self.resolve(|it, _| it.known_from(from)).await?;
+            self.change(|it| it.store_answered(now()));
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// The turn to list. A partition whose producers wait needs no permit.
+    pub(crate) async fn permit(&self) -> Option<Permit> {
+        let awaited = async {
+            while !matches!(
+                self.admission.borrow().stage(),
+                Stage::Unchecked { until: Some(_), .. }
+            ) {
+                self.changed.notified().await;
+            }
+            None
+        };
+        or(awaited, async { Some(self.tier.chores.acquire().await) }).await
     }
 
     /// Outdates listings, also one that is under way.

@@ -1,53 +1,47 @@
-//! Moves records off the local disk: the leader uploads segments, and each replica applies local retention.
+//! Each replica checks the copies of its segments once they are uploaded, and applies local retention.
+//!
+//! The store has verified the checksum of each upload. So a check downloads no records: a listing must show all three objects
+//! with their sizes, and the manifest must be readable with this broker's keys.
+//!
+//! Invariant: a segment leaves the disk only after its check. If the store answers, a new listing must also show the copy.
 
 use crate::error::RemoteError;
-use crate::log::{Progress, RemoteLog, Term, first_base, local_segments};
+use crate::log::{Progress, RemoteLog, Term, dated, first_base, local_segments};
 use crate::peers::{Peers, Question};
-use crate::upload::upload;
+use crate::upload::{until_decided, upload};
 use flowstone_config::TopicTiering;
-use flowstone_runtime::{guarded_clock, now, wall_clock};
-use flowstone_tiering::{Depth, LocalSegments, Undated, Verdict, Wanted};
+use flowstone_runtime::{guarded_clock, now, sleep, wall_clock};
+use flowstone_tiering::{Access, Depth, Wanted};
 use flowstone_types::{Instant, Offset};
-use std::ops::Range;
+use futures_lite::future::or;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::warn;
+use tracing::{debug, warn};
 
-/// How often a sealed segment is looked at until it is decided.
-const UNDECIDED_PAUSE: Duration = Duration::from_millis(250);
-/// How often a replica checks whether its broker holds the store, or its leader has ended tiered storage.
+/// How often a follower checks whether its leader has ended tiered storage.
 const WAITING_PAUSE: Duration = Duration::from_millis(250);
-/// A backlog of uploads or of comparisons runs for this long before the other kind does.
-const TIME_SLICE: Duration = Duration::from_secs(1);
-/// A follower that has waited this long for a copy asks its leader whether the copy exists.
-const FOLLOWER_ASKS_AFTER: Duration = Duration::from_secs(15);
-/// A replica lists for copies at most this often. While one is missing, the pause is half of the wait so far.
-/// So a quiet follower whose leader has not rolled yet makes ever fewer calls.
-const LISTING_PAUSE_MIN: Duration = Duration::from_millis(500);
-const LISTING_PAUSE_MAX: Duration = Duration::from_hours(1);
+/// While a copy is missing, the pause between two attempts is half of the wait so far, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_mins(10);
+/// Local retention waits this long for a store that hangs.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// An upload that no listing shows after this time is lost.
+const LISTED_WITHIN: Duration = Duration::from_secs(15);
+/// The segments that one round checks, and that it deletes.
+const SEGMENTS_AT_ONCE: usize = 32;
 
 /// The state of that task.
 #[derive(Default)]
 pub(crate) struct Offload {
-    listed: Instant,
+    /// When the last attempt ended.
+    tried: Instant,
+    /// What the attempts have had before them, and since when.
+    waiting: Option<((Progress, [Offset; 3]), Instant)>,
+    /// The end of uploads that a listing has lacked, and since when.
+    unlisted: Option<(Offset, Instant)>,
     /// Whether the log start was raised for the end of tiered storage, and may not be on the disk yet.
     is_start_unstored: bool,
-    /// Since when local retention waits for a copy, and what was true then.
-    waiting: Option<(Instant, Situation)>,
-    /// The local start that local retention has not passed yet, and since when.
-    stuck: Option<(Offset, Instant)>,
-    /// Why a follower cannot pass it.
-    problem: Option<RemoteError>,
-}
-
-/// If any of this changes, a missing copy may soon exist.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Situation {
-    term: Term,
-    local_start: Offset,
-    expired_end: Offset,
-    tiered_end: Option<Offset>,
 }
 
 impl Offload {
@@ -56,8 +50,8 @@ impl Offload {
         remote: &Rc<RemoteLog>,
         is_check: bool,
     ) -> Result<Instant, RemoteError> {
-        let term = remote.term()?;
-        pause_total_retention(remote, term.is_tiered && remote.tier.is_shut_out())?;
+        let (term, is_shut_out) = (remote.term()?, remote.tier.access() == Access::ShutOut);
+        pause_total_retention(remote, term.is_tiered && is_shut_out)?;
         if term.deletes_all {
             return self.end(remote, term).await;
         }
@@ -66,25 +60,146 @@ impl Offload {
             // No segment has these offsets, so they would be a hole in the store.
             log.advance_log_start(first_base(&log)).await?;
         }
-        let has_history = log.segment_count() > 1 || log.has_remote_part();
+        let is_paused = is_shut_out || remote.tier.is_read_only() || remote.conflict().is_some();
+        let config = remote.settings()?.tiering.filter(|it| !it.is_copy_disabled && !is_paused);
+        let Some(config) = config else { return Ok(Instant::NEVER) };
+        let may_check = !term.is_read_only && (term.led_epoch.is_none() || remote.is_open());
+        // Only at a check: old records may arrive as fast as they are uploaded.
+        if is_check
+            && may_check
+            && local_segments(&log, |it| it.segments.len() == 1)
+            && expired_end(remote, &config).await? > log.local_start()
+        {
+            log.roll_for_upload(wall_clock()).await;
+        }
+        let sealed_end = local_segments(&log, |it| it.sealed_end(it.end)).filter(|_| may_check);
+        let decided = until_decided(remote)?;
         drop(log);
-        if term.is_read_only {
-            let waits = term.is_tiered && has_history && !remote.tier.is_read_only();
-            return Ok(if waits { now().after(WAITING_PAUSE) } else { Instant::NEVER });
-        }
-        let config = remote.settings()?.tiering;
-        let Some(config) = config.filter(|it| !it.is_copy_disabled) else {
+        Ok(self.offload(remote, term, &config, sealed_end.unwrap_or_default()).await?.min(decided))
+    }
+
+    /// Checks the copies up to `sealed_end`, and deletes the checked segments that have expired.
+    async fn offload(
+        &mut self,
+        remote: &Rc<RemoteLog>,
+        term: Term,
+        config: &TopicTiering,
+        sealed_end: Offset,
+    ) -> Result<Instant, RemoteError> {
+        let (checked, due) = (remote.checked_end().await?, due_end(remote, config).await?);
+        if due.is_none() && sealed_end <= checked {
             return Ok(Instant::NEVER);
+        }
+        let work =
+            (remote.progress.get(), [checked, sealed_end, expired_end(remote, config).await?]);
+        // After an error, the task's own pause counts.
+        let since = self.waiting.take().filter(|it| it.0 == work).map_or_else(now, |it| it.1);
+        let next = self.tried.after((self.tried.since(since) / 2).clamp(PAUSE_MIN, PAUSE_MAX));
+        if now() >= next {
+            self.attempt(remote, term, config, sealed_end).await?;
+        }
+        self.waiting = Some((work, since));
+        Ok(next)
+    }
+
+    async fn attempt(
+        &mut self,
+        remote: &Rc<RemoteLog>,
+        term: Term,
+        config: &TopicTiering,
+        sealed_end: Offset,
+    ) -> Result<(), RemoteError> {
+        let hangs = async {
+            sleep(STORE_WAIT_MAX).await;
+            while due_end(remote, config).await?.is_none() {
+                sleep(STORE_WAIT_MAX).await;
+            }
+            Ok(None)
         };
-        if term.led_epoch.is_some() && !remote.is_open() {
-            return Ok(Instant::NEVER);
+        let check = async { self.check(remote, term, config, sealed_end).await.map(Some) };
+        let result = or(check, hangs).await;
+        self.tried = now();
+        // If the store answers, the segments that it has not just listed wait for the next attempt.
+        let listed_end = match &result {
+            Ok(listed_end) => *listed_end,
+            Err(error) if remote.tier.is_outage(error) => None,
+            Err(error) => return Err(error.clone()),
+        };
+        if let Some(due) = due_end(remote, config).await? {
+            give_up_below(remote, term, due.min(listed_end.unwrap_or(due))).await?;
         }
-        // A segment that cannot be uploaded does not keep earlier ones on the disk.
-        let uploads = upload_due(remote, term).await;
-        let retention = self.retain(remote, term, &config, is_check).await;
-        let next = uploads?.min(retention?);
-        let soon = next.min(now().after(UNDECIDED_PAUSE));
-        Ok(local_segments(&*remote.log()?, |it| if it.has_undecided() { soon } else { next }))
+        result?;
+        self.mend(remote, term, config).await
+    }
+
+    /// Lists the copies of the segments that are due, and those that were uploaded since the last check. Returns the end of the
+    /// former.
+    async fn check(
+        &mut self,
+        remote: &Rc<RemoteLog>,
+        term: Term,
+        config: &TopicTiering,
+        sealed_end: Offset,
+    ) -> Result<Offset, RemoteError> {
+        let (checked, due) = (remote.checked_end().await?, due_end(remote, config).await?);
+        let (segments, local_start) =
+            remote.log().map(|it| (it.local_segments(), it.local_start()))?;
+        let step = |from, to: Offset| {
+            let mut later = segments.iter().map(|it| it.base).filter(|base| *base > from);
+            later.nth(SEGMENTS_AT_ONCE).map_or(to, |base| base.min(to))
+        };
+        let due = step(local_start, due.unwrap_or(local_start));
+        let uploaded_end =
+            if sealed_end > checked { uploaded_end(remote, term).await } else { checked };
+        let new_end = step(checked, uploaded_end.min(sealed_end));
+        // A follower that is behind cannot judge a copy yet.
+        let has_all = uploaded_end <= remote.log()?.log_end();
+        if due > local_start || new_end > checked {
+            let from = if due > local_start { local_start } else { checked };
+            remote.outdate(|it| it.outdate_near(from)).await;
+        }
+        let mut end = check_copies(remote, local_start, due, false).await?;
+        if end < due {
+            remote.wake(); // The leader uploads the segment again.
+        } else {
+            end = check_copies(remote, checked, new_end, true).await?;
+            self.unlisted = self.unlisted.or((end < new_end && has_all).then(|| (new_end, now())));
+        }
+        remote.log_in(term)?;
+        if let Err(error) = remote.note_checked(end).await {
+            debug!(%error, "after the next start, the copies are checked again");
+        }
+        Ok(due)
+    }
+
+    /// Acts if the store keeps lacking an upload. The leader's own task uploads again what the leader still has.
+    async fn mend(
+        &mut self,
+        remote: &Rc<RemoteLog>,
+        term: Term,
+        config: &TopicTiering,
+    ) -> Result<(), RemoteError> {
+        let at = remote.checked_end().await?;
+        self.unlisted.take_if(|it| it.0 <= at);
+        if self.unlisted.is_none_or(|it| now().since(it.1) < LISTED_WITHIN) || term.is_read_only {
+            return Ok(());
+        }
+        let store = &remote.tier.settings.location;
+        if remote.ask(|it, history| it.known_at(at, Wanted::Copy, history))?.is_some() {
+            return Err(RemoteError::Local(format!(
+                "the listings of {store} lack the segments that were uploaded, so local retention waits. Check \
+                 rsm.config.key.prefix: some stores drop a leading or repeated slash"
+            )));
+        }
+        if term.led_epoch.is_some() || uploaded_end(remote, term).await <= at {
+            self.unlisted = None;
+        } else if let Some(base) =
+            dated(remote, |it| it.to_upload(at, config, guarded_clock())).await?
+        {
+            warn!(topic = &*remote.topic, partition = remote.id.index, offset = %at, "{store} lacks a segment that the leader has uploaded, so this follower uploads it again. All brokers need the same store");
+            Box::pin(upload(remote, term, base)).await?;
+        }
+        Ok(())
     }
 
     /// Makes the replica independent of the store.
@@ -105,110 +220,12 @@ impl Offload {
             let log = remote.log_in(term)?;
             log.advance_log_start(log.log_start()).await?;
             self.is_start_unstored = false;
-            remote.wake();
         }
+        // The leader deletes the checked copies once all replicas are off.
+        remote.note_checked(Offset::ZERO).await?;
         let is_off = !remote.log_in(term)?.has_remote_part();
-        remote.progress.update(|it| Progress { is_off, ..it });
+        remote.note_progress(Progress { is_off, ..remote.progress.get() });
         Ok(Instant::NEVER)
-    }
-
-    /// Applies local retention.
-    async fn retain(
-        &mut self,
-        remote: &Rc<RemoteLog>,
-        term: Term,
-        config: &TopicTiering,
-        is_check: bool,
-    ) -> Result<Instant, RemoteError> {
-        let Some(expired_end) = dated(remote, |it| it.expired_end(config, guarded_clock())).await?
-        else {
-            return Ok(Instant::NEVER);
-        };
-        let log = remote.log_in(term)?;
-        let (sealed_end, count) =
-            local_segments(&log, |it| (it.sealed_end(expired_end), it.segments.len()));
-        let Some(sealed_end) = sealed_end else {
-            // Only at a check: old records may arrive as fast as they are uploaded.
-            if is_check && count == 1 {
-                log.roll_for_upload(wall_clock()).await;
-            }
-            return Ok(Instant::NEVER);
-        };
-        let (local_start, tiered_end) = (log.local_start(), remote.progress.get().tiered_end);
-        drop(log);
-        if remote.findings.borrow().mismatch.is_some() {
-            return Ok(Instant::NEVER);
-        }
-        if self.stuck.is_none_or(|it| it.0 != local_start) || term.led_epoch.is_some() {
-            (self.stuck, self.problem) = (Some((local_start, now())), None);
-        }
-        let situation = Situation { term, local_start, expired_end, tiered_end };
-        let since = self.waiting.take().filter(|it| it.1 == situation).map_or_else(now, |it| it.0);
-        let pause = (self.listed.since(since) / 2).clamp(LISTING_PAUSE_MIN, LISTING_PAUSE_MAX);
-        let mut next = self.listed.after(pause);
-        if now() >= next {
-            self.give_up_copied(remote, term, local_start..sealed_end).await?;
-            (self.listed, next) = (now(), now());
-        }
-        self.waiting = Some((since, situation));
-        self.problem.clone().map_or(Ok(next), Err)
-    }
-
-    /// Gives up the local segments with these offsets, as far as the store has their records.
-    async fn give_up_copied(
-        &mut self,
-        remote: &Rc<RemoteLog>,
-        term: Term,
-        offsets: Range<Offset>,
-    ) -> Result<(), RemoteError> {
-        let Range { start, end: sealed_end } = offsets;
-        let mut uploaded_end = Offset::ZERO;
-        if self.stuck.is_some_and(|it| now().since(it.1) >= FOLLOWER_ASKS_AFTER) {
-            let told = remote.ask_peers(Peers::Leader, Question::LastTiered).await;
-            uploaded_end =
-                told.ok().and_then(|it| Some(it.first()?.1.plus(1))).unwrap_or(Offset::ZERO);
-        }
-        let listed_end = listed_end(remote, start, sealed_end).await?.min(sealed_end);
-        if listed_end < uploaded_end.min(sealed_end) && self.problem.is_none() {
-            self.problem = Some(RemoteError::Local(format!(
-                "the leader has uploaded offset {listed_end}, but {} lists no copy of it. All brokers need the same store",
-                remote.tier.settings.location
-            )));
-        }
-        let (compared_end, failure) = compare_copies(remote, term, start..listed_end).await;
-        let log = remote.log_in(term)?;
-        // The log may have been truncated and filled again meanwhile.
-        let seen_end = compared_end.min(known_end(remote, log.local_start()));
-        if let Some(base) = local_segments(&log, |it| it.sealed_end(seen_end.min(sealed_end))) {
-            assert!(
-                base <= known_end(remote, log.local_start()),
-                "a segment is given up which has no copy"
-            );
-            let copies =
-                remote.ask(|it, history| it.overlapping(&(log.local_start()..base), history))?;
-            if let Some(before) = remote.remote_time_bound().await {
-                let largest = copies.iter().map(|it| it.largest_timestamp).fold(before, Ord::max);
-                remote.note_largest_timestamp(base, largest).await;
-            }
-            if base <= known_end(remote, log.local_start()) {
-                remote.log_in(term)?.advance_local_start(base).await?;
-            }
-            self.problem = None;
-        }
-        match failure {
-            Some(error) if !error.is_verdict() => return Err(error),
-            Some(error) if term.led_epoch.is_none() => self.problem = Some(error),
-            Some(error) => remote.tier.lines.line(|left_out| {
-                warn!(
-                    topic = &*remote.topic,
-                    partition = remote.id.index,
-                    left_out,
-                    "a local segment stays until it has another copy: {error}"
-                );
-            }),
-            None => {}
-        }
-        Ok(())
     }
 }
 
@@ -225,117 +242,75 @@ fn pause_total_retention(remote: &RemoteLog, is_paused: bool) -> Result<(), Remo
     Ok(())
 }
 
-/// Uploads the segments that are due, if this broker leads.
-async fn upload_due(remote: &RemoteLog, term: Term) -> Result<Instant, RemoteError> {
-    let mut until = Instant::NEVER;
-    while term.led_epoch.is_some() && remote.log()?.segment_count() > 1 {
-        let permit = remote.tier.chores.acquire().await;
-        let end = remote.find_tiered_end(term).await?;
-        drop(permit);
-        let Some(config) = remote.settings()?.tiering else { break };
-        let Some(base) = dated(remote, |it| it.to_upload(end, &config, guarded_clock())).await?
-        else {
-            break;
-        };
-        if !remote.is_open() {
-            break;
-        }
-        if now() >= until {
-            return Ok(now());
-        }
-        until = until.min(now().after(TIME_SLICE));
-        let segment = Box::pin(upload(remote, term, base)).await?;
-        // The upload has checked each batch. So a leader that is behind does not read it back.
-        if dated(remote, |it| it.expired_end(&config, guarded_clock())).await? >= Some(segment.end)
-        {
-            remote.catalogue.borrow_mut().judge(segment.segment_id(), Verdict::Fresh);
-        }
-    }
-    Ok(Instant::NEVER)
+/// The end of the segments that are beyond local retention, or zero.
+async fn expired_end(remote: &RemoteLog, config: &TopicTiering) -> Result<Offset, RemoteError> {
+    Ok(dated(remote, |it| it.expired_end(config, guarded_clock())).await?.unwrap_or_default())
 }
 
-/// How far a new listing shows copies from `start` on. It does not look beyond `end`.
-async fn listed_end(remote: &RemoteLog, start: Offset, end: Offset) -> Result<Offset, RemoteError> {
-    let _permit = remote.tier.chores.acquire().await;
-    remote.outdate(|it| it.outdate_near(start)).await;
-    let mut at = start;
+/// The end of those that are also checked.
+async fn due_end(remote: &RemoteLog, config: &TopicTiering) -> Result<Option<Offset>, RemoteError> {
+    let expired_end = expired_end(remote, config).await?;
+    let end = expired_end.min(remote.checked_end().await?);
+    let log = remote.log()?;
+    Ok(local_segments(&log, |it| it.sealed_end(end)).filter(|it| *it > log.local_start()))
+}
+
+/// How far the leader has uploaded, or zero. The question costs a follower no call to the store.
+async fn uploaded_end(remote: &RemoteLog, term: Term) -> Offset {
+    if term.led_epoch.is_some() {
+        return remote.progress.get().tiered_end.unwrap_or_default();
+    }
+    let told = remote.ask_peers(Peers::Leader, Question::LastTiered).await.unwrap_or_default();
+    told.first().map_or(Offset::ZERO, |it| it.1.plus(1))
+}
+
+/// How far the newest listing shows usable copies `from` this offset on. The search ends at `to`.
+async fn check_copies(
+    remote: &Rc<RemoteLog>,
+    from: Offset,
+    to: Offset,
+    is_first_check: bool,
+) -> Result<Offset, RemoteError> {
+    if from >= to {
+        return Ok(from);
+    }
+    let (_permit, mut end) = (remote.tier.chores.acquire().await, from);
+    while end < to
+        && let Some(copy) = remote.find(end, Wanted::SeenCopy, Depth::Near).await?
+    {
+        end = copy.end;
+    }
+    // A reader may choose any segment with these offsets, so all of them are checked.
+    let mut at = from;
     while at < end {
-        let mut copy = remote.find(at, Wanted::SeenCopy, Depth::Near).await?;
-        if copy.is_none()
-            && at == start
-            && remote.ask(|it, history| it.continues_after(at, history))?
-        {
-            copy = remote.search(at, Wanted::SeenCopy).await.ok();
-        }
-        let Some(copy) = copy else { break };
-        at = copy.end;
+        at = remote.resolve(|it, _| it.known_from(at)).await?;
     }
-    // A reader may choose any segment with these offsets, so all of them are compared.
-    let mut from = start;
-    while from < at.min(end) {
-        from = remote.resolve(|it, _| it.known_from(from)).await?;
-    }
-    Ok(at)
-}
-
-/// How far the listed copies reach from `start` on, without a call.
-fn known_end(remote: &RemoteLog, start: Offset) -> Offset {
-    let next = |at: &Offset| {
-        Some(remote.ask(|it, history| it.known_at(*at, Wanted::SeenCopy, history)).ok()??.end)
-    };
-    std::iter::successors(Some(start), next).last().unwrap_or(start)
-}
-
-/// Compares the local segments within these offsets with their copies, one after the other. Returns how far they are equal, and
-/// what has stopped it.
-async fn compare_copies(
-    remote: &Rc<RemoteLog>,
-    term: Term,
-    offsets: Range<Offset>,
-) -> (Offset, Option<RemoteError>) {
-    let bases = remote.log().map(|log| log.local_segments()).unwrap_or_default();
-    let ends =
-        bases.iter().map(|it| it.base).filter(|it| offsets.start < *it && *it <= offsets.end);
-    let (mut at, until) = (offsets.start, now().after(TIME_SLICE));
-    for end in ends.take_while(|_| now() < until) {
-        if let Err(error) = Box::pin(compare_segment(remote, term, at..end)).await {
-            return (at, Some(error));
-        }
-        at = end;
-    }
-    (at, None)
-}
-
-/// The leader reads all of each copy, because it can replace a damaged one. A follower reads the last batch.
-async fn compare_segment(
-    remote: &Rc<RemoteLog>,
-    term: Term,
-    offsets: Range<Offset>,
-) -> Result<(), RemoteError> {
-    for copy in remote.ask(|it, history| it.overlapping(&offsets, history))? {
-        let common = offsets.start.max(copy.base)..offsets.end.min(copy.end);
-        let is_fresh = remote.catalogue.borrow().is_fresh(copy.segment_id());
-        if is_fresh {
-            remote.decoder(&*remote.manifest(&copy).await?).await?;
-        } else if term.led_epoch.is_some() {
-            remote.compare_all(copy, common).await?;
+    for copy in remote.ask(|it, history| it.overlapping(&(from..end), history))? {
+        let manifest = remote.manifest(&copy).await?;
+        // Before this start, a copy of the cluster may have uploaded other records in the same epoch.
+        if is_first_check && manifest.metadata.uploaded < remote.tier.base.node.started {
+            remote.compare_last_batch(copy).await?;
         } else {
-            remote.compare(copy, common.end.plus(-1)..common.end).await?;
+            remote.decoder(&manifest).await?;
         }
+    }
+    // The log may have been truncated and filled again meanwhile.
+    let next = |at: &Offset| {
+        let copy = remote.ask(|it, history| it.known_at(*at, Wanted::SeenCopy, history));
+        Some(copy.ok()??.end).filter(|_| *at < end)
+    };
+    Ok(std::iter::successors(Some(from), next).last().map_or(from, |it| it.min(end)))
+}
+
+/// Gives up the local segments below `base`.
+async fn give_up_below(remote: &RemoteLog, term: Term, base: Offset) -> Result<(), RemoteError> {
+    if let Some(before) = remote.remote_time_bound().await {
+        let largest = dated(remote, |it| it.largest_below(base)).await?;
+        remote.note_largest_timestamp(base, before.max(largest)).await;
+    }
+    if base <= remote.checked_end().await? {
+        remote.log_in(term)?.advance_local_start(base).await?;
+        remote.wake();
     }
     Ok(())
-}
-
-/// Asks about the local segments, after reading the timestamps that the answer needs.
-async fn dated<T>(
-    remote: &RemoteLog,
-    question: impl Fn(&LocalSegments<'_>) -> Result<T, Undated>,
-) -> Result<T, RemoteError> {
-    loop {
-        let log = remote.log()?;
-        match local_segments(&log, &question) {
-            Ok(answer) => return Ok(answer),
-            Err(Undated(base)) => log.date_segment(base).await?,
-        }
-    }
 }

@@ -42,8 +42,8 @@ impl RemoteLog {
         peers: Peers,
         question: Question,
     ) -> Result<Vec<(NodeId, Offset)>, RemoteError> {
-        let asked = self.replica.upgrade().map(|it| it.ask_peers(peers, question));
-        let answers = deadline(now().after(ANSWER_MAX), asked.ok_or(RemoteError::Closed)?).await;
+        let asked = self.replica()?.ask_peers(peers, question);
+        let answers = deadline(now().after(ANSWER_MAX), asked).await;
         answers
             .flatten()
             .unwrap_or_else(|| Err("a replica does not answer".to_owned()))

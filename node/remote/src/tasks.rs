@@ -1,4 +1,5 @@
-//! The tasks of a replica. Each runs a round after a change, and at each retention check. Only the periodic reconciliation makes calls for an idle replica.
+//! The tasks of a replica. Each runs a round after a change, and at each retention check. An idle leader lists
+//! its partition once a day, and an idle follower makes no call.
 //!
 //! They are separate, so that neither a slow upload nor a long listing delays the others.
 
@@ -7,6 +8,7 @@ use crate::expiry::Expiry;
 use crate::log::RemoteLog;
 use crate::offload::Offload;
 use crate::reconciliation::Reconciler;
+use crate::upload::upload_due;
 use flowstone_runtime::{deadline, now, sleep, spawn, yield_now};
 use flowstone_types::Instant;
 use std::rc::Rc;
@@ -22,7 +24,8 @@ const RETRY_OF_FAILING: Duration = Duration::from_secs(2);
 impl RemoteLog {
     pub(crate) fn spawn_tasks(self: &Rc<Self>) {
         let (mut offload, mut expiry) = (Offload::default(), Expiry::default());
-        let what = "upload segments, or delete their local copies";
+        spawn(run(Rc::clone(self), "upload segments", async |it, _| upload_due(it).await));
+        let what = "check the copies of segments, or apply local retention";
         spawn(run(Rc::clone(self), what, async move |it, is_check| {
             offload.round(it, is_check).await
         }));
@@ -42,8 +45,7 @@ impl RemoteLog {
             failing.first_key_value().map(|(what, error)| format!("cannot {what}: {error}"))
         };
         let conflict = self.conflict().map(|why| format!("refuses records: {why}"));
-        let problem =
-            conflict.or_else(failing).or_else(|| self.findings.borrow().mismatch.clone())?;
+        let problem = conflict.or_else(failing).or_else(|| self.hole.borrow().clone())?;
         Some(format!("{}-{}: {problem}", self.topic, self.id.index))
     }
 }
@@ -63,7 +65,7 @@ async fn run(
         // Boxed, so that an idle replica takes little memory.
         let result = Box::pin(round(&remote, is_check)).await;
         remote.count_memory();
-        Box::pin(remote.sync_unconfirmed()).await;
+        Box::pin(remote.sync_doubt()).await;
         Box::pin(remote.write_cache()).await;
         match result {
             Ok(next) => {

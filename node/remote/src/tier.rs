@@ -5,11 +5,13 @@
 
 use crate::error::RemoteError;
 use crate::read::Reads;
+use bytes::Bytes;
 use flowstone_base::Base;
 use flowstone_base::budget::Budget;
 use flowstone_base::life::Stage;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_base::remote_counters::RemoteCounters;
+use flowstone_config::Backend;
 use flowstone_metadata::features::{self, TIERED};
 use flowstone_objects::{ObjectError, ObjectStore};
 use flowstone_remote_settings::RemoteSettings;
@@ -17,6 +19,7 @@ use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_segments::{Manifest, SegmentId, names};
 use flowstone_store::Lru;
+use flowstone_tiering::{Access, StoreHealth};
 use flowstone_types::{Instant, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,7 +44,7 @@ const CHECK_MS_MIN: i64 = 500;
 const REFUSAL_SHOWN: Duration = Duration::from_secs(45);
 /// A check of the store that takes longer is a problem. Its timeout comes much later.
 const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(3);
-/// The same for the periodic check of a store that counts as up. It may wait behind other calls.
+/// The same for the read of the fence, in a store that counts as up. It may wait behind other calls.
 const LATER_SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +84,7 @@ pub struct Tier {
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
     probed: Notify,
-    /// When the periodic check began, while it waits for the store.
+    /// When the read of the fence began, while it waits for the store.
     checking_since: Cell<Option<Instant>>,
     /// What keeps failing in the work for the whole broker, by its job.
     reports: RefCell<BTreeMap<&'static str, String>>,
@@ -138,7 +141,8 @@ impl Tier {
             let (store, seconds) = (&self.settings.location, silence.as_secs());
             return Some(RemoteError::Local(format!("{store} has not answered for {seconds} s")));
         }
-        self.problem.borrow().clone().filter(|_| !self.is_up() || now() < self.shown_until.get())
+        let is_up = self.availability.get() == Availability::Up;
+        self.problem.borrow().clone().filter(|_| !is_up || now() < self.shown_until.get())
     }
 
     /// Waits until a check that is under way has ended, or has become a [`Self::problem`].
@@ -172,12 +176,21 @@ impl Tier {
 
     /// Whether this broker may upload and delete.
     pub fn may_change(&self) -> bool {
-        self.base.node.status.holds_store.load(Relaxed) && !self.is_read_only()
+        self.access() == Access::Holding && !self.is_read_only()
     }
 
     /// Whether the store may be newer than this cluster: its disks are a copy, or another cluster has the same id.
     pub fn is_shut_out(&self) -> bool {
         self.base.node.status.is_shut_out.load(Relaxed)
+    }
+
+    /// What the fence allows.
+    pub(crate) fn access(&self) -> Access {
+        match (self.is_shut_out(), self.base.node.status.holds_store.load(Relaxed)) {
+            (true, _) => Access::ShutOut,
+            (false, true) => Access::Holding,
+            (false, false) => Access::Waiting,
+        }
     }
 
     /// The time between two retention checks.
@@ -219,6 +232,21 @@ impl Tier {
         Ok(result?)
     }
 
+    pub(crate) async fn get_if_present(&self, key: &str) -> Result<Option<Bytes>, RemoteError> {
+        match self.call(self.store.get(key, None)).await {
+            Err(RemoteError::Store(ObjectError::NotFound(_))) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    pub(crate) async fn put(&self, key: &str, body: Bytes) -> Result<(), RemoteError> {
+        self.call(self.store.put(key, body)).await
+    }
+
+    pub(crate) async fn delete(&self, keys: &[String]) -> Result<(), RemoteError> {
+        self.call(self.store.delete(keys)).await
+    }
+
     /// An error if the store counts as down.
     pub(crate) async fn check(&self) -> Result<(), RemoteError> {
         loop {
@@ -231,19 +259,26 @@ impl Tier {
         }
     }
 
-    pub(crate) fn is_up(&self) -> bool {
-        self.availability.get() == Availability::Up
-    }
-
     pub(crate) fn is_down(&self) -> bool {
         matches!(self.availability.get(), Availability::Down(_))
     }
 
-    /// Since when the store is probed without success.
-    pub(crate) fn unanswered_since(&self) -> Option<Instant> {
+    pub(crate) fn health(&self) -> StoreHealth {
         match self.availability.get() {
-            Availability::Probing(since) | Availability::Down(since) => Some(since),
-            Availability::Unknown | Availability::Up => None,
+            Availability::Probing(since) => StoreHealth::Probing(since),
+            Availability::Down(since) => StoreHealth::Down(since),
+            Availability::Unknown | Availability::Up => StoreHealth::Up,
+        }
+    }
+
+    /// Whether an error says nothing about the objects. A directory without the cluster's object may be unmounted, but such a
+    /// bucket was emptied.
+    pub(crate) fn is_outage(&self, error: &RemoteError) -> bool {
+        let backend = self.base.node.config.tiered.as_ref().map(|it| &it.backend);
+        match error {
+            RemoteError::Store(ObjectError::Unavailable(_) | ObjectError::Refused(_)) => true,
+            RemoteError::Unmarked(_) => !matches!(backend, Some(Backend::Bucket(_))),
+            _ => false,
         }
     }
 
@@ -268,7 +303,7 @@ impl Tier {
             if failures == LOGGED_FROM {
                 warn!(
                     shard,
-                    "tiered storage is unavailable, so segments stay on the local disks: {error}"
+                    "tiered storage is unavailable, so new segments stay on the local disks: {error}"
                 );
             }
             self.problem.replace(Some(error));
@@ -294,13 +329,17 @@ impl Tier {
         self.probed.notify_all();
     }
 
+    /// Reports a store that hangs during these calls.
+    pub(crate) async fn watch<T>(&self, calls: impl Future<Output = T>) -> T {
+        self.checking_since.set(Some(now()));
+        let result = calls.await;
+        self.checking_since.set(None);
+        result
+    }
+
     /// Checks that a store which counts as up is still this cluster's. Somebody may have emptied it.
     pub(crate) async fn check_cluster(&self) -> Result<(), RemoteError> {
-        self.check().await?;
-        self.checking_since.set(Some(now()));
-        let read = self.read_cluster().await;
-        self.checking_since.set(None);
-        read.inspect_err(|error| {
+        self.read_cluster().await.inspect_err(|error| {
             self.problem.replace(Some(error.clone()));
             self.probe();
         })

@@ -1,31 +1,58 @@
-//! Uploads one segment: its batches, its indexes, and then the manifest that makes it count.
+//! Uploads a leader's segments, one after the other: the batches, the indexes, and then the manifest that makes the segment count.
 
 use crate::error::RemoteError;
-use crate::log::{RemoteLog, Term};
+use crate::log::{RemoteLog, Term, dated, local_segments};
 use bytes::{Bytes, BytesMut};
 use flowstone_base::remote_counters::RemoteWork;
 use flowstone_batch::{BatchHeader, Codec};
 use flowstone_runtime::{guarded_clock, now, offload, random_bytes, sleep, wall_clock};
 use flowstone_segments::{Encoder, Indexes, Manifest, Part, SegmentId, SegmentMetadata};
 use flowstone_store::{SegmentCopy, SegmentReader};
-use flowstone_tiering::{RemoteSegment, Summary};
+use flowstone_tiering::Summary;
 use flowstone_types::{Instant, Offset, Uuid};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tracing::debug;
 
+/// How often a sealed segment is looked at until it is decided.
+const UNDECIDED_PAUSE: Duration = Duration::from_millis(250);
 /// How often an upload checks an exceeded quota.
 const QUOTA_PAUSE: Duration = Duration::from_millis(50);
 /// The longest wait between two pieces. A store closes a connection that is silent for long.
 const QUOTA_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Uploads the segments that are due, if this broker leads.
+pub(crate) async fn upload_due(remote: &RemoteLog) -> Result<Instant, RemoteError> {
+    let term = remote.term()?;
+    let may_upload = || term.led_epoch.is_some() && !term.is_read_only && remote.is_open();
+    while may_upload()
+        && remote.log()?.segment_count() > 1
+        && let Some(config) = remote.settings()?.tiering.filter(|it| !it.is_copy_disabled)
+    {
+        let permit = remote.tier.chores.acquire().await;
+        let end = remote.find_tiered_end(term).await?;
+        drop(permit);
+        match dated(remote, |it| it.to_upload(end, &config, guarded_clock())).await? {
+            Some(base) if may_upload() => Box::pin(upload(remote, term, base)).await?,
+            Some(_) | None => return until_decided(remote),
+        }
+    }
+    Ok(Instant::NEVER)
+}
+
+/// When to look at the sealed segments again. Nothing wakes a task when they become decided.
+pub(crate) fn until_decided(remote: &RemoteLog) -> Result<Instant, RemoteError> {
+    let soon = now().after(UNDECIDED_PAUSE);
+    Ok(local_segments(&*remote.log()?, |it| if it.has_undecided() { soon } else { Instant::NEVER }))
+}
 
 /// Uploads the decided segment at `base`. It gives up when the term ends.
 pub(crate) async fn upload(
     remote: &RemoteLog,
     term: Term,
     base: Offset,
-) -> Result<RemoteSegment, RemoteError> {
-    assert!(term.led_epoch.is_some() && !term.is_read_only, "only the store's leader uploads");
+) -> Result<(), RemoteError> {
+    assert!(!term.is_read_only, "only a broker that holds the store uploads");
     let tier = &remote.tier;
     let _permit = tier.uploads.acquire().await;
     wait_for_quota(remote, term, Instant::NEVER).await?;
@@ -35,10 +62,8 @@ pub(crate) async fn upload(
             debug!(prefix = remote.prefix, %base, end = %summary.end, took = ?now().since(began), "uploaded a segment");
             tier.counters.succeeded(&remote.topic, RemoteWork::Copy, summary.bytes);
             tier.base.node.status.has_uploaded.store(true, Relaxed);
-            let segment = summary.up_to(id, summary.end);
             remote.catalogue.borrow_mut().uploaded(id, summary, guarded_clock());
-            remote.unlisted.update(|it| it.or(Some((segment.end, now()))));
-            Ok(segment)
+            Ok(())
         }
         Err(RemoteError::Closed) => Err(RemoteError::Closed),
         Err(error) => {
@@ -63,7 +88,7 @@ async fn write_all(
     let manifest = write_data(remote, term, id, copy).await;
     let manifest = manifest.inspect_err(|_| remote.catalogue.borrow_mut().abandon(id))?;
     let (key, json) = (id.key(&remote.prefix, Part::Manifest), manifest.to_json(&remote.topic));
-    let written = tier.call(tier.store.put(&key, json.into())).await;
+    let written = tier.put(&key, json.into()).await;
     // The manifest may have arrived all the same.
     written.inspect_err(|_| remote.catalogue.borrow_mut().outdate_near(id.start))?;
     Ok((id, Summary::of(&manifest)))
@@ -104,7 +129,7 @@ async fn write_data(
         transaction: copy.transaction_index,
     };
     let (object, manifest) = offload(move || encoder.finish(metadata, &indexes)).await;
-    tier.call(tier.store.put(&id.key(&remote.prefix, Part::Indexes), object)).await?;
+    tier.put(&id.key(&remote.prefix, Part::Indexes), object).await?;
     remote.log_in(term)?;
     Ok(manifest)
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flowstone-cluster                                  names the cluster that owns the store
-//! flowstone-brokers/NODEID                           which process of this broker may change the store
+//! flowstone-brokers/fence                            which broker processes may change the store
 //! flowstone-topics/TOPICID                           the topic's partitions and configs
 //! flowstone-deleted/TOPIC-TOPICID                    the topic was deleted
 //! TOPIC-TOPICID/PARTITION/OFFSET-UUID.log            with .indexes and .rsm-manifest: a segment
@@ -21,20 +21,18 @@ pub const CLUSTER: &str = "flowstone-cluster";
 /// The prefix of the markers of deleted topics.
 pub const DELETED: &str = "flowstone-deleted/";
 
-/// The prefix of the brokers' objects.
+/// The prefix of the fence, and of the objects that brokers of Flowstone 0.3.0 keep in its place.
 pub const BROKERS: &str = "flowstone-brokers/";
+
+/// The object that names the broker processes which may change the store.
+pub const FENCE: &str = "flowstone-brokers/fence";
 
 /// The prefix of the descriptions of topics.
 pub const TOPICS: &str = "flowstone-topics/";
 
-/// The object of a broker.
-pub fn broker(id: NodeId) -> String {
-    format!("{BROKERS}{id}")
-}
-
-/// The object with which a broker tells that another copy of it has written [`broker`].
-pub fn outdated_broker(id: NodeId) -> String {
-    format!("{BROKERS}{id}-outdated")
+/// The two objects that a broker of Flowstone 0.3.0 may have. The first one has its last token.
+pub fn released_claims(id: NodeId) -> [String; 2] {
+    [format!("{BROKERS}{id}"), format!("{BROKERS}{id}-outdated")]
 }
 
 /// The description of a topic.

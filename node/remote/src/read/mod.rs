@@ -9,7 +9,6 @@ mod ahead;
 mod batches;
 mod by_time;
 mod cache;
-mod largest;
 mod source;
 mod waiting;
 mod whole;
@@ -25,7 +24,6 @@ use flowstone_store::Lru;
 use flowstone_types::Instant;
 
 pub use aborts::Aborts;
-pub use largest::TimeBound;
 pub use waiting::{RemoteFetch, RemoteRecords};
 
 /// The consumers that a shard remembers.

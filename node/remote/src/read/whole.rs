@@ -1,4 +1,4 @@
-//! The broker's own reads of remote segments: to compare them with the local log, and to put them back on the disk.
+//! The broker's own reads of remote segments: to compare their ends with the local log, and to put them back on the disk.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use flowstone_log::TransactionIndex;
 use flowstone_log::windows::headers;
 use flowstone_segments::Part;
 use flowstone_store::{Download, ReadError};
-use flowstone_tiering::{RemoteSegment, Verdict, contradict};
+use flowstone_tiering::{Admission, RemoteSegment, Verdict, contradict};
 use flowstone_types::Offset;
 
 use super::source::{BLOCK_BYTES_MAX, Content, Item, Source};
@@ -21,43 +21,21 @@ const STEP_BYTES: usize = BLOCK_BYTES_MAX as usize;
 const AHEAD_BYTES: u64 = 4 * BLOCK_BYTES_MAX;
 
 impl RemoteLog {
-    /// Reads the batches with these offsets from both tiers. A segment that fails gets its verdict.
-    pub(crate) async fn compare(
+    /// Reads the segment's last batch from both tiers. A segment that fails gets its verdict.
+    pub(crate) async fn compare_last_batch(
         self: &Rc<Self>,
         segment: RemoteSegment,
-        offsets: Range<Offset>,
     ) -> Result<(), RemoteError> {
-        let (id, key) = (segment.segment_id(), self.key(&segment, Part::Log));
-        if self.catalogue.borrow().is_different(id) {
-            return Err(RemoteError::Different(key));
-        }
-        let source = Source::open(self, segment).await?;
         let compare = async |parts: Vec<Bytes>| {
             if !self.contradicts(&parts).await? {
                 return Ok(());
             }
-            self.catalogue.borrow_mut().judge(id, Verdict::Different);
-            self.suspect();
-            Err(RemoteError::Different(key.clone()))
+            self.catalogue.borrow_mut().judge(segment.segment_id(), Verdict::Different);
+            self.change(Admission::suspect);
+            Err(RemoteError::Different(self.key(&segment, Part::Log)))
         };
-        source.each_step(offsets, compare).await
-    }
-
-    /// The same with the indexes that readers and followers need. Nothing comes from a cache.
-    pub(crate) async fn compare_all(
-        self: &Rc<Self>,
-        segment: RemoteSegment,
-        offsets: Range<Offset>,
-    ) -> Result<(), RemoteError> {
-        self.tier.manifests.borrow_mut().remove((self.id, segment.segment_id()));
-        let manifest = self.manifest(&segment).await?;
-        if segment.end == manifest.metadata.end {
-            self.read_state(segment.base, &segment, &manifest).await?;
-        }
         let source = Source::open(self, segment).await?;
-        self.tier.reads.cache.forget(source.key);
-        source.aborted_at(&offsets).await?;
-        self.compare(segment, offsets).await
+        source.each_step(segment.end.plus(-1)..segment.end, compare).await
     }
 
     /// Writes all records of a download to its temporary files.
@@ -81,28 +59,16 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// Whether the local log has other batches than these.
+    /// Whether the local log has another batch than the first of these.
     async fn contradicts(&self, parts: &[Bytes]) -> Result<bool, RemoteError> {
+        let Some((_, remote)) = headers(parts).next() else { return Ok(false) };
         let log = self.log()?;
-        let remote: Vec<_> = headers(parts).map(|(_, header)| header).collect();
-        let (Some(first), Some(last)) = (remote.first(), remote.last()) else { return Ok(false) };
-        let mut wanted = first.base_offset.max(log.local_start())..last.last_offset().plus(1);
-        while wanted.start < wanted.end.min(log.log_end()) {
-            let local = match log.read(wanted.start, log.log_end(), STEP_BYTES, true).await {
-                Ok(local) if local.next > wanted.start => local,
-                // A damaged local batch says nothing against the copy.
-                Ok(_) | Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => break,
-                Err(error) => return Err(error.into()),
-            };
-            for (_, own) in headers(&local.parts) {
-                let at = remote.partition_point(|it| it.last_offset() < own.base_offset);
-                if remote.get(at).is_some_and(|it| contradict(it, &own)) {
-                    return Ok(true);
-                }
-            }
-            wanted.start = local.next;
+        match log.read(remote.last_offset().max(log.local_start()), log.log_end(), 1, true).await {
+            Ok(local) => Ok(headers(&local.parts).any(|(_, own)| contradict(&remote, &own))),
+            // A damaged local batch says nothing against the copy.
+            Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
         }
-        Ok(false)
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a broker does for all tiered topics, on one shard: it claims the store, describes the topics there, notes their
+//! What a broker does for all tiered topics, on one shard: it keeps the fence, describes the topics there, notes their
 //! deletions, and has their objects removed.
 //!
 //! Each broker notes in a local file which topics have used the store, and which of them a metadata record has deleted. Once
@@ -6,7 +6,7 @@
 //!
 //! Invariant: a topic that the metadata only lacks, as after a repair, keeps its objects.
 
-mod claim;
+mod fence;
 mod file;
 mod sweep;
 
@@ -50,7 +50,7 @@ impl Tier {
         }
         follow(&mut known, &image);
         let (tier, known) = (Rc::clone(self), Rc::new(RefCell::new(known)));
-        spawn(claim::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
+        spawn(fence::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
         spawn(sweep::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
         spawn(async move {
             while is_registered() && !tier.is_stopping() {

@@ -85,16 +85,14 @@ impl Sweeper {
         for (id, name) in deleted {
             note("mark the deleted topic", &name, self.mark(&name, id).await);
         }
-        let image = tier.base.view.image();
-        if image.brokers.keys().filter(|id| image.is_active(**id)).min() != Some(&tier.base.node.id)
-        {
+        if !self.is_lowest() {
             self.marked.clear();
             self.described.clear();
             self.described_for = None;
             (self.next_listing, self.listing_pause) = (now(), SWEEP_AGAIN);
             return result;
         }
-        for (id, description) in self.outdated_descriptions(image) {
+        for (id, description) in self.outdated_descriptions(tier.base.view.image()) {
             let name = description.name.clone();
             note("describe the topic", &name, self.describe(id, description).await);
         }
@@ -115,8 +113,7 @@ impl Sweeper {
 
     async fn mark(&mut self, name: &str, id: Uuid) -> Result<(), RemoteError> {
         if self.can_hold(name) {
-            let tier = &self.tier;
-            tier.call(tier.store.put(&names::deleted_marker(name, id), Bytes::new())).await?;
+            self.tier.put(&names::deleted_marker(name, id), Bytes::new()).await?;
             self.marked.insert(id, (name.to_owned(), None));
         }
         self.known.borrow_mut().deleted.remove(&id);
@@ -135,12 +132,11 @@ impl Sweeper {
 
     /// Sweeps a marked topic. Its marker goes once a second sweep has found nothing.
     async fn remove(&mut self, name: &str, id: Uuid, was_swept: bool) -> Result<(), RemoteError> {
-        let tier = Rc::clone(&self.tier);
         let objects = self.sweep(name, id).await?;
-        tier.call(tier.store.delete(&[names::description(id)])).await?;
+        self.tier.delete(&[names::description(id)]).await?;
         self.described.remove(&id);
         if objects == 0 && was_swept {
-            tier.call(tier.store.delete(&[names::deleted_marker(name, id)])).await?;
+            self.tier.delete(&[names::deleted_marker(name, id)]).await?;
             self.marked.remove(&id);
         } else {
             self.marked.insert(id, (name.to_owned(), Some(now())));
@@ -172,12 +168,16 @@ impl Sweeper {
         id: Uuid,
         description: TopicDescription,
     ) -> Result<(), RemoteError> {
-        let tier = Rc::clone(&self.tier);
-        let written =
-            tier.call(tier.store.put(&names::description(id), description.to_json().into())).await;
+        let written = self.tier.put(&names::description(id), description.to_json().into()).await;
         written.inspect_err(|_| self.described_for = None)?;
         self.described.insert(id, description);
         Ok(())
+    }
+
+    /// Whether this is the active broker with the lowest id.
+    fn is_lowest(&self) -> bool {
+        let image = self.tier.base.view.image();
+        image.brokers.keys().find(|id| image.is_active(**id)) == Some(&self.tier.base.node.id)
     }
 
     /// A topic whose name the store cannot hold has no objects.
@@ -209,7 +209,7 @@ impl Sweeper {
                 .collect();
             let delete = |keys: &[String]| {
                 let (tier, keys) = (Rc::clone(tier), keys.to_vec());
-                async move { tier.call(tier.store.delete(&keys)).await }
+                async move { tier.delete(&keys).await }
             };
             gather(keys.chunks(KEYS_OF_A_TASK).collect(), delete)
                 .await
@@ -232,11 +232,9 @@ impl Sweeper {
         if store_use == StoreUse::Used || self.known.borrow().is_empty() {
             return Ok(store_use == StoreUse::Used);
         }
-        let node = &tier.base.node;
         // An empty store may be the wrong one, so the broker must know that nothing was tiered yet. Only one broker decides:
         // another may have a different bucket or prefix, or an empty mount point, and would split the history.
-        let is_lowest = tier.base.view.image().brokers.keys().min() == Some(&node.id);
-        let may_claim = store_use == StoreUse::Unused && is_lowest && !tier.is_read_only();
+        let may_claim = store_use == StoreUse::Unused && self.is_lowest() && !tier.is_read_only();
         if may_claim && matches!(tier.read_cluster().await, Err(RemoteError::Unmarked(_))) {
             let failure = self.write_cluster_object().await.err();
             let problem = failure

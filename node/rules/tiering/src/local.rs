@@ -70,6 +70,14 @@ impl LocalSegments<'_> {
             .last()
     }
 
+    /// The largest timestamp of the segments below `base`.
+    pub fn largest_below(&self, base: Offset) -> Result<Timestamp, Undated> {
+        let mut below = self.segments.iter().take_while(|it| it.base < base);
+        below.try_fold(Timestamp::NONE, |it, next| {
+            Ok(it.max(next.age_by().ok_or(Undated(next.base))?))
+        })
+    }
+
     /// The number and the bytes of the sealed segments above `tiered_end` that no config holds back.
     pub fn copy_lag(
         &self,

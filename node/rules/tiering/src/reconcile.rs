@@ -17,6 +17,8 @@ pub enum Condition {
     Sound,
     /// An object is missing, or the manifest was not read yet.
     Incomplete,
+    /// Nobody will add its manifest.
+    Abandoned,
     /// It is damaged, or cannot be decrypted.
     Unusable,
     /// It has other batches than the log, at the same offsets and in the same epochs.
@@ -34,7 +36,7 @@ pub struct Stored<'a> {
     pub condition: Condition,
 }
 
-/// The log of a leader. `local_start` and `uploaded_end` are from before the listing, and the rest is from after it.
+/// The log of a leader. The listing must show each upload below `local_start` and `uploaded_end`.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderView<'a> {
     /// The log start offset.
@@ -67,7 +69,9 @@ pub struct Reconciliation {
     pub start: Offset,
     /// The segments that serve the log. Each begins and ends later than the one before it.
     pub counted: Vec<RemoteSegment>,
-    /// The segments that the leader may delete.
+    /// The same with the segments that have a fault, if their manifests can be read. Retention goes by them.
+    pub described: Vec<RemoteSegment>,
+    /// The segments that the leader may delete, in the order of their ids.
     pub expired: Vec<SegmentId>,
     /// The other segments with records that are not the log's. One may also be counted, up to where it diverges.
     pub foreign: Vec<SegmentId>,
@@ -90,7 +94,18 @@ pub struct Reconciliation {
 impl Reconciliation {
     /// Whether the leader may take records without a look at the store's records.
     pub const fn is_agreed(&self) -> bool {
-        self.ahead.is_none() && !self.is_epoch_reused && !self.has_different
+        self.ahead.is_none() && !self.is_contested()
+    }
+
+    /// Whether another copy of the cluster has written to the partition.
+    pub const fn is_contested(&self) -> bool {
+        self.is_epoch_reused || self.has_different
+    }
+
+    /// The bytes of batches from the log start on.
+    pub fn bytes(&self) -> u64 {
+        let count = |(at, sum), it: &RemoteSegment| (it.end, sum + it.bytes_from(at));
+        self.described.iter().fold((self.start, 0), count).1
     }
 
     /// Whether the log has taken its records `from` this offset on in the place of the store's. Older losses do not count.
@@ -118,14 +133,9 @@ pub fn reconcile(
     // A trim may have passed the local start during the listing.
     let log = &LeaderView { local_start: log.local_start.max(log.start), ..*log };
     let mut found = Reconciliation::default();
-    let mut usable = Vec::new();
-    for (at, stored) in segments.iter().enumerate() {
-        let Some(summary) = stored.summary else {
-            if stored.condition == Condition::Unusable && is_passed(log, stored, &segments[at..]) {
-                found.expired.push(stored.id);
-            }
-            continue;
-        };
+    let (mut usable, mut described) = (Vec::new(), Vec::new());
+    for stored in segments {
+        let Some(summary) = stored.summary else { continue };
         let epoch = summary.last_epoch();
         found.store_epoch = found.store_epoch.max(Some(epoch));
         if summary.end <= log.start {
@@ -138,9 +148,9 @@ pub fn reconcile(
         let is_different = stored.condition == Condition::Different && by_epochs > Some(log.start);
         let agreed = by_epochs.filter(|_| !is_different);
         let own_end = agreed.filter(|end| *end > stored.id.start.max(log.start));
-        if let Some(end) = own_end.filter(|_| stored.condition == Condition::Sound) {
-            usable.push(summary.up_to(stored.id, end));
-        }
+        let own = own_end.map(|end| summary.up_to(stored.id, end));
+        usable.extend(own.filter(|_| stored.condition == Condition::Sound));
+        described.extend(own);
         if agreed == Some(summary.end) {
             continue;
         }
@@ -164,6 +174,20 @@ pub fn reconcile(
     }
     (found.counted, found.holes) =
         cover(usable, found.start..log.local_start.max(log.uploaded_end));
+    found.described = cover(described, found.start..found.start).0;
+    for (at, stored) in segments.iter().enumerate().filter(|it| it.1.summary.is_none()) {
+        // Only a manifest tells where a segment ends. Somebody may have deleted that of an only copy.
+        let base = stored.id.start;
+        let next = segments[at..].iter().find(|it| it.id.start > base && it.summary.is_some());
+        let end = next.map_or(log.local_start, |it| it.id.start.min(log.local_start));
+        let is_needless = match stored.condition {
+            Condition::Unusable => base < log.start && end <= log.start,
+            Condition::Abandoned => found.hole_in(&(base..end)).is_none(),
+            Condition::Sound | Condition::Incomplete | Condition::Different => false,
+        };
+        found.expired.extend(is_needless.then_some(stored.id));
+    }
+    found.expired.sort_unstable();
     if let Some((epoch, last)) = store_end(segments, markers) {
         let own = log.history;
         // If the log has records of a later epoch, it has left the store's history.
@@ -194,14 +218,6 @@ pub fn contradict(one: &BatchHeader, other: &BatchHeader) -> bool {
         && is_as_produced(one)
         && is_as_produced(other)
         && (one.base_offset, one.crc) != (other.base_offset, other.crc)
-}
-
-/// Whether the log needs no offset of a segment whose end is unknown.
-fn is_passed(log: &LeaderView<'_>, unreadable: &Stored<'_>, later: &[Stored<'_>]) -> bool {
-    let base = unreadable.id.start;
-    let next = later.iter().find(|it| it.id.start > base && it.summary.is_some());
-    base < log.start
-        && next.map_or(log.local_start, |it| it.id.start.min(log.local_start)) <= log.start
 }
 
 /// The segments that cover the offsets from `needed.start` on, and the holes up to the last segment or to `needed.end`.

@@ -1,8 +1,8 @@
 //! The rules, against a store in memory that counts its calls.
 
 use crate::{
-    ABANDONED_AFTER_MS, Catalogue, Depth, Extent, History, Listed, LocalSegments, Missing,
-    RemoteSegment, Retention, Summary, Undated, Wanted,
+    ABANDONED_AFTER_MS, Catalogue, Depth, History, LeaderView, Listed, LocalSegments, Missing,
+    Reconciliation, RemoteSegment, Summary, Undated, Wanted, retained_start,
 };
 use flowstone_config::TopicTiering;
 use flowstone_log::{LogConfig, Segment};
@@ -103,30 +103,37 @@ impl Sut {
             .map(|it| (it.base.0, it.end.0))
     }
 
-    fn extent(&mut self, start: i64) -> Extent {
-        let mut extent = Extent::at(Offset(start));
-        while let Some(segment) = self.segment(extent.end) {
-            extent.extend(&segment);
+    /// Lists all, for a leader of epoch 2 whose local segments begin at 30.
+    fn reconcile(&mut self, start: i64) -> Reconciliation {
+        let mut from = Offset::ZERO;
+        while from < END {
+            from = self.ask(|it| it.known_from(from));
         }
-        extent
+        self.catalogue.reconcile(&LeaderView {
+            start: Offset(start),
+            local_start: Offset(30),
+            uploaded_end: Offset::ZERO,
+            history: ONE_EPOCH,
+            epoch: LeaderEpoch(2),
+            expired_before: None,
+        })
     }
 
-    /// The log start after retention, with local segments from 30 to 50, at the time 100.
-    fn retain(&mut self, extent: Extent, retention_bytes: i64, retention_ms: i64) -> i64 {
+    /// The log start after retention by bytes and by ms, with local segments from 30 to 50, at the time 100.
+    fn retain(
+        &mut self,
+        start: i64,
+        [retention_bytes, retention_ms]: [i64; 2],
+        lost_end: i64,
+    ) -> i64 {
         let config = LogConfig { retention_ms, retention_bytes, ..LogConfig::default() };
-        let segments = segments(&[30, 40, 50]);
-        let mut retention = Retention::new(&config, extent, &local(&segments, 40), Timestamp(100));
-        while let Some(offset) = retention.next_offset() {
-            retention.judge(&self.segment(offset).unwrap());
-        }
-        retention.start.0
+        let (found, segments) = (self.reconcile(start), segments(&[30, 40, 50]));
+        let tiers = (&found, &local(&segments, 40));
+        retained_start(&config, tiers, Offset(lost_end), Timestamp(100)).0
     }
 
-    fn obsolete(&mut self, start: i64, epoch: i32) -> Vec<i64> {
-        self.ask(|it| it.obsolete(Offset(start), LeaderEpoch(epoch)))
-            .iter()
-            .map(|id| id.start.0)
-            .collect()
+    fn expired(&mut self, start: i64) -> Vec<i64> {
+        self.reconcile(start).expired.iter().map(|id| id.start.0).collect()
     }
 }
 
@@ -168,12 +175,9 @@ fn a_segment_counts_only_where_its_epochs_agree_with_the_log() {
 #[test]
 fn overlapping_segments_neither_lower_the_log_start_nor_leak() {
     let mut sut = Sut::with([(0, 20), (5, 12), (12, 18), (15, 35)]);
-    assert_eq!(
-        [0, 6, 19, 25].map(|start| sut.retain(Extent::at(Offset(start)), -1, 80)),
-        [20, 18, 19, 25]
-    );
-    assert_eq!(sut.obsolete(20, 0), [0, 5, 12]);
-    assert_eq!(sut.retain(Extent::at(Offset(20)), -1, 1), 30, "not into the local segments");
+    assert_eq!([0, 6, 19, 25].map(|start| sut.retain(start, [-1, 80], 0)), [20, 20, 20, 25]);
+    assert_eq!(sut.expired(20), [0, 5, 12]);
+    assert_eq!(sut.retain(20, [-1, 1], 0), 30, "not into the local segments");
 }
 
 /// KAFKA-15479, KAFKA-17062.
@@ -181,17 +185,27 @@ fn overlapping_segments_neither_lower_the_log_start_nor_leak() {
 fn the_size_counts_each_offset_once_and_no_failed_upload() {
     let mut sut = Sut::with([(0, 10), (0, 10), (5, 20), (20, 30)]);
     sut.put(&[(0, 30)], 40, &[Part::Log, Part::Indexes]);
-    sut.put(&[(0, 30)], 40, &[Part::Indexes, Part::Manifest]);
-    assert_eq!(sut.extent(0), Extent { start: Offset(0), end: Offset(30), bytes: 30, segments: 3 });
+    let found = sut.reconcile(0);
+    assert_eq!((found.bytes(), found.described.len()), (30, 3));
 }
 
 /// KAFKA-20732.
 #[test]
-fn retention_by_size_counts_one_tier_and_waits_for_the_whole_catalogue() {
+fn retention_by_size_counts_one_tier() {
     let mut sut = Sut::with([(0, 10), (10, 20), (20, 30), (30, 40)]);
-    assert_eq!(sut.retain(Extent::at(Offset(0)), 1, -1), 0);
-    let extent = sut.extent(0);
-    assert_eq!([50, 41, 40, 30, 0].map(|bytes| sut.retain(extent, bytes, -1)), [0, 0, 10, 20, 30]);
+    assert_eq!([50, 41, 40, 30, 0].map(|bytes| sut.retain(0, [bytes, -1], 0)), [0, 0, 10, 20, 30]);
+}
+
+#[test]
+fn a_hole_expires_with_its_manifest_or_with_the_next_segment() {
+    let mut sut = Sut::with([(10, 20), (20, 30)]);
+    assert_eq!([85, 80].map(|ms| sut.retain(0, [-1, ms], 10)), [0, 20]);
+    assert_eq!(sut.retain(0, [30, -1], 10), 20);
+    assert_eq!(sut.retain(0, [30, 80], 0), 0, "the listing may be late");
+    sut.put(&[(0, 0)], 10, &[Part::Manifest]);
+    sut.catalogue.outdate();
+    assert_eq!([95, 85].map(|ms| sut.retain(0, [-1, ms], 0)), [0, 10]);
+    assert_eq!(Sut::with([(0, 10), (30, 40)]).retain(0, [-1, 1], 30), 30, "before the local start");
 }
 
 /// KAFKA-15351, KAFKA-15352.
@@ -208,7 +222,7 @@ fn a_new_leader_adopts_the_markers_of_its_history_and_spares_later_epochs() {
     assert_eq!(sut.catalogue.take_markers_before(marker(20, 2)), [marker(10, 0)]);
     sut.put(&[(0, 10), (3, 12)], 18, &Part::ALL);
     sut.put(&[(1, 17)], 20, &[Part::Manifest]);
-    assert_eq!(sut.obsolete(20, 2), [0, 17]);
+    assert_eq!(sut.expired(20), [0, 17]);
 }
 
 /// RP 29674.
@@ -242,17 +256,15 @@ fn an_upload_that_ends_during_its_deletion_is_no_copy() {
 
 #[test]
 fn an_unfinished_upload_goes_after_a_day_unless_it_may_be_the_only_copy() {
-    let mut sut = Sut::with([(0, 10), (20, 30)]);
+    let mut sut = Sut::with([(0, 10), (10, 15), (25, 30)]);
     let [needless, _only, finished] =
-        [0, 10, 30].map(|at| sut.put(&[(0, at)], at + 10, &[Part::Log]));
-    sut.extent(0);
+        [0, 15, 30].map(|at| sut.put(&[(0, at)], at + 10, &[Part::Log]));
+    sut.reconcile(0);
     sut.store.get_mut(&finished).unwrap().1 = &Part::ALL;
     for (now, orphans) in [(ABANDONED_AFTER_MS, vec![]), (ABANDONED_AFTER_MS + 1, vec![needless])] {
         sut.now = Timestamp(now);
-        assert_eq!(
-            sut.ask(|it| it.orphans(&(Offset(0)..Offset(30)), ONE_EPOCH, Timestamp(now))),
-            orphans
-        );
+        sut.catalogue.outdate();
+        assert_eq!(sut.reconcile(0).expired, orphans);
     }
 }
 
@@ -286,9 +298,9 @@ fn a_large_segment_is_found_behind_many_small_ones() {
 #[test]
 fn the_cache_file_saves_calls_for_reads_but_proves_no_copy() {
     let mut sut = Sut::with((0..20).map(|at| (at * 10, at * 10 + 10)));
-    let (extent, segment) = (sut.extent(0), sut.segment(Offset(55)));
+    let (found, segment) = (sut.reconcile(0), sut.segment(Offset(55)));
     let mut file = sut.catalogue.take_cache().unwrap();
-    assert!(sut.catalogue.take_cache().is_none() && extent.segments == 20);
+    assert!(sut.catalogue.take_cache().is_none() && found.counted.len() == 20);
     let mut next = Sut { catalogue: Catalogue::from_cache(&file).unwrap(), ..Sut::default() };
     assert_eq!((next.segment(Offset(55)), next.calls), (segment, 0));
     assert_eq!(next.near(55, Wanted::Copy, ONE_EPOCH), None);
@@ -301,7 +313,7 @@ fn the_cache_file_saves_calls_for_reads_but_proves_no_copy() {
 #[test]
 fn the_memory_follows_the_segments_and_their_epochs() {
     let mut sut = Sut::with((0..100).map(|at| (at, at + 1)));
-    sut.extent(0);
+    sut.reconcile(0);
     let before = sut.catalogue.memory();
     assert!((100 * 200..100 * 400).contains(&before), "{before}");
     let cached = Catalogue::from_cache(&sut.catalogue.take_cache().unwrap()).unwrap();

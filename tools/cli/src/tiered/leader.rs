@@ -15,7 +15,7 @@ use crate::commands::configs;
 use crate::failure::{Failure, check};
 use crate::survey;
 
-pub const COPY_DISABLED: &str = "remote.log.copy.disable";
+const COPY_DISABLED: &str = "remote.log.copy.disable";
 
 /// A topic with `remote.storage.enable=true`.
 pub struct TieredTopic {

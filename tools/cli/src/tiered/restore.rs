@@ -3,7 +3,7 @@
 //! It copies no record. Each topic gets the id of its objects and a later leader epoch, and its leaders then continue behind the
 //! store's end. Each step may be repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,8 @@ Examples:
   flowstone tiered restore -c server.properties orders --replication-factor 2
 
 Topics that the cluster lacks are created with their offsets and configs. A partition whose log ends before the store does
-continues behind the store's end. The topics keep all records until you set their retention. The cluster then owns the store.
+continues behind the store's end. A topic keeps all records until you set its retention, unless it has the retention that the store
+has for it. The cluster then owns the store.
 After a restore of the disks, the command takes all tiered topics of the store, because the cluster might delete the others.
 The principal needs Alter and Describe on the cluster, and Create and AlterConfigs on the topics.";
 
@@ -78,6 +79,8 @@ struct Plan {
     present: i32,
     /// Whether the cluster has it without tiered storage.
     is_off: bool,
+    /// Its limits of retention that become unlimited.
+    lifted: BTreeMap<String, String>,
     /// Above all epochs in the store. `None` if the topic needs no change.
     leader_epoch: Option<LeaderEpoch>,
     /// The end that each partition must reach.
@@ -109,6 +112,9 @@ impl Restore {
             let prefers_store = self.prefer_store && self.asks_for(&topic);
             let mut plan = Plan::of(store, cluster, topic, prefers_store, &mut table).await?;
             plan.is_off = plan.present > 0 && !tiered.contains_key(&plan.topic.id);
+            if plan.present > 0 && (is_shut_out || plan.is_off || plan.leader_epoch.is_some()) {
+                plan.lifted = takeover::outdated_retention(cluster, &plan.topic.description)?;
+            }
             self.ask_controller(cluster, &plan, true)?;
             plans.push(plan);
         }
@@ -116,11 +122,9 @@ impl Restore {
             return Ok(table);
         }
         Box::pin(takeover::require_no_other_user(store, cluster, self.owner_is_stopped)).await?;
-        let changed =
-            plans.iter().filter(|it| it.present > 0 && (it.is_off || it.leader_epoch.is_some()));
-        let mut lifted: BTreeSet<_> = changed.map(|it| it.topic.description.name.clone()).collect();
-        lifted.extend(tiered.into_values().filter(|_| is_shut_out));
-        takeover::lift_retention(cluster, &Vec::from_iter(lifted))?;
+        for plan in plans.iter().filter(|it| !it.lifted.is_empty()) {
+            takeover::lift_retention(cluster, &plan.topic.description.name, &plan.lifted)?;
+        }
         if store.other_owner().is_some() {
             Box::pin(store.replace_owner()).await?;
         } else if !store.is_adopted() {
@@ -229,7 +233,7 @@ impl Restore {
                 (Some(at), _) => chosen.push(topics.remove(at)),
                 (None, _) if !is_asked => {}
                 (None, Some(_)) => bail!(
-                    "the cluster has another topic {name} than the store. Delete it, or name only the other topics"
+                    "the cluster has another topic {name} than the store, and two topics cannot have one name. Name only the other topics, or restore this one in another cluster"
                 ),
                 (None, None) => bail!(
                     "the store has several topics {name}. Name one of them: {}",
@@ -370,7 +374,15 @@ impl Plan {
             ends.insert(index, end);
         }
         let leader_epoch = (!ends.is_empty()).then_some(LeaderEpoch(highest.0.saturating_add(1)));
-        Ok(Self { topic, present, is_off: false, leader_epoch, ends, replaced })
+        Ok(Self {
+            topic,
+            present,
+            is_off: false,
+            lifted: BTreeMap::new(),
+            leader_epoch,
+            ends,
+            replaced,
+        })
     }
 
     /// The objects that let the next leaders give up their own records.
@@ -439,6 +451,10 @@ fn consequences(plans: &[Plan], store: &str) -> String {
     for plan in plans {
         let name = &plan.topic.description.name;
         all.extend(plan.is_off.then(|| format!("Tiered storage is turned on for {name}.")));
+        all.extend(
+            (!plan.lifted.is_empty())
+                .then(|| format!("The retention of {name} becomes unlimited.")),
+        );
         all.extend((!plan.replaced.is_empty()).then(|| {
             format!("The records of {name} that the store lacks will be deleted for ever.")
         }));

@@ -1,6 +1,6 @@
 //! Gives a store to this cluster: from another cluster, or from the original whose disks this cluster has started from.
 //!
-//! Invariants: nothing changes while a process of another cluster writes its object. The metadata on copied disks is outdated,
+//! Invariants: nothing changes while a process of another cluster writes the fence. The metadata on copied disks is outdated,
 //! so their brokers get the store only after it is corrected.
 
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use flowstone_objects::ObjectError;
-use flowstone_segments::names;
-use flowstone_tiering::ClaimObject;
+use flowstone_segments::{TopicDescription, names};
+use flowstone_tiering::FenceObject;
 use flowstone_wire::tiered::TieredStatus;
 
 use super::POLL_INTERVAL;
-use super::leader::{COPY_DISABLED, tiered_topics};
+use super::leader::tiered_topics;
 use super::store::Store;
 use crate::client::{Cluster, block_on};
 use crate::commands::configs;
@@ -26,14 +26,14 @@ use crate::survey;
 pub const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
 pub const UNLIMITED: &str = "-1";
 
-/// A broker notices that its object has changed, and then waits for another copy of itself. Its calls take some time too.
+/// A broker that has just started waits for another copy of its cluster. Its calls take some time too.
 const HOLDS_WITHIN: Duration =
-    ClaimObject::ANSWER_TIME_MAX.saturating_mul(2).saturating_add(Duration::from_secs(4));
+    FenceObject::ANSWER_TIME_MAX.saturating_mul(2).saturating_add(Duration::from_secs(10));
 
-/// The key and the content of each broker's object.
-type Claims = BTreeMap<String, Option<ClaimObject>>;
+/// The key and the content of the fence, and of the objects that brokers of Flowstone 0.3.0 keep.
+type Claims = BTreeMap<String, Option<FenceObject>>;
 
-/// Fails if a broker of another cluster runs, even one with this cluster's id. Without objects of its brokers, only the
+/// Fails if a broker of another cluster runs, even one with this cluster's id. Without a fence, only the
 /// operator can tell that the owner of the store `is_stopped`.
 pub async fn require_no_other_user(
     store: &Store,
@@ -41,8 +41,8 @@ pub async fn require_no_other_user(
     is_stopped: bool,
 ) -> anyhow::Result<()> {
     let before = foreign_claims(store, cluster).await?;
-    let longest = ClaimObject::ANSWER_TIME_MAX;
-    let times = before.values().map(|it| it.map_or(longest, |it| it.answer_time()));
+    let longest = FenceObject::ANSWER_TIME_MAX;
+    let times = before.values().map(|it| it.as_ref().map_or(longest, FenceObject::answer_time));
     let Some(answer_time) = times.max() else {
         if let Some(owner) = store.other_owner().filter(|_| !is_stopped) {
             bail!(
@@ -56,10 +56,10 @@ pub async fn require_no_other_user(
     eprintln!("flowstone: waiting {seconds} s for a sign that another cluster still runs.");
     flowstone_runtime::sleep(answer_time).await;
     let after = foreign_claims(store, cluster).await?;
-    if let Some((key, _)) = after.iter().find(|(key, it)| before.get(*key) != Some(*it)) {
+    let token = |claim: &Option<FenceObject>| claim.as_ref().map(|it| it.token);
+    if after.iter().any(|(key, it)| before.get(key).map(token) != Some(token(it))) {
         bail!(
-            "broker {} of another cluster still uses {}. Stop that cluster, or give this one a copy of the store",
-            key.trim_start_matches(names::BROKERS),
+            "another cluster still uses {}. Stop that cluster, or give this one a copy of the store",
             store.name
         );
     }
@@ -86,23 +86,34 @@ pub fn is_shut_out(cluster: &mut Cluster) -> Result<bool, Failure> {
     }
 }
 
-/// Makes the retention of these topics unlimited, and prints the former values.
-pub fn lift_retention(cluster: &mut Cluster, topics: &[String]) -> anyhow::Result<()> {
-    let keys = [RETENTION[0], RETENTION[1], COPY_DISABLED];
-    for (name, mut limits) in configs::of_topics(cluster, topics, &keys)? {
-        let is_copy_disabled =
-            limits.get(COPY_DISABLED).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
-        limits.retain(|key, value| RETENTION.contains(&key.as_str()) && value.trim() != UNLIMITED);
-        if !limits.is_empty() {
-            let mut lifted: BTreeMap<_, _> =
-                limits.keys().map(|key| (key.clone(), UNLIMITED.to_owned())).collect();
-            // Without uploads, the local retention must be the total one.
-            let local = RETENTION.map(|key| (format!("local.{key}"), "-2".to_owned()));
-            lifted.extend(local.into_iter().filter(|_| is_copy_disabled));
-            block_on(cluster.alter_topic_configs(&name, &lifted, &[]))?;
-            tell_retention(&name, &limits);
-        }
-    }
+/// The limits of a topic's retention that its description in the store lacks. They may be outdated, and delete records.
+pub fn outdated_retention(
+    cluster: &mut Cluster,
+    stored: &TopicDescription,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let found = configs::of_topics(cluster, std::slice::from_ref(&stored.name), &RETENTION)?;
+    let limits = found.into_values().flatten();
+    let is_outdated = |(key, value): &(String, String)| {
+        value.trim() != UNLIMITED && stored.configs.get(key) != Some(value)
+    };
+    Ok(limits.filter(is_outdated).collect())
+}
+
+/// Makes these limits of a topic unlimited, and prints the former values.
+pub fn lift_retention(
+    cluster: &mut Cluster,
+    topic: &str,
+    limits: &BTreeMap<String, String>,
+) -> anyhow::Result<()> {
+    let unlimited = limits.keys().map(|key| (key.clone(), UNLIMITED.to_owned()));
+    // Without uploads, the local retention must be the total one.
+    let is_copy_disabled = tiered_topics(cluster, &[])?
+        .iter()
+        .any(|it| it.layout.name == topic && it.is_copy_disabled);
+    let local = RETENTION.map(|key| (format!("local.{key}"), "-2".to_owned()));
+    let lifted = unlimited.chain(local.into_iter().filter(|_| is_copy_disabled));
+    block_on(cluster.alter_topic_configs(topic, &lifted.collect(), &[]))?;
+    tell_retention(topic, limits);
     Ok(())
 }
 
@@ -139,14 +150,14 @@ async fn foreign_claims(store: &Store, cluster: &mut Cluster) -> anyhow::Result<
     for object in Box::pin(store.objects.list_all(names::BROKERS, None)).await? {
         match Box::pin(store.objects.get(&object.key, None)).await {
             Err(ObjectError::NotFound(_)) => {}
-            content => _ = claims.insert(object.key, ClaimObject::decode(&content?)),
+            content => _ = claims.insert(object.key, FenceObject::decode(&content?)),
         }
     }
     cluster.refresh(Some(&[]))?;
     let running: Vec<i32> = cluster.brokers.keys().copied().collect();
     let nodes = ask_nodes(cluster, &running);
     let own: Vec<_> = running.iter().filter_map(|id| Some(nodes.get(id)?.incarnation)).collect();
-    claims.retain(|_, claim| claim.is_none_or(|it| !own.contains(&it.incarnation)));
+    claims.retain(|_, claim| claim.as_ref().is_none_or(|it| !own.contains(&it.writer)));
     Ok(claims)
 }
 

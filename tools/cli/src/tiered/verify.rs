@@ -8,7 +8,7 @@ use anyhow::bail;
 use clap::Args;
 use flowstone_objects::ObjectError;
 use flowstone_segments::{Manifest, SegmentId, names};
-use flowstone_tiering::{ClaimObject, Reconciliation};
+use flowstone_tiering::{FenceObject, Reconciliation};
 use flowstone_types::Offset;
 use indicatif::{ProgressBar, ProgressFinish, ProgressIterator};
 use serde_json::json;
@@ -37,9 +37,9 @@ It downloads every segment unless you give --quick. The brokers may run Apache K
 The exit status is 5 if records are missing, damaged, cannot be decrypted, or are not in the log.
 It is 1 if a part could not be checked.";
 
-/// A broker reads the object that names the cluster together with its own.
+/// A broker that finds no fence reads the object that names the cluster.
 const NOTICED_WITHIN: Duration =
-    ClaimObject::POLL_INTERVAL_MAX.saturating_add(Duration::from_secs(2));
+    FenceObject::INTERVAL_MAX.saturating_mul(2).saturating_add(Duration::from_secs(2));
 
 /// `flowstone tiered verify`.
 #[derive(Args, Debug)]

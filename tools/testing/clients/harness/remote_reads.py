@@ -37,6 +37,7 @@ class RangeStore(s3.Memory):
         self.RequestHandlerClass = ServeRanges
         self.port = self.server_address[1]
         self.ranges: list[tuple[str, range]] = []
+        self.listings: list[str] = []
         self.answers = threading.Event()
         self.answers.set()
 
@@ -63,6 +64,7 @@ class ServeRanges(s3.Serve):
         url, objects = urlsplit(self.path), self.server.objects
         key, query = unquote(url.path).removeprefix(f"/{s3.BUCKET}/"), {name: values[0] for name, values in parse_qs(url.query).items()}
         if query:
+            self.server.listings.append(query.get("prefix", ""))
             listed = [it for it in sorted(objects.copy().items()) if it[0].startswith(query.get("prefix", "")) and it[0] > query.get("start-after", "")]
             rows = "".join(f"<Contents><Key>{name}</Key><Size>{len(content)}</Size></Contents>" for name, content in listed)
             head, body = "200 -", memoryview(f"<ListBucketResult>{rows}</ListBucketResult>".encode())

@@ -7,6 +7,7 @@ from harness import wire
 from harness.batch import batch
 from harness.broker import Broker
 from harness.command import PATIENT, Command
+from harness.remote_reads import KAFKA_STORAGE_ERROR
 from harness.requests import produce
 from harness.site import Host
 from harness.tiered import Directory
@@ -77,6 +78,16 @@ class Topic:
         """Until these brokers have only the last record."""
         until(lambda: all(local(broker, self.name) == [len(self.values) - 1] for broker in brokers), what="local retention")
 
+    def until_checked(self, *brokers: Broker) -> None:
+        """Until these brokers have noted the check of all closed segments."""
+        files = [broker.data / f"{self.name}-0/flowstone-remote-time" for broker in brokers]
+        until(lambda: all(it.exists() and it.read_text().split()[4:5] == [str(len(self.values) - 1)] for it in files), what="the checks")
+
+    def lose(self, offset: int, suffix: str = "") -> None:
+        """Removes the objects of a segment."""
+        for file in self.folder.glob(f"{offset:020}-*{suffix}"):
+            file.unlink()
+
     def problems(self) -> str:
         """Those of all brokers, in one text."""
         brokers = json.loads(self.flowstone.run("tiered status --json").stdout or '{"brokers": [{"problem": "no answer"}]}')["brokers"]
@@ -98,3 +109,14 @@ class Topic:
 def local(broker: Broker, topic: str = "t") -> list[int]:
     """The base offsets on a broker's disk."""
     return sorted(int(file.stem) for file in (broker.data / f"{topic}-0").glob("*.log"))
+
+
+def is_refused(broker: Broker) -> bool:
+    """Whether the partition refuses a record for longer than one look at the store."""
+
+    def answer() -> list[int]:
+        with wire.Connection(broker.port) as connection:
+            error, _ = produce(connection, "t", batch([b"refused"]))
+        return [error] if error in (0, KAFKA_STORAGE_ERROR) else []
+
+    return bool(until(answer, what="an answer to a produce") == [KAFKA_STORAGE_ERROR])

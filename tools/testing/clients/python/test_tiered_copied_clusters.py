@@ -9,7 +9,7 @@ from harness.broker import Kafka, chosen, copy_of
 from harness.command import PATIENT, Command
 from harness.remote_reads import RangeStore, bucket_at
 from harness.tiered import Directory, properties_of
-from harness.tiered_topic import Topic, local
+from harness.tiered_topic import Topic, is_refused, local
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
@@ -27,11 +27,11 @@ def snapshot(broker, target):
     return copy
 
 
-def until_written(store, broker=1):
-    """Until the broker has made a new token, and has written it to the store."""
-    claim, seen = store.root / f"flowstone-brokers/{broker}", set()
-    until(claim.exists, what="the broker's object")
-    until(lambda: seen.add(claim.read_text()) or len(seen) > 2, what="the broker's next writes")
+def until_written(store):
+    """Until a broker has made a new token, and has written it to the store."""
+    fence, seen = store.root / "flowstone-brokers/fence", set()
+    until(fence.exists, what="the fence")
+    until(lambda: seen.add(fence.read_text()) or len(seen) > 2, what="the next writes of the fence")
 
 
 def put_back(broker, store, copy):
@@ -190,29 +190,86 @@ def test_one_outdated_broker_keeps_all_brokers_from_the_store_and_followers_take
     for host in (second, first):
         host.stop()
     copies = [copy_of(host.data, tmp_path / f"copy-{host.number}") for host in site.brokers]
-    claim = (store.root / "flowstone-brokers/1").read_text()
+    fence = store.root / "flowstone-brokers/fence"
+    of_first = fence.read_text().splitlines()[1]
     site.start(site.brokers)
     topic.write(first, 4)
     topic.until_offloaded(first, second)
-    until_written(store, 2)
+    until_written(store)
     for host, copy in zip((second, first), copies[::-1], strict=True):
         host.kill()
         shutil.rmtree(host.data)
         copy.rename(host.data)
-    # As if the first broker had not run since the copy.
-    (store.root / "flowstone-brokers/1").write_text(claim)
+    # As if the first broker had not run since the copy, and as if the offsets of the metadata log showed nothing.
+    head, _, of_second = fence.read_text().splitlines()
+    fence.write_text(f"{head.rpartition(' ')[0]} 0\n{of_first}\n{of_second}\n")
     with store.outage():
         site.start(site.brokers)
         topic.send(first, batch([b"stray"], timestamp=topic.timestamp))
         until(lambda: len(topic.flowstone("topics describe t")[0]["partitions"][0]["isr"]) == 2, what="the follower")
     topic.until_problem("--prefer-store")
-    until(lambda: "cannot claim the store: the object of broker 2" in first.log_tail(500), what="the first broker's refusal")
+    until(lambda: "cannot claim the store: another copy" in first.log_tail(500), what="the first broker's refusal")
     topic.flowstone(f"tiered restore -c {first.properties} --yes --prefer-store")
     topic.values.pop()
     topic.write(first, 2)
     topic.until_offloaded(first, second)
     topic.move_to(second)
     topic.check(0)
+
+
+@pytest.mark.whole
+def test_a_restored_follower_that_has_caught_up_reuses_no_offset_of_the_store(site, store, tmp_path):
+    first, second = site.brokers
+    topic = Topic(first, store, "--replica-assignment 1:2 -c min.insync.replicas=1")
+    topic.write(first, 2)
+    topic.until_offloaded(first, second)
+    second.stop()
+    topic.write(first, 1)
+    topic.until_offloaded(first)
+    first.stop()
+    copies = [copy_of(host.data, tmp_path / f"copy-{host.number}") for host in site.brokers]
+    site.start(site.brokers)
+    topic.write(first, 4)
+    topic.until_offloaded(first)
+    until_written(store)
+    for host, copy in zip((second, first), copies[::-1], strict=True):
+        host.kill()
+        shutil.rmtree(host.data)
+        copy.rename(host.data)
+    site.start(site.brokers)
+    topic.until_problem("refuses records")
+    until(lambda: len(topic.flowstone("topics describe t")[0]["partitions"][0]["isr"]) == 2, what="the follower")
+    topic.move_to(second)
+    # In an epoch that the store lacks, the new leader continues behind the store by itself.
+    topic.values[-1:] = [] if is_refused(second) else ["refused"]
+    topic.flowstone(f"tiered restore -c {first.properties} --yes")
+    topic.write(second, 1)
+    topic.check(0)
+
+
+def test_a_restore_keeps_a_retention_that_the_store_confirms(new_broker, store, tmp_path):
+    broker = new_broker(settings=store.settings).start()
+    topic = offloaded(broker, store, 2, options="-p 1 -c retention.ms=86400000")
+    put_back(broker, store, snapshot(broker, tmp_path / "copy"))
+    broker.start()
+    topic.until_problem("flowstone tiered restore")
+    topic.flowstone(restore(broker))
+    assert topic.flowstone("topics describe t")[0]["configs"]["retention.ms"] == "86400000"
+
+
+@pytest.mark.parametrize("is_outdated", [False, True])
+def test_the_object_of_0_3_0_counts_until_the_fence_replaces_it(new_broker, store, is_outdated):
+    broker = new_broker(settings=store.settings).start()
+    topic, fence = offloaded(broker, store, 2), store.root / "flowstone-brokers/fence"
+    broker.stop()
+    token, rest = fence.read_text().splitlines()[0].split(" ", 1)
+    fence.unlink()
+    fence.with_name("1").write_text(f"{'A' * 21 + 'Q' if is_outdated else token} {rest}\n")
+    broker.start()
+    if is_outdated:
+        topic.until_problem("give it a copy of the store")
+    else:
+        until(lambda: list(fence.parent.iterdir()) == [fence], what="the fence")
 
 
 @pytest.mark.whole
@@ -278,7 +335,7 @@ def test_the_status_of_a_store_that_hangs_is_never_ok(hanging):
 def test_a_broker_that_cannot_reach_the_store_does_not_stop_the_uploads_of_the_others(site, store, tmp_path):
     first, second = site.brokers
     topic = Topic(first, store, "--replica-assignment 1")
-    until_written(store, 2)
+    until_written(store)
     for host in (second, first):
         host.stop()
     (tmp_path / "unmounted").mkdir()

@@ -47,7 +47,7 @@ def test_a_copy_that_cannot_be_decrypted_is_replaced(new_broker, store, tmp_path
     assert [(it["check"], it["state"]) for it in findings] == [("key", "warning"), ("owner", "ok")]
 
 
-def test_a_damaged_copy_is_replaced_before_its_local_segment_goes(new_broker, store):
+def test_a_copy_that_is_repaired_or_cut_off_is_replaced_before_its_local_segment_goes(new_broker, store):
     broker = new_broker(settings=store.settings).start()
     topic, verify = uploaded(broker, store, 5), f"tiered verify -c {properties_of(broker)}"
     damaged = [sorted(topic.folder.glob(f"*{suffix}"))[at] for at, suffix in enumerate((".log", ".log", ".indexes"))]
@@ -58,7 +58,7 @@ def test_a_damaged_copy_is_replaced_before_its_local_segment_goes(new_broker, st
     topic.flowstone(f"{verify} --repair")
     assert not damaged[0].exists()
     for file in damaged[1:]:
-        flip(file, -3)
+        file.write_bytes(file.read_bytes()[:-1])
     topic.set("local.retention.bytes=1")
     topic.until_offloaded(broker)
     broker.stop()
@@ -83,7 +83,7 @@ def test_a_flipped_bit_exposes_no_aborted_record(new_broker, store):
     topic.flowstone(f"tiered verify -c {properties_of(broker)}", status=5)
 
 
-def test_a_missing_segment_stops_local_retention_but_no_search_for_newer_records(new_broker, store):
+def test_a_hole_is_reported_and_stops_neither_local_retention_nor_a_search_for_newer_records(new_broker, store):
     broker = new_broker(settings=store.settings).start()
     topic = Topic(broker, store)
     topic.write(broker, 4)
@@ -96,13 +96,122 @@ def test_a_missing_segment_stops_local_retention_but_no_search_for_newer_records
     with Reader(broker.port) as reader:
         assert reader.offset("t", topic.timestamp) == 3
     topic.write(broker, 2)
-    until(lambda: 4 in topic.remote(), what="the uploads")
-    assert local(broker) == [3, 4, 5]
-    topic.flowstone("topics trim t --before 2 --yes")
     topic.until_offloaded(broker)
+    topic.until_problem("the offsets 1 to 1")
+    topic.flowstone("topics trim t --before 2 --yes")
     until(lambda: topic.remote() == [2, 3, 4], what="the deletion of the unreadable segment")
     topic.flowstone(f"tiered verify -c {properties_of(broker)}")
     topic.until_no_problem()
+
+
+@pytest.mark.parametrize("lost", [".log", pytest.param("", marks=pytest.mark.whole)])
+def test_total_retention_passes_a_hole(new_broker, store, lost):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store)
+    size = len(topic.write(broker, 5))
+    topic.until_offloaded(broker)
+    broker.stop()
+    topic.lose(0, lost)
+    broker.start()
+    topic.until_problem("the offsets 0 to 0")
+    topic.set(f"retention.bytes={3 * size}")
+    until(lambda: topic.remote() == [2, 3], what="retention")
+    topic.check(2)
+    topic.until_no_problem()
+
+
+def test_checked_segments_leave_the_disk_during_an_outage_also_after_a_restart(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = uploaded(broker, store)
+    topic.until_checked(broker)
+    broker.kill()
+    with store.outage():
+        topic.write(broker.start(), 2)
+        topic.set("local.retention.bytes=1")
+        until(lambda: local(broker) == [3, 4, 5], what="local retention")
+    topic.until_offloaded(broker)
+    topic.check(0)
+
+
+@pytest.mark.whole
+def test_checked_segments_leave_the_disk_while_the_store_hangs(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    patient = {f"rsm.config.storage.s3.api.call.{key}": "3600000" for key in ("timeout", "attempt.timeout")}
+    broker = new_broker(settings=bucket_at(server.port) | patient).start()
+    topic = Topic(broker, local_bytes=-2)
+    topic.write(broker, 4)
+    topic.until_checked(broker)
+    server.delay = 3600
+    topic.write(broker, 2)
+    topic.set("local.retention.bytes=1")
+    until(lambda: local(broker) == [3, 4, 5], what="local retention")
+
+
+def test_a_check_does_not_outlive_the_end_of_tiering(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = uploaded(broker, store)
+    topic.until_checked(broker)
+    topic.set("remote.storage.enable=false remote.log.delete.on.disable=true")
+    until(lambda: not topic.remote(), what="the deletion")
+    assert (broker.data / "t-0/flowstone-remote-time").read_text().split()[4] == "0"
+
+
+def test_an_upload_is_not_downloaded_and_an_idle_partition_is_not_listed(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    broker = new_broker(settings=bucket_at(server.port)).start()
+    topic = Topic(broker, local_bytes=-2)
+    topic.write(broker, 4)
+    until(lambda: len(server.segments("t")) == 3, what="the uploads")
+    topic.set("local.retention.bytes=1")
+    topic.until_offloaded(broker)
+    assert server.ranges == []
+
+    def listings_after(writes):
+        seen = set()
+        until(lambda: seen.add(server.objects["flowstone-brokers/fence"]) or len(seen) > writes, what="the writes of the fence")
+        return [it for it in server.listings if it.startswith("t-")]
+
+    assert listings_after(2) == listings_after(4)
+
+
+@pytest.mark.whole
+def test_a_follower_uploads_a_lost_segment_that_only_its_disk_has(new_site, store):
+    leader, follower = new_site(["broker,controller", "broker"], store.settings).brokers
+    topic = Topic(leader, store, "--replica-assignment 1:2", local_bytes=-2)
+    topic.flowstone("configs set --broker 1 log.local.retention.bytes=1")
+    topic.flowstone("configs delete --topic t local.retention.bytes")
+    topic.write(leader, 4)
+    topic.until_offloaded(leader)
+    until(lambda: local(follower) == [0, 1, 2, 3], what="the follower")
+    topic.lose(1)
+    topic.set("local.retention.bytes=1")
+    topic.until_offloaded(follower)
+    topic.check(0)
+
+
+@pytest.mark.whole
+def test_a_new_replica_needs_no_store_to_find_a_local_record(new_site, store):
+    first, second = new_site(["broker,controller", "broker"], store.settings).brokers
+    topic = Topic(first, store, "--replica-assignment 1")
+    topic.write(first, 3)
+    topic.until_offloaded(first)
+    topic.flowstone("partitions move t --partition 0 --replicas 1,2 --yes")
+    until((second.data / "t-0/flowstone-remote-time").exists, what="the largest timestamp")
+    with store.outage():
+        topic.move_to(second)
+        with Reader(second.port) as reader:
+            assert reader.offset("t", topic.timestamp) == 2
+
+
+@pytest.mark.whole
+def test_the_first_tiered_topic_does_not_need_the_lowest_broker(new_site, store):
+    first, second, _ = new_site(["broker", "broker,controller", "broker"], store.settings).brokers
+    first.stop()
+    topic = Topic(second, store, "--replica-assignment 2")
+    topic.write(second, 2)
+    topic.until_offloaded(second)
 
 
 def test_a_search_for_a_local_record_needs_no_store_after_a_restart(new_broker, store):
@@ -126,8 +235,7 @@ def test_a_read_that_finds_no_object_fails_the_status(new_broker, store):
     broker.stop()
     topic.write(broker.start(), 1)
     topic.until_offloaded(broker)
-    for file in topic.folder.glob(f"{0:020}-*"):
-        file.unlink()
+    topic.lose(0)
     with Reader(broker.port) as reader:
         reader.send_fetch({("t", 0): 0})
         assert not reader.fetched()["t", 0].records
@@ -141,9 +249,13 @@ def test_an_emptied_bucket_is_noticed_and_can_be_adopted_again(new_broker, reque
     topic = Topic(broker)
     topic.write(broker, 3)
     topic.until_offloaded(broker)
+    topic.set("local.retention.bytes=-2")
+    topic.write(broker, 1)
+    topic.until_checked(broker)
     server.objects.clear()
     topic.until_problem("lacks the object")
-    topic.write(broker, 2)
+    topic.set("local.retention.bytes=1")
+    topic.write(broker, 1)
     topic.flowstone(f"tiered verify --adopt -c {properties_of(broker)}", status=5)
     assert local(broker) == [2, 3, 4]
     topic.flowstone("topics trim t --before 2 --yes")

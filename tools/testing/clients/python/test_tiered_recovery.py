@@ -5,14 +5,12 @@ import shutil
 import subprocess
 
 import pytest
-from harness import transactions, wire
+from harness import transactions
 from harness.batch import batch
 from harness.broker import Kafka, chosen, copy_of
 from harness.command import PATIENT, Command
-from harness.remote_reads import KAFKA_STORAGE_ERROR
-from harness.requests import produce
 from harness.tiered import Directory, encrypted, properties_of
-from harness.tiered_topic import Topic, local
+from harness.tiered_topic import Topic, is_refused, local
 from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
@@ -21,17 +19,6 @@ pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a 
 @pytest.fixture
 def store(tmp_path):
     return Directory(tmp_path / "store")
-
-
-def is_refused(broker):
-    """Whether the partition refuses a record for longer than one look at the store."""
-
-    def answer():
-        with wire.Connection(broker.port) as connection:
-            error, _ = produce(connection, "t", batch([b"refused"]))
-        return error in (0, KAFKA_STORAGE_ERROR) and [error]
-
-    return until(answer, what="an answer to a produce") == [KAFKA_STORAGE_ERROR]
 
 
 def objects(topic):
@@ -162,9 +149,9 @@ def test_a_clone_neither_deletes_nor_adds_an_object(new_broker, store, tmp_path,
     original.stop() if is_stopped else original.pause()
     clone = new_broker(settings=store.settings, data=copy_of(original.data, tmp_path / "copy"))
     if is_stopped:
-        claim = (store.root / "flowstone-brokers/1").read_text()
+        claim = (store.root / "flowstone-brokers/fence").read_text()
         original.start()
-        until(lambda: (store.root / "flowstone-brokers/1").read_text() != claim, what="the original's claim")
+        until(lambda: (store.root / "flowstone-brokers/fence").read_text() != claim, what="the original's claim")
     else:
         original.go_on()
     of_clone = Command(clone.start().bootstrap, *PATIENT)
@@ -224,7 +211,7 @@ def test_a_new_cluster_serves_what_the_store_has_and_log_dump_needs_no_cluster(n
     shutil.rmtree(store.root / "flowstone-brokers")
     assert "--owner-is-stopped" in flowstone.fails(f"tiered restore {config} --yes", 1)
     lost.go_on()
-    until((store.root / "flowstone-brokers/1").exists, what="the broker's object")
+    until((store.root / "flowstone-brokers/fence").exists, what="the fence")
     lost.kill()
     for file in topic.folder.glob(f"{8:020}-*"):
         file.unlink()
@@ -273,20 +260,19 @@ def test_a_backup_of_the_metadata_finds_the_remote_records_again(new_site, store
 
 
 @pytest.mark.whole
-def test_a_broker_without_an_object_leaves_the_store_to_the_original(site, store):
+def test_a_broker_without_a_token_leaves_the_store_to_the_original(site, store):
     first, second, third = site.brokers
-    topic, claims = Topic(first, store, "--replica-assignment 1"), store.root / "flowstone-brokers"
-    until(lambda: all((claims / number).exists() for number in "123"), what="the brokers' objects")
+    topic, fence = Topic(first, store, "--replica-assignment 1"), store.root / "flowstone-brokers/fence"
+    until(lambda: all((host.data / "flowstone-tiered-claims").exists() for host in site.brokers), what="the brokers' tokens")
     for host in (third, second, first):
         host.stop()
     # Another copy of the first two brokers has run since.
-    for number in "12":
-        (claims / number).write_text(f"{'A' * 21}Q {'B' * 21}Q 200 held {'C' * 21}Q 1\n")
-    (claims / "3").unlink()
+    token, process = f"{'A' * 21}Q", f"{'B' * 21}Q"
+    fence.write_text(f"{token} {process} 500 held {'C' * 21}Q 1\n1 {process} {token}\n2 {process} {token}\n")
     site.start([first, second])
     third.start()
     until(lambda: topic.problems().count("give it a copy of the store") == 3, what="the problem of all brokers", pause=0.2)
-    assert not (claims / "3").exists()
+    assert fence.read_text().startswith(token)
 
 
 def elect_uncleanly(topic):
@@ -317,6 +303,31 @@ def test_an_unclean_leader_keeps_the_records_that_the_store_has(site, store):
     topic.check(0)
     topic.move_to(second.start())
     topic.check(0)
+
+
+@pytest.mark.whole
+@pytest.mark.parametrize("replicas", ["2", "2:3"])
+def test_new_disks_continue_behind_the_store_after_an_unclean_election(site, store, replicas):
+    first, *others = site.brokers
+    hosts = others[: len(replicas.split(":"))]
+    topic = Topic(first, store, f"--replica-assignment {replicas}")
+    topic.write(hosts[0], 5)
+    topic.until_offloaded(*hosts)
+    topic.lose(1)
+    for host in hosts:
+        host.lose_disk()
+    for host in hosts:
+        host.format()
+    site.start(hosts)
+    until(lambda: any("partitions elect t --partition 0 --unclean" in host.log_tail(200) for host in hosts), what="the advice")
+    assert all("delete the topic" not in host.log.read_text() for host in hosts)
+    elect_uncleanly(topic)
+    del topic.values[4:]
+    topic.write(site.hosts[topic.flowstone("topics describe t")[0]["partitions"][0]["leader"]], 2)
+    topic.until_offloaded(*hosts)
+    topic.until_problem("the offsets 1 to 1")
+    topic.flowstone("topics trim t --before 2 --yes")
+    topic.check(2)
 
 
 @pytest.mark.whole
@@ -379,7 +390,7 @@ def test_three_replicas_come_back_from_the_store_alone(site, store):
 
 
 @pytest.mark.whole
-def test_a_second_directory_is_not_adopted_and_its_follower_reports_the_missing_copies(site, store, tmp_path):
+def test_a_second_directory_is_not_adopted_and_its_follower_uploads_the_missing_copies(site, store, tmp_path):
     first, second, _ = site.brokers
     other = Directory(tmp_path / "other")
     second.stop()
@@ -392,4 +403,7 @@ def test_a_second_directory_is_not_adopted_and_its_follower_reports_the_missing_
     shutil.copy(store.root / "flowstone-cluster", other.root)
     topic.set("local.retention.bytes=1")
     topic.write(first, 3)
-    topic.until_problem("All brokers need the same store")
+    topic.until_offloaded(first, second)
+    assert "All brokers need the same store" in second.log.read_text()
+    topic.move_to(second)
+    topic.check(0)

@@ -85,9 +85,7 @@ def test_a_replay_makes_large_gets_and_reads_nothing_twice(store, new_broker):
     history.flowstone(f"configs set --topic history local.retention.bytes={MIB}")
     history.local_bytes_max = 40 * MIB
     history.wait_until_tiered()
-    broker.stop()  # The cache has the segment, which the broker has read back before it deleted its own.
-    store.ranges.clear()
-    assert Reader(broker.start().port).replay("history") == local
+    assert Reader(broker.port).replay("history") == local
     sizes = [len(part) for key, part in store.ranges if key.endswith(".log")]
     assert sum(sizes) == sum(len(store.objects[key]) for _, key in store.segments("history"))
     assert max(sizes) == 4 * MIB

@@ -22,8 +22,6 @@ pub const ABANDONED_AFTER_MS: i64 = 86_400_000;
 const LISTED_WITHIN_MS: i64 = 60_000;
 /// An unusable segment gets another attempt after this time. The fault may have been on the way from the store.
 const UNUSABLE_FOR_MS: i64 = 600_000;
-/// So does one whose objects were written again so long ago. Some stores list each object with the current time.
-const REWRITTEN_AFTER_MS: i64 = 2_000;
 /// Manifests that are asked for at once.
 const MANIFESTS_AT_ONCE: usize = 16;
 /// The segments before an offset that [`Depth::Near`] looks at.
@@ -70,8 +68,6 @@ struct Entry {
     /// Nobody will add its manifest.
     is_abandoned: bool,
     verdict: Option<Verdict>,
-    /// An object was written after the verdict.
-    is_rewritten: bool,
 }
 
 impl Entry {
@@ -166,7 +162,7 @@ impl Catalogue {
             let Some(end) = end.filter(|end| exists && offset < *end) else { continue };
             let segment = summary.up_to(*id, end);
             match entry.verdict {
-                Some(Verdict::Fresh) | None => return Some(segment),
+                None => return Some(segment),
                 Some(Verdict::Unusable(_)) => unusable = unusable.or(Some(segment)),
                 Some(Verdict::Different) => {}
             }
@@ -213,14 +209,6 @@ impl Catalogue {
         }
     }
 
-    /// Whether a segment of this history is known to begin after `offset`, or may do so.
-    pub fn continues_after(&self, offset: Offset, history: History<'_>) -> bool {
-        self.entries.range(first_at(offset.plus(1))..).any(|(_, entry)| {
-            entry.is_complete()
-                && entry.summary.as_ref().is_none_or(|it| history.agrees_until(it) == Some(it.end))
-        })
-    }
-
     /// Takes a listing that has all objects with these base offsets. Start markers count as being at the last offset.
     pub fn listed(&mut self, bases: Range<Offset>, objects: &[Listed], now: Timestamp) {
         let ids = first_at(bases.start)..first_at(bases.end);
@@ -237,8 +225,6 @@ impl Catalogue {
                 Object::Start(marker) => self.marked(marker),
                 Object::Segment(id, part) if ids.contains(&id) => {
                     let entry = self.entries.entry(id).or_default();
-                    entry.is_rewritten |=
-                        entry.verdict.is_some() && listed.modified > entry.modified;
                     entry.modified = entry.modified.max(listed.modified);
                     if !core::mem::replace(&mut entry.parts[part as usize], true)
                         && part != Part::Manifest
@@ -254,14 +240,7 @@ impl Catalogue {
             let age = now.0.saturating_sub(entry.modified.0);
             (entry.listed_in, entry.is_unreadable) = (Some(self.round), false);
             entry.is_new &= !entry.is_complete() && age < LISTED_WITHIN_MS;
-            entry.verdict.take_if(|verdict| match verdict {
-                Verdict::Fresh => age > LISTED_WITHIN_MS,
-                Verdict::Unusable(at) => {
-                    now.0.saturating_sub(at.0) > UNUSABLE_FOR_MS
-                        || (entry.is_rewritten && age > REWRITTEN_AFTER_MS)
-                }
-                Verdict::Different => false,
-            });
+            entry.verdict.take_if(|it| matches!(it, Verdict::Unusable(at) if now.0.saturating_sub(at.0) > UNUSABLE_FOR_MS));
             entry.is_abandoned |= age > ABANDONED_AFTER_MS;
             if entry.parts == [false; 3] && !entry.is_new && !entry.is_condemned {
                 gone.push(*id);

@@ -36,11 +36,6 @@ impl ListedRanges {
         });
     }
 
-    /// The first offset that was not listed.
-    pub fn first_gap(&self) -> Offset {
-        self.ranges.first().filter(|it| it.start == Offset::ZERO).map_or(Offset::ZERO, |it| it.end)
-    }
-
     /// The first offset after `offset` that was not listed. `None` if `offset` was not listed.
     pub fn end_from(&self, offset: Offset) -> Option<Offset> {
         self.ranges.iter().find(|it| it.contains(&offset)).map(|it| it.end)

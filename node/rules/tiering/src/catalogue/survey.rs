@@ -14,8 +14,6 @@ const ENTRIES_AT_ONCE: usize = 16 * MANIFESTS_AT_ONCE;
 /// What the content of a segment has shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// This replica has just uploaded it, and its local segment is deleted next.
-    Fresh,
     /// At this time, it was damaged or could not be decrypted.
     Unusable(Timestamp),
     /// It has other batches than the log.
@@ -26,10 +24,14 @@ impl Entry {
     fn condition(&self) -> Condition {
         match self.verdict {
             _ if self.is_unreadable => Condition::Unusable,
-            _ if self.summary.is_none() || !self.is_complete() => Condition::Incomplete,
+            _ if self.summary.is_none() && self.is_abandoned && !self.has_manifest() => {
+                Condition::Abandoned
+            }
+            _ if self.summary.is_none() || self.is_condemned => Condition::Incomplete,
+            _ if !self.is_complete() && !self.is_new => Condition::Incomplete,
             Some(Verdict::Unusable(_)) => Condition::Unusable,
             Some(Verdict::Different) => Condition::Different,
-            Some(Verdict::Fresh) | None => Condition::Sound,
+            None => Condition::Sound,
         }
     }
 }
@@ -50,8 +52,9 @@ impl Catalogue {
 
     /// Compares what is known with a leader's log.
     pub fn reconcile(&self, log: &LeaderView<'_>) -> Reconciliation {
-        let entries = self.entries.iter().filter(|(_, entry)| !entry.is_condemned);
-        let segments: Vec<_> = entries
+        let segments: Vec<_> = self
+            .entries
+            .iter()
             .map(|(id, it)| Stored {
                 id: *id,
                 summary: it.summary.as_ref(),
@@ -65,9 +68,8 @@ impl Catalogue {
     pub fn overlapping(&self, offsets: &Range<Offset>, history: History<'_>) -> Vec<RemoteSegment> {
         let first = offsets.start.plus(-self.span_max).min(offsets.end);
         let entries = self.entries.range(first_at(first)..first_at(offsets.end));
-        let sound = entries.filter(|(_, it)| {
-            matches!(it.condition(), Condition::Sound | Condition::Different) && !it.is_condemned
-        });
+        let sound = entries
+            .filter(|(_, it)| matches!(it.condition(), Condition::Sound | Condition::Different));
         sound
             .filter_map(|(id, entry)| {
                 let summary = entry.summary.as_ref()?;
@@ -77,22 +79,17 @@ impl Catalogue {
             .collect()
     }
 
-    /// Notes a verdict, and returns whether the segment had counted as sound.
-    pub fn judge(&mut self, id: SegmentId, verdict: Verdict) -> bool {
+    /// Notes a verdict.
+    pub fn judge(&mut self, id: SegmentId, verdict: Verdict) {
         let entry = self.entries.get_mut(&id).filter(|it| it.verdict != Some(Verdict::Different));
-        let Some(entry) = entry else { return false };
-        entry.is_rewritten = false;
-        matches!(entry.verdict.replace(verdict), Some(Verdict::Fresh) | None)
+        if let Some(entry) = entry {
+            entry.verdict = Some(verdict);
+        }
     }
 
-    /// Whether a segment is [`Verdict::Fresh`].
-    pub fn is_fresh(&self, id: SegmentId) -> bool {
-        self.entries.get(&id).is_some_and(|it| it.verdict == Some(Verdict::Fresh))
-    }
-
-    /// Whether a segment is [`Verdict::Different`].
-    pub fn is_different(&self, id: SegmentId) -> bool {
-        self.entries.get(&id).is_some_and(|it| it.verdict == Some(Verdict::Different))
+    /// The segments that are [`Verdict::Different`].
+    pub fn different(&self) -> impl Iterator<Item = SegmentId> {
+        self.entries.iter().filter(|it| it.1.verdict == Some(Verdict::Different)).map(|it| *it.0)
     }
 
     /// The log has no record any more, so no segment differs from it.
@@ -100,16 +97,5 @@ impl Catalogue {
         for entry in self.entries.values_mut() {
             entry.verdict.take_if(|it| *it == Verdict::Different);
         }
-    }
-
-    /// Whether a manifest is damaged.
-    pub fn has_unreadable(&self) -> bool {
-        self.entries.values().any(|it| it.is_unreadable)
-    }
-
-    /// Whether a segment is known to have records of the log from `start` on.
-    pub fn serves(&self, id: SegmentId, start: Offset, history: History<'_>) -> bool {
-        let summary = self.entries.get(&id).and_then(|it| it.summary.as_ref());
-        summary.and_then(|it| history.agrees_until(it)).is_some_and(|end| end > start.max(id.start))
     }
 }

@@ -114,7 +114,7 @@ pub async fn unmount_disk(run: &Run, step: Step) -> Option<()> {
     Some(())
 }
 
-/// A bit changes in a remote segment whose records are still on the disks. Without that second copy, nothing is left to judge.
+/// A remote segment whose records are still on the disks is cut off. Without that second copy, nothing is left to judge.
 pub async fn damage_object(run: &Run, _: Step) -> Option<()> {
     const KEY: &str = "local.retention.ms";
     let segments = || -> Vec<String> {
@@ -130,13 +130,11 @@ pub async fn damage_object(run: &Run, _: Step) -> Option<()> {
     if let Some(key) = &key {
         run.tell(format_args!("damage {key}"));
         run.bucket.objects.borrow_mut().entry(key.clone()).and_modify(|object| {
-            let mut bytes = object.bytes.to_vec();
-            bytes[random_u64() as usize % object.bytes.len()] ^= 1;
-            object.bytes = bytes.into();
+            object.bytes.truncate(random_u64() as usize % object.bytes.len());
         });
     }
     configure(run, "tiered", &[(KEY, "1000")]).await;
-    // Only the leader reads all of a copy, so it must stay until it has done that.
+    // During an outage, a replica would rely on its earlier check.
     sleep(START).await;
     key.map(drop)
 }
