@@ -48,6 +48,8 @@ extensions! {
         "The versions and states of all nodes.";
     UNDELETE = 0x4660, "CreateTopics request, topic",
         "Undeletes the topic from the logs that the brokers keep. The request has 0 partitions, so Apache Kafka refuses it.";
+    RESTORE_TOPIC = 0x4661, "CreateTopics request, topic",
+        "Restores the topic from tiered storage, with the id of its objects and a later leader epoch. The request has 0 partitions, so Apache Kafka refuses it.";
     FLUSHED_BROKER_EPOCH = 10_000, "BrokerRegistration request",
         "The broker epoch of the last run, if that run flushed each record before it counted.";
     UNFLUSHED_TOPICS = 10_001, "BrokerRegistration request",

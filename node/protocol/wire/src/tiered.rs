@@ -4,7 +4,7 @@
 //! CreateTopics carries the request of `flowstone tiered restore` in such a field. The request has 0 partitions, so a controller
 //! that does not know the field refuses it.
 
-use flowstone_schema::extensions::TIERED_STATUS;
+use flowstone_schema::extensions::{RESTORE_TOPIC, TIERED_STATUS};
 use flowstone_schema::{Message, schema};
 use flowstone_types::Uuid;
 
@@ -84,12 +84,12 @@ impl RestoreTopic {
     pub fn add_to(&self, topic: CreatableTopic) -> CreatableTopic {
         topic
             .with_num_partitions(0)
-            .with_tag(TIERED_STATUS, self.to_vec(0).expect("it has no text").into())
+            .with_tag(RESTORE_TOPIC, self.to_vec(0).expect("it has no text").into())
     }
 
     /// Reads the field. `None` if it is missing or not valid.
     pub fn of(topic: &CreatableTopic) -> Option<Self> {
-        Self::decode(0, topic.unknown_tags.get(TIERED_STATUS)?).ok()
+        Self::decode(0, topic.unknown_tags.get(RESTORE_TOPIC)?).ok()
     }
 }
 
