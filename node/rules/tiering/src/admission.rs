@@ -122,10 +122,10 @@ impl Admission {
         self.suspect();
     }
 
-    /// This replica leads after an unclean election.
+    /// This replica leads after an unclean election. An empty one is on a new disk, and is meant to continue behind the store.
     pub fn elected_uncleanly(&mut self, end: Offset) {
         self.opened(end);
-        self.is_loss_accepted = true;
+        self.is_loss_accepted = end > Offset::ZERO;
     }
 
     /// Tiered storage was just turned on for this leader. If the metadata is a copy, the store may have other records at any
@@ -399,6 +399,14 @@ mod tests {
         for stage in [Stage::Refused(DIVERGED), Stage::Continuing(LeaderEpoch(3), END)] {
             assert!(!at(stage).admit(END, false, down, Instant::NEVER));
         }
+    }
+
+    #[test]
+    fn an_empty_replica_that_is_elected_during_an_outage_does_not_give_up_the_store() {
+        let mut it = after(leader(0, Holding), |it| it.elected_uncleanly(Offset::ZERO));
+        assert!(it.admit(Offset::ZERO, true, StoreHealth::Down(START), START.after(WAIT_MAX)));
+        assert_eq!(it.unconfirmed_from(), Some(Offset::ZERO));
+        assert!(it.has_reason_to_doubt());
     }
 
     #[test]
