@@ -2,7 +2,7 @@
 //!
 //! The kernel enlarges the buffer of a busy producer to megabytes. That fills a long link, and takes no memory while the node keeps
 //! up. Once the sockets of a shard hold too much together, those above an even part get smaller buffers, until they have no backlog.
-//! A buffer shrinks only while it is full, so the kernel drops nothing.
+//! A buffer shrinks only while it is full, so the kernel keeps what it has offered to take.
 
 use flowstone_runtime::turn_began;
 use flowstone_transport::Stream;

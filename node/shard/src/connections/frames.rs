@@ -269,7 +269,7 @@ async fn park(
     mut size: usize,
 ) -> io::Result<(Buffer, usize)> {
     let (wanted, mut spilled, mut piece) = (arriving.bytes(), Spilled::default(), buffer.freeze());
-    arriving.pause();
+    let since = arriving.pause().expect("it has waited for its peer");
     while spilled.bytes() + piece.len() < wanted && spill.append(&mut spilled, piece.clone()).await
     {
         drop(piece);
@@ -295,7 +295,7 @@ async fn park(
         arriving.pause();
     }
     if spilled.bytes() == 0 {
-        arriving.resume();
+        arriving.resume(since);
     } else {
         let received = spilled.bytes() + piece.len();
         size = arriving.grow(connection, received, size_after(received, wanted)).await;

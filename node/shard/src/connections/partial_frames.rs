@@ -112,18 +112,20 @@ impl<'a> ArrivingFrame<'a> {
             *held = complete;
             bytes = *frame;
         }
-        self.resume();
+        self.resume(now());
         bytes
     }
 
-    /// Notes that the frame waits for this node.
-    pub fn pause(&self) {
+    /// Notes that the frame waits for this node. Returns since when it has waited for its peer.
+    pub fn pause(&self) -> Option<Instant> {
+        let since = self.arrival.awaits_peer_since();
         self.arrival.0.replace(Waits::ForNode);
+        since
     }
 
-    /// Notes that the frame waits for its peer, and holds its memory.
-    pub fn resume(&self) {
-        self.arrival.0.replace(Waits::InMemory(Rc::clone(self.held.budget()), now()));
+    /// Notes that the frame holds its memory, and has waited for its peer `since` then.
+    pub fn resume(&self, since: Instant) {
+        self.arrival.0.replace(Waits::InMemory(Rc::clone(self.held.budget()), since));
     }
 
     /// Gives up the memory, and notes that the frame waits for its peer.

@@ -693,9 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_shrinks_under_a_busy_peer_drops_nothing() {
-        /// The place of `SK_MEMINFO_DROPS`.
-        const DROPS_AT: usize = 8;
+    fn a_buffer_that_shrinks_under_a_busy_peer_first_takes_what_it_has_offered() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let accepted = Connection::new(listener.accept().unwrap().0.into()).unwrap();
@@ -707,13 +705,12 @@ mod tests {
             std::thread::sleep(Duration::from_micros(100));
             is_limited = accepted.unread() > 512 << 10 && accepted.limit_receive_buffer(256 << 10);
         }
+        assert!(accepted.unread() > 1 << 20, "{}", accepted.unread());
         while accepted.unread() > 0 {
             recv(fd, &mut [0; 16 << 10], RecvFlags::DONTWAIT).unwrap();
         }
         fill(&client, &accepted);
         assert!(accepted.unread() < 512 << 10, "{}", accepted.unread());
-        let memory = numbers::<{ DROPS_AT + 1 }>(fd, libc::SOL_SOCKET, SO_MEMINFO).unwrap();
-        assert_eq!(memory[DROPS_AT], 0);
     }
 
     #[test]

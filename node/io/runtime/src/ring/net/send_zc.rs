@@ -155,7 +155,7 @@ fn len(parts: &[Bytes]) -> usize {
 mod tests {
     use super::super::Connection;
     use super::*;
-    use crate::{Plan, launch, offload, sleep};
+    use crate::{Plan, Unsent, launch, offload, sleep, spawn};
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
@@ -187,6 +187,35 @@ mod tests {
             assert!(!is_possible(&socket));
             // Linux 6.1 and a low limit of locked memory refuse instead.
             assert_eq!(socket.reports.pause.is_over(), REFUSED.is_completed());
+        };
+        launch(Plan { cpus: vec![0] }, test).unwrap();
+    }
+
+    #[test]
+    fn uring_tells_how_far_an_interrupted_send_has_come() {
+        let test = |_| async {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let connection = Connection::new(listener.accept().unwrap().0.into()).unwrap();
+            let records: Bytes = (0..STEP_BYTES as u32 * 4).map(|at| (at % 251) as u8).collect();
+            let other = connection.clone();
+            spawn(async move {
+                loop {
+                    sleep(Duration::from_millis(5)).await;
+                    other.interrupt_send();
+                }
+            });
+            let error = send(&connection.0, vec![records.clone()]).await.unwrap_err();
+            let Unsent(mut rest) = error.downcast().unwrap();
+            assert!((1..records.len()).contains(&len(&rest)));
+            let mut received = vec![0; records.len()];
+            let reader =
+                std::thread::spawn(move || client.read_exact(&mut received).map(|()| received));
+            while let Err(error) = send(&connection.0, rest).await {
+                Unsent(rest) = error.downcast().unwrap();
+            }
+            assert!(offload(|| reader.join()).await.unwrap().unwrap() == records);
+            assert_eq!(connection.0.sent.get(), records.len() as u64);
         };
         launch(Plan { cpus: vec![0] }, test).unwrap();
     }

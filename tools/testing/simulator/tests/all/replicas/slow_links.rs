@@ -269,3 +269,18 @@ fn clients_that_stand_still_delay_nobody_and_are_closed() {
         assert_eq!(are_closed(), [true; 2]);
     });
 }
+
+#[test]
+fn without_a_spill_file_a_producer_that_stands_still_is_closed_for_its_memory() {
+    with_leader(16, 1, |leader| async move {
+        leader.control.hang(leader.machine, "spill");
+        let batch = batch(BATCH_BYTES);
+        let request = produce_request("slow", 1, batch.clone());
+        let frame = encode(&request, PRODUCE_VERSION, 0, Some(CLIENT_ID)).unwrap();
+        let stalled = connect(leader.address).await.unwrap();
+        stalled.send(vec![frame.slice(..600_000)]).await.unwrap();
+        let delay = leader.round_trip(&batch).await;
+        assert!((9 * SECOND..12 * SECOND).contains(&delay), "{delay:?}");
+        assert!(stalled.traffic().peer_closed);
+    });
+}
