@@ -16,6 +16,7 @@ import replicated
 import starts
 import steady
 from clients import MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill
+from confluent_kafka.admin import NewTopic  # type: ignore[import-not-found]
 from harness.cluster import Cluster
 from harness.until import until
 from jit import Compilers
@@ -93,7 +94,7 @@ def broker_on_drive(bench: Untyped, side: brokers.Side, latency_ms: float) -> It
 def topic_of_one_leader(cluster: Cluster, partitions: int) -> Iterator[str]:
     """A new topic with three replicas. Afterwards it is deleted, and its space is free again."""
     name, replicas = f"drive-{next(cluster.changes)}", [node.number for node in cluster.brokers]
-    cluster.admin.create_topics([replicated.NewTopic(name, partitions, replica_assignment=[replicas] * partitions)])[name].result()
+    cluster.admin.create_topics([NewTopic(name, partitions, replica_assignment=[replicas] * partitions)])[name].result()
     until(lambda: cluster.leaders(name) == [LEADER] * partitions)
     cluster.wait_until_whole()
     yield name
