@@ -73,16 +73,20 @@ pub(crate) fn unpin() {
 
 /// The CPUs for the kernel workers of the calling thread, if that is pinned. A worker would inherit the thread's CPU, and then wait
 /// for the busy shard while other CPUs are idle.
+///
+/// The set lacks the thread's own CPU. If the set had it, the kernel would narrow the set to the affinity that the worker inherits.
 pub(crate) fn cpus_for_workers() -> Option<libc::cpu_set_t> {
     let (allowed, own) = (ALLOWED.get()?, sched_getaffinity(None).ok()?);
     let [own] = cpus_in(&own)[..] else { return None };
+    let mut cpus = on_numa_node_of(own, cpus_in(allowed), Path::new(SYSFS_CPUS));
+    cpus.retain(|cpu| *cpu != own);
     // SAFETY: a set without CPUs is all zeros.
     let mut set = unsafe { std::mem::zeroed() };
-    for cpu in on_numa_node_of(own, cpus_in(allowed), Path::new(SYSFS_CPUS)) {
+    for cpu in &cpus {
         // SAFETY: the call checks that the set has a place for the CPU.
-        unsafe { libc::CPU_SET(cpu, &mut set) };
+        unsafe { libc::CPU_SET(*cpu, &mut set) };
     }
-    Some(set)
+    (!cpus.is_empty()).then_some(set)
 }
 
 fn cpus_in(set: &CpuSet) -> Vec<usize> {

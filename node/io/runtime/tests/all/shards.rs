@@ -327,7 +327,7 @@ fn the_table_of_descriptors_is_large_before_a_shard_runs() {
 }
 
 #[test]
-fn uring_workers_may_leave_the_cpu_of_their_shard() {
+fn uring_workers_leave_the_cpu_of_their_shard() {
     let cpus = flowstone_runtime::Topology::read().unwrap().cpus;
     if cpus.len() < 2 || Path::new("/sys/devices/system/node/node1").exists() {
         return crate::common::skipped("it needs several CPUs on one NUMA node");
