@@ -98,6 +98,7 @@ mod tests {
 
     #[test]
     fn a_refusal_holds_for_one_producer_epoch_and_one_leader_epoch() {
+        assert!(!takes(&mut log(), &header(1, 0, 9), 0));
         assert!(takes(&mut log(), &header(2, 0, 9), 0));
         assert!(takes(&mut log(), &header(1, 1, 9), 0));
         assert!(takes(&mut log(), &header(1, 0, 9), 1));
