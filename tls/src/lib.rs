@@ -1,12 +1,14 @@
 //! All cryptography: TLS, keystores, the names in certificates, and SASL mechanisms with secrets.
 //!
-//! Bytes in, bytes out: no sockets and no files. Time is a value. Random numbers are drawn here, since their quality
-//! is a matter of the back end (`crypto`). The FIPS build loads its module from a file: see [`fips_status`].
+//! This crate has no sockets and no files: callers pass bytes and the time. It does draw random
+//! numbers, because they must come from the cryptographic library (`crypto`). The FIPS build also
+//! loads its module from a file: see [`fips_status`].
 //!
-//! [`ServerTls`] and [`ClientTls`] are made from Kafka's `ssl.*` keys, and make a [`Session`] for each connection.
-//! [`PrincipalRules`] make a principal from the certificate of a client. [`scram`] and [`plain`] check passwords, and
-//! [`jaas`] reads the lines that hold them. [`oauth`] checks OAuth tokens, and [`kerberos`] makes user names of Kerberos
-//! names. With [`credentials`], this node logs in to others.
+//! [`ServerTls`] and [`ClientTls`] are made from Kafka's `ssl.*` keys, and make a [`Session`] for
+//! each connection. [`PrincipalRules`] make a principal from a client's certificate. [`scram`] and
+//! [`plain`] check passwords, and [`jaas`] parses JAAS configurations. [`oauth`] checks OAuth
+//! tokens, and [`kerberos`] maps Kerberos principals to user names. With [`credentials`], this node
+//! authenticates to other nodes.
 
 mod certificates;
 mod crypto;

@@ -1,4 +1,6 @@
-//! The base of a shard: the node, the cluster's metadata, settings, errors and limits.
+//! What all parts of a shard share: this node's identity, the cluster's metadata, settings, errors
+//! and memory limits. A shard is one thread on its own core, with its own connections and
+//! partitions.
 //!
 //! node/replicas, node/security and node/broker all build on this crate. It holds only what at least two of them need.
 

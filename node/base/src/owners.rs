@@ -1,10 +1,12 @@
 //! Which shard owns which partition. Each shard has the same table.
 //!
-//! A partition changes its owner only while all shards hold it. A shard sends no work for a held partition. Mailboxes keep their
-//! order, so the old owner has begun all earlier work when it gives the partition away. That keeps the order of a producer.
+//! Before a partition moves to another shard, all shards *hold* it: they send no new work for it
+//! until it is released. Mailboxes keep their order, so the old owner has begun all earlier work
+//! when it gives the partition away. That keeps a producer's batches in order.
 //!
-//! Invariant: between [`Owners::settled`] and the sending of its work, a task waits for nothing but room in a mailbox. Reads need
-//! no order: they check [`Owners::is_here`] on the owner instead.
+//! Invariant: between [`Owners::settled`] and sending its work, a task waits only for space in a
+//! mailbox. Otherwise a move could begin in between. Reads need no order, so they check
+//! [`Owners::is_here`] on the owner instead.
 
 use flowstone_placement::home_of;
 use flowstone_runtime::local::Notify;
@@ -16,7 +18,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The owners of the partitions that are not on their home shards.
+/// The owners of the partitions that have left their *home shard*, which a hash of the partition's
+/// id selects.
 pub type Table = HashMap<PartitionId, usize, FixedState>;
 
 /// One shard's view of the owners.
@@ -31,26 +34,26 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// For shard `here`. Each partition is on its home shard.
+    /// Creates the view of shard `here`, with each partition on its home shard.
     pub fn new(here: usize, data_shards: Range<usize>) -> Self {
         let (table, held, released, generation) = Default::default();
         Self { here, data_shards, table, held, released, generation, pins: Rc::default() }
     }
 
-    /// The shard that owns a partition. Those of internal topics never move.
+    /// The shard that owns a partition. Partitions of internal topics never move.
     #[inline]
     pub fn of(&self, id: PartitionId) -> usize {
         let moved = self.table.borrow().get(&id).copied();
         moved.unwrap_or_else(|| home_of(id, &self.data_shards))
     }
 
-    /// Whether a partition is about to move, or on its way.
+    /// Whether a partition is held, because it is about to move or is moving.
     #[inline]
     pub fn is_held(&self, id: PartitionId) -> bool {
         self.holds_any() && self.held.borrow().contains(&id)
     }
 
-    /// Whether any partition is.
+    /// Whether any partition is held.
     #[inline]
     pub fn holds_any(&self) -> bool {
         !self.held.borrow().is_empty()
@@ -62,7 +65,8 @@ impl Owners {
         self.of(id) == self.here && !self.is_held(id)
     }
 
-    /// Grows whenever partitions are held or released.
+    /// A counter that grows whenever partitions are held or released. A caller that sees a change
+    /// looks its owners up again.
     #[inline]
     pub fn generation(&self) -> u64 {
         self.generation.get()
@@ -82,17 +86,17 @@ impl Owners {
         }
     }
 
-    /// No further move begins while the result lives.
+    /// Prevents new moves until the returned guard is dropped.
     pub fn pin(&self) -> Rc<()> {
         Rc::clone(&self.pins)
     }
 
-    /// Whether a task of this shard forbids moves.
+    /// Whether a task of this shard has a guard from `pin`.
     pub fn is_pinned(&self) -> bool {
         Rc::strong_count(&self.pins) > 1
     }
 
-    /// The table in force.
+    /// The current table.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.table.borrow())
     }
@@ -103,7 +107,7 @@ impl Owners {
         self.generation.set(self.generation.get() + 1);
     }
 
-    /// Lets the work go on, with these owners.
+    /// Releases the held partitions, and makes `table` the current table.
     pub fn release(&self, table: Arc<Table>) {
         self.table.replace(table);
         self.held.borrow_mut().clear();

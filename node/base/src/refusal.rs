@@ -29,7 +29,8 @@ impl Refusal {
         Self { code, message: Some(message.into()), record_errors: Vec::new() }
     }
 
-    /// Whether it says that a topic or a partition does not exist, or that the client may not use it.
+    /// Whether the code means that a topic or a partition does not exist, or that the client may
+    /// not use it.
     pub fn is_unknown_partition(&self) -> bool {
         matches!(
             self.code,
@@ -87,7 +88,8 @@ impl From<Rejected> for Refusal {
     }
 }
 
-/// Bytes that are no batch at all count as damaged on the way, as in Kafka. The producer sends them again.
+/// As in Kafka, bytes that do not form a batch count as damaged in transit, so the producer sends
+/// them again.
 fn framing(error: &BatchError) -> ErrorCode {
     match error {
         BatchError::Truncated { bytes: 0, .. } | BatchError::Magic(0 | 1) => {
@@ -134,7 +136,7 @@ impl From<AppendError> for Refusal {
     }
 }
 
-/// A replica does not move to another log directory.
+/// A replica cannot move to another log directory.
 impl From<MoveError> for Refusal {
     fn from(error: MoveError) -> Self {
         let code = match &error {
@@ -165,8 +167,8 @@ impl From<partition::Refused> for Refusal {
     }
 }
 
-/// A batch was appended, but is not as safe as its producer wants. The client retries, and an idempotent producer's
-/// duplicates are recognised.
+/// A batch was appended, but has not reached the replicas that its `acks` requires. The client
+/// retries, and an idempotent producer's duplicates are recognised.
 impl From<partition::NotCommitted> for Refusal {
     fn from(why: partition::NotCommitted) -> Self {
         match why {
@@ -250,7 +252,7 @@ impl From<ApiError> for Refusal {
     }
 }
 
-/// Nothing was decided, or that is unknown.
+/// The controller has not decided on a request, or the outcome is unknown.
 impl From<Undecided> for Refusal {
     fn from(undecided: Undecided) -> Self {
         let text = undecided.to_string();

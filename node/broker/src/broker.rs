@@ -1,7 +1,8 @@
-//! A [`Broker`]: one shard, and all else that the node does on that core.
+//! A [`Broker`] is one shard, plus everything else that the node does on that core.
 //!
-//! node/shard serves Produce and Fetch, and knows neither the controller nor a coordinator. This crate adds them. A function that
-//! needs only the shard takes `&Shard`. A `&Broker` passes for one.
+//! node/shard serves Produce and Fetch, and knows neither the controller nor a coordinator. This
+//! crate adds them. A function that needs only the shard takes `&Shard`, and a `&Broker`
+//! dereferences to that.
 
 use crate::cluster::membership::Membership;
 use crate::cluster::pending_topics::PendingTopics;
@@ -19,7 +20,8 @@ use std::any::Any;
 use std::ops::Deref;
 use std::rc::Rc;
 
-/// The node on one core. Each part is a type of its own, and only the part's folder changes its state.
+/// The node's state on one core. Each field has a type of its own, and only that type's module
+/// changes the field.
 pub struct Broker {
     shard: Rc<Shard>,
     quorum: Quorum,
@@ -33,7 +35,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// The state before the node has reached any other node.
+    /// Creates the state that a broker has before it has reached any other node.
     pub fn new(shard: Rc<Shard>, coordinator_memory: CoordinatorMemory) -> Rc<Self> {
         let (node, tls) = (&shard.node, &shard.security.tls);
         Rc::new(Self {
@@ -80,23 +82,26 @@ impl Broker {
         &self.coordinators
     }
 
-    /// The share partitions of the partitions that this shard leads.
+    /// The delivery state of share groups, for the partitions that this shard leads.
     pub const fn shares(&self) -> &Shares {
         &self.shares
     }
 
-    /// The connections that carry verifications and markers to other brokers.
+    /// The connections to other brokers that verify transactional writes and send transaction
+    /// markers.
     pub const fn transaction_peers(&self) -> &TransactionPeers {
         &self.transaction_peers
     }
 
-    /// The connections that ask other brokers where their partitions end, for the lag of groups.
+    /// The connections that ask partition leaders for their end offsets, to compute the lag of
+    /// groups.
     pub const fn to_leaders(&self) -> &Links {
         &self.to_leaders
     }
 }
 
-/// The calls of [`Shard`], for work that needs the other shard's broker.
+/// Wrappers of the calls between shards, for work that needs the other shard's [`Broker`] and not
+/// only its [`Shard`].
 impl Broker {
     /// See [`Shard::dispatch`].
     pub fn dispatch(&self, to: usize, job: impl FnOnce(&Rc<Self>) + Send + 'static) {

@@ -1,7 +1,8 @@
-//! The daemon: config, connections, one handler for each Kafka API, controller, metrics.
+//! The daemon: its start and shutdown, listeners, coordinators, metrics, and one handler for each
+//! Kafka API. node/shard has the request loop, Produce and Fetch.
 //!
-//! It is also a library, so that the simulator runs exactly this code. [`Boot`] is a node, and [`Boot::run`]
-//! runs one of its shards.
+//! The daemon is also a library, so that the simulator runs exactly this code. [`Boot`] is a node,
+//! and [`Boot::run`] runs one of its shards.
 //!
 //! Begin reading at `broker.rs`. ARCHITECTURE.md describes the folders and the way of a request.
 

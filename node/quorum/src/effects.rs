@@ -1,4 +1,5 @@
-//! The task that performs Raft's effects in order, and does what is due by the clock.
+//! The task that performs Raft's effects in order, and runs the timers of Raft and of the
+//! controller.
 
 use crate::quorum::MetadataQuorum;
 use anyhow::bail;
@@ -9,19 +10,20 @@ use flowstone_types::{Instant, NodeId, Offset};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// A timer that is late by this much shows that the process stood still, or waited for a disk.
+/// A timer that is late by this much shows that the process was paused, or waited for a disk.
 const STOOD_STILL: Duration = Duration::from_millis(100);
-/// How long the controller waits with what is due while the disk is full.
+/// While the disk is full, the controller's timers and failed snapshots are retried at this
+/// interval.
 const FULL_RETRY: Duration = Duration::from_millis(500);
-/// After a pause, what has arrived meanwhile is heard first, before anything is done by the clock. Otherwise the controller
-/// would fence brokers because of its own pause.
+/// After a pause, the timers wait this long, so that the requests that arrived meanwhile are
+/// handled first. Otherwise the controller would fence brokers because of its own pause.
 const HEAR_FIRST: Duration = Duration::from_millis(100);
 
 /// Kafka's error code.
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 
 impl MetadataQuorum {
-    /// Performs Raft's effects in order, and does what is due by the clock.
+    /// Performs Raft's effects in order, and runs the timers, until the node stops.
     pub(crate) async fn drive(self) {
         let mut due = Instant::NEVER;
         let mut hears_until = None;
@@ -108,7 +110,8 @@ impl MetadataQuorum {
                 info!(%end, "truncating the metadata log where it diverges from the leader's log");
                 files.log.truncate(end).await?;
                 self.tell(Input::Truncated);
-                // What was reported during the cut did not count.
+                // Raft ignores the flushes that are reported during a truncation, so report the
+                // durable end again.
                 self.tell(Input::Flushed { end: files.log.durable_end() });
             }
             Effect::Send { id, to, request } => self.send(id, &to, request),
@@ -117,7 +120,7 @@ impl MetadataQuorum {
                 let end = files.log.log_end();
                 match files.log.read(from, end, bytes_max as usize, true).await {
                     Ok(read) => response.responses[0].partitions[0].records = Some(read.joined()),
-                    // The quorum does not wait for the file of an old segment. The other node asks again.
+                    // A temporary read error must not stop the quorum. The other node asks again.
                     Err(ReadError::Storage(why)) if why.may_pass() => {
                         if self.0.troubles.borrow_mut().may_warn_of_read(now()) {
                             error!("cannot send records of the metadata log: {why}");
@@ -163,7 +166,7 @@ impl MetadataQuorum {
                 self.0.committed_changed.notify_all();
             }
             Effect::DropBefore(id) => {
-                // What cannot be deleted now is deleted with the next snapshots.
+                // Files that cannot be deleted now are deleted after a later snapshot.
                 if let Err(why) = files.drop_before(id).await {
                     error!("cannot delete old snapshots of the metadata log: {why:#}");
                 }
@@ -190,8 +193,10 @@ impl MetadataQuorum {
         Ok(())
     }
 
-    /// Checks that a log that ends at `end` has what was committed before this start. Raft knows that only of snapshots.
-    /// The log may be the last copy of the metadata, if the controllers were formatted again.
+    /// Refuses to cut the log at `end` if that would remove records that were committed before this
+    /// start. Raft cannot check that, because after a start it knows only that its snapshot is
+    /// committed. If the controllers were formatted again, this log may be the last copy of the
+    /// metadata.
     fn keeps_committed(&self, end: Offset) -> Result<(), Fault> {
         let high_watermark = self.0.committed_before;
         if end >= high_watermark {

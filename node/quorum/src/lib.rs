@@ -1,7 +1,8 @@
 //! The metadata log on every node, and the active controller on one of them.
 //!
-//! Performs what `flowstone_raft` and `flowstone_controller` decide. Knows no shard and no API: the broker passes the
-//! requests of other nodes on, and follows the images.
+//! `flowstone_raft` and `flowstone_controller` decide, and this crate does their I/O. node/broker
+//! passes in the requests of other nodes, and receives each new *image*: the cluster's metadata at
+//! one offset of the log.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -24,8 +25,9 @@
 //! | `load.rs` | reads them at the start |
 //! | `damage.rs` | names the remedy if they are damaged |
 //!
-//! Invariant: there is one task for each of driving and following. Everything else only gives them inputs, and never
-//! holds a borrow while it waits.
+//! Invariant: one task performs Raft's effects (`drive`), and one task applies the committed
+//! records (`follow`). All other code only gives them inputs, and never holds a borrow across an
+//! `.await`.
 
 mod active;
 mod bypass;

@@ -1,4 +1,7 @@
-//! The metadata quorum as this node sees it: its state, its start and its end, and what the node may ask of it.
+//! This node's part in the metadata quorum: its state, its start and shutdown, and the queries that
+//! the rest of the node makes.
+//!
+//! The node *follows* an image once its shards use that version of the metadata.
 
 use crate::active::ActiveController;
 use crate::damage;
@@ -26,9 +29,10 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tracing::error;
 
-/// How long a leader that stops waits until the other voters know.
+/// How long a leader that shuts down waits until it has told the other voters.
 const RESIGNATION_MAX: Duration = Duration::from_secs(1);
-/// How often that is checked, and whether this replica has caught up after the start.
+/// How often a resigning leader checks whether it is done, and a starting node checks whether it
+/// has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// This node's replica of the metadata log. Clones are the same replica.
@@ -40,7 +44,7 @@ pub struct MetadataQuorum(pub(crate) Rc<Inner>);
 pub struct Leader {
     /// The latest epoch.
     pub epoch: LeaderEpoch,
-    /// Its leader.
+    /// The leader of that epoch.
     pub id: Option<NodeId>,
     /// The leader's address, on the quorum's own listener.
     pub address: Option<Address>,
@@ -48,29 +52,30 @@ pub struct Leader {
 
 pub(crate) struct Inner {
     pub raft: RefCell<Raft>,
-    /// What Raft wants done, in order.
+    /// The effects that Raft has asked for and that are not yet performed, in order.
     pub effects: RefCell<VecDeque<Effect>>,
-    /// When the effect in progress began. Only those for the disk take time.
+    /// When the effect in progress began. Only effects that use the disk take time.
     pub performing_since: Cell<Option<Instant>>,
-    /// An effect has ended.
+    /// Notified when an effect has been performed.
     pub performed: Notify,
     pub wake: Notify,
     pub files: Files,
     pub cluster_id: String,
     pub links: Links,
-    /// For the fetches that bypass the disk. They may wait long.
+    /// The connections that fetch committed records while this node's disk hangs (`bypass.rs`).
+    /// Those fetches may wait long, so they do not share `links`.
     pub bypass_links: Links,
-    /// Committed batches that such a fetch has brought, until they are applied.
+    /// Committed batches from a bypass fetch that are not yet applied.
     pub bypassed: RefCell<Option<Bytes>>,
-    /// When the leader last answered such a fetch.
+    /// When the leader last answered a bypass fetch.
     pub bypass_fetched: Cell<Instant>,
     pub bootstrap_servers: Vec<Address>,
     pub request_timeout: Duration,
-    /// Requests to other nodes that wait for a response.
+    /// The number of requests to other nodes that wait for a response.
     pub asking: Cell<usize>,
     pub bootstrap: Vec<MetadataRecord>,
     pub controller: controller::Settings,
-    /// Who waits for Raft's answers.
+    /// The requests that wait for a response from Raft, by their tokens.
     pub answers: RefCell<HashMap<Token, local::Sender<Response>>>,
     pub next_token: Cell<u64>,
     pub active: RefCell<Option<ActiveController>>,
@@ -78,13 +83,13 @@ pub(crate) struct Inner {
     /// Everything below this offset is committed.
     pub committed: Cell<Offset>,
     pub committed_changed: Notify,
-    /// A snapshot of the leader that has replaced the log, and its end.
+    /// A snapshot from the leader that has replaced this node's log, and its end offset.
     pub installed: RefCell<Option<(Image, Offset)>>,
-    /// The snapshot that Raft wants.
+    /// The snapshot that Raft has asked this node to write.
     pub wanted: Cell<Option<Wanted>>,
-    /// A snapshot that could not be written.
+    /// A snapshot whose write has failed, and is to be retried.
     pub retry_snapshot: Cell<Option<SnapshotId>>,
-    /// The node follows the image at this offset.
+    /// The end offset of the image that the node follows.
     pub followed: Cell<Offset>,
     pub followed_changed: Notify,
     pub leader_changed: Notify,
@@ -96,15 +101,18 @@ pub(crate) struct Inner {
     pub troubles: RefCell<Troubles>,
     /// When the leader last sent Raft a part of the log or of a snapshot.
     pub fetched: Cell<Instant>,
-    /// When the leader last told its high watermark, and that offset. This node's log may end far below it.
+    /// When the leader last reported its high watermark, and that offset. This node's log may end
+    /// far below it.
     pub told_committed: Cell<Option<(Instant, Offset)>>,
     /// Everything below this offset was committed before this start.
     pub committed_before: Offset,
-    /// The last batch that is known to be committed. While the disk hangs, the own log may lack it.
+    /// The last batch that is known to be committed. While the disk hangs, this node's log may lack
+    /// it.
     pub last_committed: Cell<Option<BatchHeader>>,
-    /// The epoch whose leader has that batch too, unless a fetch has failed since.
+    /// The epoch whose leader is known to have `last_committed` too (`history.rs`). A failed fetch
+    /// clears it.
     pub compared: Cell<Option<LeaderEpoch>>,
-    /// Since when the node has followed no new image, although more is committed.
+    /// Since when committed records have waited without the node following a newer image.
     pub behind_since: Cell<Option<Instant>>,
     pub me: ReplicaKey,
     pub role: Role,
@@ -131,7 +139,7 @@ impl Watcher for Flushes {
         self.tell(Input::Flushed { end });
     }
 
-    // The log directory is offline then, which ends the node.
+    // A failure takes the metadata log's directory offline, which stops the node.
     fn failed(&self, _error: &StorageError) {}
 }
 
@@ -221,7 +229,8 @@ impl MetadataQuorum {
         spawn(self.clone().follow(follower));
     }
 
-    /// Gives up the leadership before this node stops, and waits a while until the others know. The only voter keeps it.
+    /// Gives up the leadership before this node stops, and waits briefly until the other voters are
+    /// told. A single voter stays the leader.
     pub async fn resign(&self) {
         if self.0.raft.borrow().leading().is_none() || self.is_only_voter() {
             return;
@@ -253,7 +262,7 @@ impl MetadataQuorum {
         others.filter_map(with_address).collect()
     }
 
-    /// Takes part no longer.
+    /// Resigns, and stops taking part in the quorum.
     pub async fn stop(&self) {
         self.resign().await;
         self.tell(Input::Shutdown);
@@ -262,7 +271,7 @@ impl MetadataQuorum {
         self.0.committed_changed.notify_all();
     }
 
-    /// Whether it takes part no longer.
+    /// Whether this node has stopped taking part in the quorum.
     pub fn is_stopping(&self) -> bool {
         self.0.stopping.get()
     }
@@ -272,7 +281,7 @@ impl MetadataQuorum {
         self.0.files.waits_for_space()
     }
 
-    /// The log, for who wants to look back in it.
+    /// The metadata log, for callers that read its older records.
     pub fn log(&self) -> &Log {
         &self.0.files.log
     }
@@ -287,7 +296,8 @@ impl MetadataQuorum {
         self.0.raft.borrow().describe(clocks())
     }
 
-    /// Whether this node has reached a leader since its start, and has had all that was committed.
+    /// Whether this node has caught up with a leader's high watermark at least once since its
+    /// start.
     pub fn was_current(&self) -> bool {
         self.0.raft.borrow().current_high_watermark().is_some()
     }
@@ -297,8 +307,8 @@ impl MetadataQuorum {
         self.0.raft.borrow().quorum().kraft_version
     }
 
-    /// Sets the broker epoch of this node's own broker. While this node is the active controller, that broker lives: its
-    /// process is the same.
+    /// Sets the broker epoch of this node's own broker. While this node is the active controller,
+    /// that broker counts as alive without heartbeats, because both are one process.
     pub fn set_own_broker(&self, epoch: i64) {
         self.0.own_broker.set(Some(epoch));
     }
@@ -319,13 +329,14 @@ impl MetadataQuorum {
         self.0.raft.borrow().quorum().keys().any(|voter| voter.id == me.id && !voter.may_be(me))
     }
 
-    /// When this node last got metadata from the leader. The leader itself always has it.
+    /// When this node last got metadata from the leader. On the leader itself, that is now.
     pub fn last_fetched(&self) -> Instant {
         let fetched = self.0.fetched.get().max(self.0.bypass_fetched.get());
         if self.leading_epoch().is_some() { now() } else { fetched }
     }
 
-    /// How long this node has got no metadata from the leader, or has applied none of what it has got.
+    /// How long this node's metadata has been stale, because the leader has sent nothing, or
+    /// committed records are not being applied.
     pub fn stale_for(&self) -> Duration {
         let behind_since = self.0.behind_since.get().unwrap_or(Instant::NEVER);
         now().since(self.last_fetched().min(behind_since))
@@ -369,15 +380,15 @@ impl MetadataQuorum {
         self.0.leader_changed.notified().await;
     }
 
-    /// Waits until the node follows the image that holds the log below `end`.
+    /// Waits until the node follows an image that includes all records below `end`.
     pub async fn followed(&self, end: Offset) {
         while self.0.followed.get() < end && !self.is_stopping() {
             self.0.followed_changed.notified().await;
         }
     }
 
-    /// Waits until the node follows all that the quorum had committed, at some time since the start. What is on disk may lack
-    /// the latest.
+    /// Waits until the node follows all records that the quorum had committed at some time since
+    /// this start. The metadata on disk may be older.
     pub async fn caught_up(&self) {
         while !self.is_stopping() {
             let committed = self.0.raft.borrow().current_high_watermark();

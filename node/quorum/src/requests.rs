@@ -1,7 +1,9 @@
 //! Gives Raft the requests of other nodes, and returns its responses.
 //!
-//! No response leaves while an effect waits for the disk, and the other nodes repeat their requests. So after a request's timeout,
-//! Raft gets only the news of a leader, which this node's broker needs. That limits the effects and the responses that wait.
+//! While an effect waits for the disk, no response is sent, and the other nodes keep repeating
+//! their requests. These would pile up in memory. So once the disk has hung for the request
+//! timeout, Raft gets only the requests that announce a new leader, which this node's broker needs
+//! to know.
 
 use crate::quorum::MetadataQuorum;
 use flowstone_raft::{Input, Request, Response, Token};
@@ -9,7 +11,8 @@ use flowstone_runtime::{deadline, local, now};
 use flowstone_types::NodeId;
 
 impl MetadataQuorum {
-    /// Hands over a request that came in on `listener`. `None` if this node stops, or its disk hangs.
+    /// Gives Raft a request that came in on `listener`. Returns `None` if this node stops, or its
+    /// disk hangs.
     pub async fn request(&self, listener: &str, request: Request) -> Option<Response> {
         if let Request::AddRaftVoter(add) = &request
             && let Some(refusal) = self.refuse_as_voter(NodeId(add.voter_id))
@@ -17,7 +20,7 @@ impl MetadataQuorum {
             return Some(Response::AddRaftVoter(refusal));
         }
         if self.is_blocked() && !self.names_new_leader(&request) {
-            // Its sender has given up by then.
+            // Wait for the disk, and drop the request once its sender must have given up.
             deadline(now().after(2 * self.0.request_timeout), self.0.performed.notified()).await?;
         }
         let token = Token(self.0.next_token.get());

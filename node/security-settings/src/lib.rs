@@ -1,7 +1,8 @@
 //! Reads the keystores, JAAS lines and policies that a node's configuration names.
 //!
-//! Separate from node/security, which uses them on a shard, so that `flowstone info` checks them without the code of a shard
-//! and its store. node/security exports each module under the same path.
+//! node/security uses these settings in the daemon, and exports each module under the same path.
+//! They are a crate of their own, so that `flowstone info` can check a configuration without
+//! depending on the daemon's code.
 
 mod check;
 pub mod delegation;

@@ -1,7 +1,7 @@
 //! Authentication, authorization and the audit log of a shard.
 //!
-//! tls/, node/rules/access, node/io/rego and node/rules/audit decide. This crate has their state and their I/O, and knows no partition and no
-//! connection.
+//! The rules are in tls/, node/rules/access, node/io/rego and node/rules/audit. This crate holds
+//! their state and does their I/O. It does not depend on partitions or connections.
 //!
 //! | question | modules |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Metadata records, the immutable image of the cluster, its deltas and snapshots.
+//! The cluster's metadata: the records of the metadata log, the immutable state that they add up
+//! to, and the snapshots of that state.
 //!
 //! [`MetadataRecord`] is a record of the metadata log. [`Image`] is the state that follows from the records,
 //! and [`Delta`] has the changes between two images. [`Replay`] applies the log, and [`Loader`] reads all data

@@ -4,7 +4,8 @@
 //! [`Raft`] takes inputs and returns effects. [`messages`] has its RPCs, [`QuorumState`] the `quorum-state`
 //! file, [`control`] the control records, and [`snapshot`] the format of snapshot files.
 //!
-//! Pure: no clock, no files, no randomness of its own. A write counts as done only when an input says so.
+//! Pure: no clock, no files, and no randomness of its own. An effect asks the caller for a write,
+//! and the write counts as done only when the caller reports that in an input.
 
 #![no_std]
 

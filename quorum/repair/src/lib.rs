@@ -1,7 +1,8 @@
 //! Backups of the metadata, and the repair of a cluster that has lost its metadata quorum.
 //!
-//! [`download`] makes a [`Backup`] of a running cluster. [`inspect`] reads the [`NodeState`] of a stopped node. [`plan`]
-//! makes one snapshot of the metadata from those, and [`install`] lists the steps that put the snapshot on a node.
+//! [`download`] makes a [`Backup`] of a running cluster. [`inspect`] reads the [`NodeState`] of a
+//! stopped node. [`plan`] combines backups and node states into one snapshot of the metadata.
+//! [`install`] lists the steps that put this snapshot on a node.
 //!
 //! Pure: the caller provides the files and the connection. The command and the simulator run the same code.
 

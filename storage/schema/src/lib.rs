@@ -1,8 +1,9 @@
-//! Kafka's message and record encodings, declared once: the schema macro and its bounded decoder.
+//! Encodes and decodes Kafka's messages and records, from one declaration of each.
 //!
-//! Separate because metadata records, coordinator records, requests and responses
-//! are all written in the same notation (KIP-482 for the flexible versions), and a length that
-//! lies must be caught in one place. [`schema!`] declares a message; [`Message`] is what it can do.
+//! Metadata records, coordinator records, requests and responses all have the same encoding
+//! (KIP-482 for the flexible versions). So they share one decoder, which is the one place that
+//! checks a peer's lengths and counts. [`schema!`] declares a message, and implements the trait
+//! [`Message`] for it.
 //!
 //! ```
 //! flowstone_schema::schema! {
@@ -24,7 +25,7 @@
 //! assert_eq!(PartitionRecord::decode(2, &bytes).unwrap(), record);
 //! ```
 //!
-//! Pure. Invariant: decoding holds no more elements than the bytes that arrived can carry.
+//! Pure. Invariant: the decoder never allocates more elements than the received bytes could encode.
 
 #![no_std]
 

@@ -1,7 +1,7 @@
-//! The words every crate shares: offsets, epochs, ids, time as a value.
+//! The basic types that all crates share: offsets, epochs, ids and points in time.
 //!
-//! Separate so that the pure cores, the shell and the tools mean the same thing by the same word.
-//! Pure: nothing here reads a clock or draws randomness; both arrive as values.
+//! Pure: nothing here reads a clock or draws random numbers. Callers pass both as values, so that a
+//! simulation can replay them.
 
 // Tests print and panic like any other: they have std.
 #![cfg_attr(not(test), no_std)]

@@ -1,4 +1,5 @@
-//! Encrypts and decrypts single records, in place (RFC 8446, section 5; RFC 5246, section 6.2; RFC 5288; RFC 7905).
+//! Encrypts and decrypts single TLS records, in place (RFC 8446, section 5; RFC 5246, section 6.2;
+//! RFC 5288; RFC 7905).
 //!
 //! Invariant: each record takes the next sequence number of its key, so no nonce is used twice.
 
@@ -6,7 +7,7 @@ use crate::crypto::{Aead, NONCE_LEN, RecordKey, TAG_LEN};
 use rustls::{AlertDescription, ConnectionTrafficSecrets};
 use std::ops::Range;
 
-/// Type, version, and the length of what follows.
+/// A record's header has its type, the TLS version, and the length of the rest.
 pub const HEADER_BYTES: usize = 5;
 /// The most content of a record.
 pub const CONTENT_BYTES_MAX: usize = 16 << 10;
@@ -22,7 +23,7 @@ pub const ALERT: u8 = 21;
 pub const HANDSHAKE: u8 = 22;
 pub const DATA: u8 = 23;
 
-/// Bytes of the record that `tls` begins with. Until the header is whole, those of the header.
+/// The length of the first record in `tls`. While its header is incomplete, the length of a header.
 pub fn record_bytes(tls: &[u8]) -> usize {
     let length = tls
         .first_chunk()
@@ -30,7 +31,7 @@ pub fn record_bytes(tls: &[u8]) -> usize {
     HEADER_BYTES + usize::from(length)
 }
 
-/// One direction of a connection, until its key changes.
+/// The key and sequence number for either sending or receiving. A key update replaces it.
 pub struct Direction {
     key: RecordKey,
     iv: [u8; NONCE_LEN],
@@ -81,7 +82,8 @@ impl Direction {
         tls.extend_from_slice(&tag);
     }
 
-    /// Decrypts a whole record. Returns the type of its content, and where that is. The tag covers the header, too.
+    /// Decrypts a whole record. Returns the type of its content, and the content's range in
+    /// `record`. The authentication tag covers the header too.
     pub fn open(&mut self, record: &mut [u8]) -> Result<(u8, Range<usize>), AlertDescription> {
         let (sequence, mut nonce) = self.advance();
         let start = HEADER_BYTES + self.sent_nonce_bytes;

@@ -1,6 +1,7 @@
-//! A connection after its handshake: data, alerts and key updates.
+//! A TLS connection after its handshake: data, alerts and key updates.
 //!
-//! rustls would copy each byte three times here. It only derives the keys.
+//! rustls would copy each byte three times, so this module handles the TLS records, and rustls only
+//! derives the keys.
 
 use super::record::{ALERT, CONTENT_BYTES_MAX, DATA, Direction, HANDSHAKE, OVERHEAD_MAX};
 use crate::refusal::Refusal;
@@ -11,9 +12,11 @@ use rustls::{AlertDescription as Alert, Error, ExtractedSecrets, SupportedCipher
 use std::io::IoSlice;
 use std::ops::Range;
 
-/// A peer may send so many records in a row that have no data. They cost time, and no quota sees them.
+/// The most consecutive records without data that a peer may send. They cost CPU time, but count
+/// against no quota.
 const RECORDS_WITHOUT_DATA_MAX: u8 = 32;
-/// A connection with TLS 1.2 should end when only so many records are left: 4 GiB, for the responses that are still owed.
+/// A TLS 1.2 connection should close once its key may encrypt only this many more TLS records. They
+/// hold 4 GiB, for the responses that are still to be sent.
 const LAST_RECORDS: u64 = 1 << 18;
 /// The type and the length of a handshake message.
 const MESSAGE_HEADER_BYTES: usize = 4;
@@ -40,11 +43,12 @@ pub struct Traffic {
     is_tls13: bool,
     /// The most records that are sent under one key. TLS 1.2 cannot change keys, so its connection ends there.
     pub records_max: u64,
-    /// The peer has asked for a new key. It comes before the next data, so many requests get one answer.
+    /// Whether the peer has asked for a key update. The update is sent before the next data, so
+    /// that one update answers many requests.
     owes_update: bool,
-    /// The header of the peer's handshake message that is under way, as far as it has come.
+    /// The bytes received so far of the header of the peer's current handshake message.
     message: Vec<u8>,
-    /// Bytes that are still to come behind that header.
+    /// The bytes of that handshake message that are still to come after its header.
     message_left: usize,
     records_without_data: u8,
     /// Whether this side has sent its last record.
@@ -55,7 +59,7 @@ pub struct Traffic {
 
 /// Why a record ends the connection.
 enum End {
-    /// The peer is told this.
+    /// The record is invalid, and the peer gets this alert.
     Invalid(Alert),
     Other(Error),
 }
@@ -205,7 +209,8 @@ impl Traffic {
                 self.message_left -= taken;
                 content = &content[taken..];
                 if self.message[0] == KEY_UPDATE {
-                    // What follows must have the new key.
+                    // Bytes after a key update must use the new key, so they cannot be in this
+                    // record.
                     if !content.is_empty() {
                         return Err(UNEXPECTED);
                     }
@@ -227,7 +232,8 @@ impl Traffic {
             }
             // Our clients resume no sessions, so they skip tickets.
             (true, KEY_UPDATE, _) | (true, NEW_SESSION_TICKET, Client(_)) => Ok(()),
-            // Kafka closes the connection, too. A warning would wait for the next response, and the peer for the warning.
+            // Renegotiation closes the connection, as in Kafka. A mere warning would deadlock: it
+            // would be sent with the next response, while the peer waits for the warning.
             (false, HELLO_REQUEST, Client(_)) | (false, CLIENT_HELLO, Server(_)) => {
                 Err(End::Invalid(Alert::NoRenegotiation))
             }
@@ -253,7 +259,8 @@ impl Traffic {
             KeySchedule::Client(keys) => keys.update_tx_secret()?,
             KeySchedule::Server(keys) => keys.update_tx_secret()?,
         };
-        // Not every peer limits the records of its own key. So it is asked for a new one, unless this is an answer.
+        // Not every peer limits how many records it sends under one key. So ask the peer to update
+        // its key too, unless this update answers the peer's request.
         let request = u8::from(!std::mem::take(&mut self.owes_update));
         self.send_record(HANDSHAKE, &[KEY_UPDATE, 0, 0, 1, request], tls);
         self.sending = Direction::new(next, self.is_tls13);

@@ -1,7 +1,9 @@
-//! Plans where replicas and leaders go. Pure: it asks no broker.
+//! Plans the moves of replicas and leaders that balance a cluster or empty a broker. Pure: the
+//! caller describes the cluster, and carries out the plan.
 //!
-//! A [`Planner`] starts with the cluster as it is. Each step changes its copy, and [`Planner::changes`] returns the
-//! difference. No step changes a replication factor, or balances at the cost of racks.
+//! A [`Planner`] starts with a copy of the current assignment. Each step changes that copy, and
+//! [`Planner::changes`] returns the difference. No step changes a replication factor, or improves
+//! the balance by putting a partition into fewer racks.
 #![no_std]
 
 extern crate alloc;

@@ -1,7 +1,7 @@
 //! The command `flowstone`: everything an operator does with a cluster, and with a node's files.
 //!
-//! A command is one file in `commands`; what talks to brokers is in `client`; what reads a node's files
-//! is in `dump`; the load generator is in `bench`. Exit statuses are in `failure`.
+//! Each subcommand is one file in `commands`. `client` talks to brokers, `dump` reads a node's
+//! files, `bench` is the load generator, and `failure` has the exit statuses.
 
 // It comes first, so that its macros apply to all other modules.
 #[macro_use]

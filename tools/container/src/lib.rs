@@ -1,7 +1,9 @@
-//! Turns the variables of the images apache/kafka, confluentinc/cp-kafka and bitnami/kafka into a `server.properties`, and
-//! decides how the node is formatted.
+//! Turns the environment variables of the images apache/kafka, confluentinc/cp-kafka and
+//! bitnami/kafka into a `server.properties`, and decides how the node's log directories are
+//! formatted.
 //!
-//! Pure: the caller provides the variables and the files. No message has the value of a variable, which may be a secret.
+//! Pure: the caller provides the variables and the files. No error or warning quotes the value of a
+//! variable, because it may be a secret.
 
 mod bitnami;
 mod defaults;

@@ -1,7 +1,8 @@
 //! The rules by which `flowstone cluster health`, `can-stop` and `doctor` judge a cluster.
 //!
-//! Separate from the command, so that the simulator can compare their verdicts with what its clients get. Pure: the caller asks
-//! the brokers, and brings [`ClusterFacts`].
+//! The rules are a crate of their own, so that the simulator can compare their verdicts with what
+//! its clients experience. Pure: the caller asks the brokers, and passes their answers as
+//! [`ClusterFacts`].
 
 mod cluster;
 mod facts;

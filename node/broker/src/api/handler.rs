@@ -1,4 +1,4 @@
-//! What the file of each API implements for its request: [`Handler`] and [`Respond`].
+//! The traits that each Kafka API implements for its request type: [`Handler`] and [`Respond`].
 
 use crate::broker::Broker;
 use flowstone_access::Question;
@@ -27,9 +27,9 @@ pub struct Call<'a> {
     pub client: &'a Client,
     /// What the client may do.
     pub permissions: &'a Permissions<'a>,
-    /// What the response's header needs.
+    /// The API, version and correlation id for the response's header.
     pub reply_to: ReplyTo,
-    /// The beginning of the loop iteration in which the request was decoded.
+    /// When the request was decoded, to within one iteration of the shard's event loop.
     pub began: Instant,
 }
 
@@ -46,30 +46,32 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Makes the response to a request of this version that is refused as a whole. Like Kafka's, it has the error wherever there is
-/// room.
+/// Makes the response to a request that is refused as a whole. The `i16` is the request's version.
+/// As in Kafka, every error field of the response has the error.
 pub type Refused<R> = fn(&R, i16, &Refusal) -> <R as ApiRequest>::Response;
 
 /// Lists the changes that a request has asked for, with their errors. Passwords and secret configs are left out.
 pub type Changes<R> = fn(&R, &<R as ApiRequest>::Response) -> Vec<Change>;
 
-/// What the broker must know of an API besides its response.
+/// What the broker must know of an API besides its response: permissions, error codes and audit
+/// events. A *row* is the API's entry in the table of `flowstone_wire`.
 pub trait Handler: ApiRequest {
-    /// The response if the client lacks the permission on the cluster, or the active controller has not answered. `None` does
-    /// not compile for a row where that can happen.
+    /// The response if the client lacks the permission on the cluster, or the active controller has
+    /// not answered. If the row allows either case, `None` is a compile error.
     const REFUSED: Option<Refused<Self>>;
 
-    /// The lines for the audit log. `None` does not compile for a row that changes the cluster.
+    /// The lines for the audit log. If the API changes the cluster, `None` is a compile error.
     const CHANGES: Option<Changes<Self>>;
 
-    /// Lists the permissions that the handler may ask for, besides the row's permission for the whole request. A policy answers
-    /// them before the handler runs, and a question that was not foreseen is denied.
+    /// Lists the permissions that the handler may check, besides the row's permission for the whole
+    /// request. An Open Policy Agent policy decides them before the handler runs, so a permission
+    /// that is not listed is denied.
     ///
     /// A handler that learns names later (Fetch from its session, ListGroups from the coordinators) calls
     /// `Permissions::foresee` itself.
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>);
 
-    /// All error codes in a response, for the metrics. Those of successes may be among them.
+    /// All error codes in a response, for the metrics. The code 0 may be among them.
     fn errors(response: &Self::Response) -> impl Iterator<Item = i16>;
 
     /// Whether the changes of this sender go to the audit log.
@@ -90,8 +92,9 @@ pub trait Respond: Handler {
     async fn respond(request: Self, call: Call<'_>) -> Self::Response;
 }
 
-/// The whole way from a permitted request to its reply. Every [`Respond`] has it. Others implement it themselves if they
-/// reply later, send records without a copy, or use the sessions of their connection.
+/// Takes a permitted request to its reply. Every [`Respond`] implements this trait. An API
+/// implements it directly if it replies later, sends records without a copy, or uses the sessions
+/// of its connection.
 pub trait Serve: Handler {
     /// Handles a request. The returned future gives the reply.
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending;
@@ -115,8 +118,8 @@ impl<R: Respond> Serve for R {
     }
 }
 
-/// Has the policy answer the questions of a request. They depend on earlier answers, and on the topics, which may change
-/// meanwhile.
+/// Asks the policy for all permissions that a request may need. That takes several rounds, because
+/// some questions depend on earlier answers, and the topics may change meanwhile.
 pub async fn foresee(call: Call<'_>, request: &dyn Asks) {
     const ROUNDS_MAX: usize = 5;
     for _ in 0..ROUNDS_MAX {
@@ -144,9 +147,9 @@ fn is_no_denial(change: &Change) -> bool {
     !change.error.ends_with("_AUTHORIZATION_FAILED")
 }
 
-/// A request of any API, as far as its permissions go.
+/// Lists the permissions of a request, whatever its API.
 pub trait Asks {
-    /// All permissions that its handling may ask for.
+    /// All permissions that the request's handler may check.
     fn all_questions<'a>(&'a self, client: &'a Client, image: &'a Image) -> Vec<Question<'a>>;
 }
 
@@ -174,7 +177,7 @@ impl<'a> Questions<'a> {
         self.all.push(question);
     }
 
-    /// Adds several.
+    /// Adds several questions.
     pub fn extend(&mut self, questions: impl IntoIterator<Item = Question<'a>>) {
         self.all.extend(questions);
     }
@@ -214,7 +217,8 @@ impl<'a> Questions<'a> {
         self.add(Question::new(operation, AclResource::Topic, name));
     }
 
-    /// The same for a topic that a request names by its id, or by its name if the id is zero. An unknown id adds nothing.
+    /// Adds a question about a topic that a request names by its id, or by its name if the id is
+    /// zero. An unknown id adds nothing.
     pub fn topic_or_id(
         &mut self,
         operation: AclOperation,
@@ -231,7 +235,8 @@ impl<'a> Questions<'a> {
         if id.is_zero() { name } else { self.image.topics.with_id(id).map(|topic| &*topic.name) }
     }
 
-    /// Whether the policy has already allowed this. Questions that matter only then are added in the next round.
+    /// Whether the policy has already allowed `question`. A handler uses this to add follow-up
+    /// questions, which the policy answers in the next round.
     pub fn is_allowed(&self, question: Question<'_>) -> bool {
         self.client.remembered.borrow().answers.get(question) == Some(true)
     }

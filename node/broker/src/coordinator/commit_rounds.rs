@@ -1,10 +1,12 @@
 //! Gathers offset commits, so that they share their writes and the fetches of the followers.
 //!
-//! A consumer that commits after each poll causes as many replicated writes as the records do. So while records flow, its commits
-//! wait for the shard's next round. `CommitPace` spares a client that waits for each answer.
+//! A consumer that commits after each poll causes as many replicated writes as the records do. So
+//! while records are produced, its commits wait for the shard's next *round*, which passes all
+//! waiting commits to their coordinators at once. Commits of a client that waits for each response
+//! are not delayed; `CommitPace` detects such clients.
 //!
-//! Invariant: the coordinators get the commits in the order of their arrival. A commit that may not wait begins a round at once,
-//! and takes the waiting ones along.
+//! Invariant: the coordinators get the commits in the order of their arrival. So a commit that may
+//! not wait starts a round at once, which includes the waiting commits.
 
 use super::runtime::Coordinators;
 use flowstone_coordinators::{Answer, Groups, Request};
@@ -19,7 +21,8 @@ use std::time::Duration;
 
 /// The time from one round to the next. From 1,000 produces a second on, the rounds add at most a tenth to the followers' fetches.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// A round begins early behind so many commits. That is half of what one connection may overlap, so the rounds limit no rate.
+/// A round starts early once this many commits wait. One connection may have twice as many in
+/// flight, so the rounds do not limit its rate.
 const WAITING_MAX: usize = 32;
 
 /// The future of a coordinator's answer.
@@ -30,7 +33,7 @@ pub struct Commit {
     pub id: PartitionId,
     pub request: Request,
     pub sender: Sender,
-    /// Whether it may wait for the next round.
+    /// Whether the commit may wait for the next round.
     pub may_wait: bool,
 }
 
@@ -62,7 +65,7 @@ impl CommitRounds {
             let rounds = Rc::clone(self);
             spawn(async move {
                 sleep_until(due).await;
-                // Otherwise another round has taken the commits along.
+                // If `began` has changed, an early round has already passed these commits on.
                 if rounds.began.get() == began {
                     rounds.begin_round();
                 }

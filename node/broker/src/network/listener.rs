@@ -25,23 +25,24 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
-/// One in this many of the process's file descriptors is kept for logs and controllers. A new log that finds none is
-/// offline, while clients can wait.
+/// Clients cannot use a quarter of the process's file descriptors. A new log that gets no
+/// descriptor goes offline, while a client can wait for its connection.
 const OWN_FILES_SHARE: usize = 4;
-/// The same for connections of controllers and to them. So clients leave room for these.
+/// Connections to the controller listener leave only an eighth free, so that they are still
+/// accepted when clients have reached their limit.
 const OWN_FILES_SHARE_LEAST: usize = 8;
 /// The pause after a failed accept. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How long binding is retried while the address is in use.
 const BIND_PATIENCE: Duration = Duration::from_secs(1);
-/// The pause between two attempts.
+/// The pause between two attempts to bind.
 const BIND_RETRY: Duration = Duration::from_millis(20);
 
 /// A listener whose address is bound.
 pub struct Bound {
-    /// Its socket.
+    /// The bound socket.
     pub socket: Listener,
-    /// Its SASL mechanisms, if its clients have to authenticate.
+    /// The listener's SASL mechanisms, if its clients have to authenticate.
     pub logins: Option<Arc<Logins>>,
 }
 
@@ -140,7 +141,8 @@ fn resolve(endpoint: &config::Endpoint) -> anyhow::Result<SocketAddr> {
     preferred(found).with_context(|| format!("{}: {host} has no address", endpoint.listener))
 }
 
-/// Of the addresses of a name, the first IPv4 address, as in Java. Java clients never try the other family.
+/// Chooses the first IPv4 address of a host name if there is one, as Java does. Java clients never
+/// try the other address family.
 fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     addresses.min_by_key(SocketAddr::is_ipv6)
 }
@@ -208,8 +210,8 @@ fn room(for_controllers: bool) -> usize {
     files.map_or(usize::MAX, |files| files - files / kept)
 }
 
-/// How many more connections than others an address may have, because other brokers follow from there. They are taken to have as
-/// many shards as this one.
+/// How many extra connections `address` may have, because other brokers replicate from there. Those
+/// brokers are assumed to have as many shards as this one.
 fn for_followers(
     shard: &Shard,
     plan: &ListenerPlan,
@@ -226,7 +228,8 @@ fn for_followers(
             .filter_map(|id| Some((*id, broker_address::address(&image, *id, plan.name)?.host)))
             .collect()
     });
-    // One more is for a neighbour's watch.
+    // The extra connection is the one by which a neighbouring broker detects that this broker was
+    // killed.
     brokers.count(address) * (shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD + 1)
 }
 
@@ -243,7 +246,8 @@ async fn admit(
     let address = client.address.ip();
     let mut limit = limits.of(address);
     let here = counts.of_address(address, plan.for_controllers);
-    // From half of the limit on, so that the lookup is done in time. A limit of 0 locks brokers out too.
+    // The brokers' addresses are resolved in the background, so start at half of the limit, before
+    // the result is needed. A limit of 0 locks brokers out too.
     if limit > 0 && here >= limit / 2 {
         limit += for_followers(broker, plan, brokers, address);
     }

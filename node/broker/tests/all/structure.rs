@@ -100,9 +100,9 @@ fn imports_in(name: &str) -> Imports {
     all.keys().map(|module| (module.clone(), imports(module, &all))).collect()
 }
 
-/// The modules that are part of a circle.
+/// The modules that are part of an import cycle.
 fn circles(mut left: Imports) -> Imports {
-    // Whoever imports nothing that is left is in no circle.
+    // A module that imports no remaining module is in no cycle.
     while let Some(leaf) =
         left.iter().find(|(_, imports)| imports.is_empty()).map(|(leaf, _)| leaf.clone())
     {
@@ -111,7 +111,7 @@ fn circles(mut left: Imports) -> Imports {
             imports.remove(&leaf);
         }
     }
-    // Nor is whom nobody imports that is left.
+    // Neither is a module that no remaining module imports.
     while let Some(root) =
         left.keys().find(|module| left.values().all(|imports| !imports.contains(*module))).cloned()
     {

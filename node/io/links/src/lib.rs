@@ -1,8 +1,10 @@
-//! Calls to nodes of a cluster, for the daemon and for the command. Knows no API's meaning.
+//! Sends requests to the nodes of a cluster, for the daemon and for the command `flowstone`. This
+//! crate does not interpret the requests or their responses.
 //!
-//! A [`Link`] is one connection to one address. It opens when it is first used, and again after it was lost. [`Links`]
-//! has those of one shard. `flowstone_client` asks for the API versions and authenticates. Requests and responses are
-//! messages of `flowstone_schema` or of `flowstone_wire`. [`http`] calls servers that are no nodes.
+//! A [`Link`] is one connection to one address. It connects at its first use, and reconnects after
+//! a failure. [`Links`] holds the links of one shard. `flowstone_client` asks for the API versions
+//! and authenticates. Requests and responses are messages of `flowstone_schema` or of
+//! `flowstone_wire`. [`http`] calls HTTP servers, such as an OAuth provider.
 
 mod address;
 mod connection;

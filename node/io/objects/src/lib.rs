@@ -2,8 +2,9 @@
 //!
 //! A [`Location`] describes the store, and each shard calls it through an [`ObjectStore`].
 //!
-//! Invariants: a write is whole or absent, and durable once it has succeeded. No call blocks its shard, each ends within its
-//! [`Limits`], and each may be dropped.
+//! Invariants: an object is written completely or not at all, and is durable once its write has
+//! succeeded. No call blocks its shard. Each call ends within its [`Limits`], and may be cancelled
+//! by dropping its future.
 
 mod bucket;
 mod credentials;

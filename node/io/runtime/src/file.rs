@@ -58,8 +58,8 @@ impl File {
         each!(&self.0, file => file.write_at(parts, offset, false).await)
     }
 
-    /// The same with RWF_DSYNC: these bytes, and what is needed to read them again, are on stable storage when it
-    /// returns. Earlier writes may not be.
+    /// Writes like `write_at`, with RWF_DSYNC. On return, these bytes and the metadata needed to
+    /// read them are on stable storage. Earlier writes may not be.
     pub async fn write_durably_at(&self, parts: Vec<Bytes>, offset: u64) -> io::Result<()> {
         each!(&self.0, file => file.write_at(parts, offset, true).await)
     }
@@ -120,7 +120,7 @@ pub struct Space {
     pub total: u64,
     /// Bytes that this process may still use.
     pub usable: u64,
-    /// Its kind: "ext4", "xfs", "tmpfs", ... ("unknown" for all others).
+    /// The type, such as "ext4", "xfs" or "tmpfs". It is "unknown" for an unrecognised type.
     pub kind: &'static str,
 }
 
@@ -131,7 +131,8 @@ pub mod fs {
 
     use super::{Buffer, Bytes, DirEntry, File, OpenOptions, PAGE_BYTES, Path, Space, io, ring};
 
-    /// Gets the bytes and the time of a step of a removal, and returns the pause after it. It is called on another thread.
+    /// Paces the removal of a file. Gets the bytes that a step has freed and the time that it took,
+    /// and returns the pause before the next step. It is called on another thread.
     pub type Pause = dyn Fn(usize, Duration) -> Duration + Send;
 
     /// Creates a directory, and those above it.
@@ -166,7 +167,7 @@ pub mod fs {
         )
     }
 
-    /// The same without pauses.
+    /// Removes a directory with everything in it, without pauses.
     pub async fn remove_dir_all(path: &Path) -> io::Result<()> {
         remove_dir_in_steps(path, Box::new(|_, _| Duration::ZERO)).await
     }

@@ -1,7 +1,7 @@
 //! A connection to a peer, plain or with TLS.
 //!
-//! [`Stream`] has the methods of `flowstone_runtime::Connection`. A plain one passes each call on. One with TLS first
-//! needs its [`Stream::handshake`].
+//! [`Stream`] has the methods of `flowstone_runtime::Connection`. A plaintext stream passes each
+//! call to its socket. A TLS stream must first complete [`Stream::handshake`].
 
 mod handshake;
 mod incoming;

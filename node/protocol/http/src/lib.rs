@@ -1,4 +1,5 @@
-//! HTTP/1.1 without I/O: the head of a request for our servers, and a response for our clients. The caller reads the socket.
+//! Parses HTTP/1.1: the head of a request for our servers, and a response for our clients. This
+//! crate does no I/O, so the caller reads the socket.
 
 mod escape;
 mod request;

@@ -1,6 +1,7 @@
 //! S3's protocol without I/O. An [`Exchange`] makes the requests for one action, and says what their responses mean.
 //!
-//! Invariant: only S3's own `NoSuchKey` means that an object is absent, and only a whole listing is taken for one.
+//! Invariant: only S3's own error `NoSuchKey` means that an object is absent, and an incomplete
+//! listing is an error. Otherwise a faulty proxy or server could make objects look deleted.
 
 mod bucket;
 mod credentials;

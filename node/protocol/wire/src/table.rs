@@ -23,7 +23,8 @@ use crate::api::{ApiRequest, LISTS, LOGIN, Listener, Need, On, RECORDS, Row, Run
 use crate::client::RequestVisitor;
 use crate::{frame, messages as m};
 
-/// Sets the throttle time of a response. The third argument is there if the response has none.
+/// Sets the throttle time of a response. With a third argument, the response has no such field, and
+/// nothing is set.
 macro_rules! set_throttle_time {
     ($response:ident, $ms:ident) => {
         $response.throttle_time_ms = $ms
@@ -148,7 +149,7 @@ macro_rules! apis {
                 }
             }
 
-            /// Tells the client for how long it is throttled. Some responses, and some versions of others, cannot.
+            /// Sets the throttle time, unless this response or its version has no such field.
             pub fn set_throttle_time(&mut self, ms: i32) {
                 match self {
                     $( Self::$name(response) => {

@@ -1,11 +1,13 @@
 //! Who may do what: the rules of Kafka's `StandardAuthorizer` on the ACLs of the metadata image.
 //!
-//! [`Authorizer`] is built once for each change of the ACLs and shared by all shards. [`Authorizer::client`]
-//! looks up a client once for a request. [`Client`] then answers for each resource, in a time that does not
-//! depend on the number of ACLs of others. Which permissions an API needs is in `flowstone_wire::Row::needs`.
+//! [`Authorizer`] is built once for each change of the ACLs, and all shards share it.
+//! [`Authorizer::client`] looks up a client once for a request. [`Client`] then answers for each
+//! resource, in a time that does not depend on the ACLs of other principals.
+//! `flowstone_wire::Row::needs` lists the permissions that an API needs.
 //!
-//! The [`Claims`] of a token give a client further principals. Where a policy decides instead of ACLs, its answers to
-//! each [`Question`] are kept in [`Answers`] and in a [`DecisionCache`].
+//! The [`Claims`] of an OAuth token give a client further principals. An Open Policy Agent policy
+//! can replace the ACLs. Each permission is then a [`Question`] to the policy, whose decisions are
+//! cached in [`Answers`] and in a [`DecisionCache`].
 //!
 //! Pure: no clock, no files and no log lines.
 

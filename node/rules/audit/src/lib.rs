@@ -1,8 +1,9 @@
 //! The audit log: its lines, the chain of hashes through them, and the check of that chain.
 //!
-//! A [`Recorder`] makes the lines of a node's log from [`Event`]s. Each line is a JSON object that ends with the SHA-256 hash
-//! of the line before. So whoever knows the [`Mark`] of a line can prove that this line and all before it are there and
-//! unchanged: [`Check`] does. The daemon writes the lines to files ([`FileName`]), and continues them after a restart ([`End`]).
+//! A [`Recorder`] makes the lines of a node's log from [`Event`]s. Each line is a JSON object that
+//! ends with the SHA-256 hash of the line before. A [`Mark`] is the number and the hash of a line.
+//! With a mark, [`Check`] proves that no line up to it is missing or changed. The daemon writes the
+//! lines to files ([`FileName`]), and continues the chain after a restart ([`End`]).
 //!
 //! Pure: no clock, no files.
 

@@ -1,10 +1,12 @@
 //! The group coordinator: classic, consumer and streams groups, their offsets, and their records in the log.
 //!
-//! One [`Groups`] coordinates all groups of one `__consumer_offsets` partition. The shell gives it requests,
-//! the time, the [`Cluster`], and the outcome of its writes. It returns records to append and answers to send.
-//! [`Loading`] rebuilds it from the log. [`partition_for`] tells which partition a group belongs to.
+//! One [`Groups`] coordinates all groups of one `__consumer_offsets` partition. node/broker gives
+//! it requests, the time, the [`Cluster`], and the outcome of its writes. It returns records to
+//! append and answers to send. [`Loading`] rebuilds it from the log. [`partition_for`] tells which
+//! partition a group belongs to.
 //!
-//! Pure: time and randomness ([`JoinGroup::fresh`]) arrive as values, and a waiting request is a token.
+//! Pure: time and randomness ([`JoinGroup::fresh`]) arrive as values. A request that waits is
+//! represented by a token, which comes back with its answer.
 //!
 //! Invariant: an answer that depends on a write is sent only after that write is durable.
 //!

@@ -1,7 +1,8 @@
 //! Decides which shard of a broker owns which partition.
 //!
-//! A request costs a write, a wake-up and a round of replication for each shard that it touches. So the partitions with traffic
-//! share as few shards as their load allows. All others stay on their home shards, which a hash spreads evenly.
+//! A request costs a write, a wake-up and a round of replication for each shard that it touches. So
+//! the partitions with traffic share as few shards as their load allows. An idle partition stays on
+//! its *home shard*, which a hash of its id selects.
 //!
 //! | file | what it decides |
 //! |---|---|

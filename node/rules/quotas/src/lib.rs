@@ -1,10 +1,12 @@
 //! How fast clients may go: Kafka's quotas for produce, fetch, request time and new connections (KIP-13, KIP-124, KIP-612).
 //!
-//! A quota is for each broker, and its clients may have connections on all shards. So [`Pace`], the measure of one
-//! quota, is made of atomic numbers and shared by reference. One shard keeps the [`Paces`] of all clients; the others
-//! ask it once for each connection, and again when a quota has changed.
+//! A quota applies to a whole broker, but a client may have connections on all shards. So a
+//! [`Pace`], which measures the usage of one quota, consists of atomic numbers that the shards
+//! share. One shard keeps the [`Paces`] of all clients. The other shards ask that shard once for
+//! each connection, and again after a quota has changed.
 //!
-//! Pure: time is a value. Nobody is throttled here: the shell does that for as long as [`Pace::take`] says.
+//! Pure: time arrives as a value. [`Pace::take`] only computes the throttle time, and node/shard
+//! delays the client.
 
 #![no_std]
 extern crate alloc;

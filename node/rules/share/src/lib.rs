@@ -1,4 +1,5 @@
-//! The records of share groups (KIP-932): which consumer has which, and what is stored about them.
+//! The delivery of records to share groups (KIP-932): which consumer has acquired which records,
+//! and how that state is stored.
 //!
 //! | type | where it lives | job |
 //! |---|---|---|

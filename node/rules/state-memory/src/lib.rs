@@ -1,10 +1,12 @@
 //! Counts the memory of the coordinators' state on a node, and decides whose state may grow.
 //!
-//! An item, such as a group or a transactional id, counts in three accounts: that of all items with a similar name, and those
-//! of the connection and of the user and address that last enlarged it. An account may hold only a multiple of the memory that
-//! is still free. So the largest accounts are refused first, and they always leave memory for smaller ones.
+//! An *item* is a group or a transactional id. Its memory is charged to three *accounts*: one for
+//! all items with a similar name, one for the connection that last enlarged it, and one for that
+//! connection's user and address. An account may hold only a multiple of the memory that is still
+//! free. So the largest accounts are refused first, and they always leave memory for smaller ones.
 //!
-//! A reserve has its own accounts. It is for the growth of items that exist, so a flood of new items cannot take it.
+//! A part of the memory is a reserve for the growth of existing items, with accounts of its own. So
+//! a flood of new items cannot stop the existing ones.
 //!
 //! Counting never fails, so stored state always loads. The counters are atomic, because all shards share them.
 

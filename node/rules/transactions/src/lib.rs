@@ -3,10 +3,12 @@
 //! One [`Transactions`] coordinates the transactional ids of one `__transaction_state` partition. [`Loading`] rebuilds it
 //! from the log. It is pure: the time, the log and the configuration arrive in a [`Turn`].
 //!
-//! Each change takes the same steps. `rules` decides the next record. The log appends or refuses it at once. An appended
-//! record is applied by the function that loading uses. So memory always equals the log, and nothing is ever undone.
+//! Each change takes the same steps. `rules` decides the next record, and the log appends or
+//! refuses it at once. The function that applies an appended record is also used for loading. So
+//! the state in memory always equals the log, and no change is ever undone.
 //!
-//! Invariant: each [`Effect`] that others can see names the offset that the high watermark must reach first.
+//! Invariant: clients and other brokers see only committed changes. So each [`Effect`] that they
+//! can see names the offset that the high watermark must reach first.
 
 #![no_std]
 

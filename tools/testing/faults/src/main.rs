@@ -1,10 +1,11 @@
-//! `flowstone-faults`: does to the real daemon what machines, disks and networks do, and says whether
-//! it kept its promises.
+//! `flowstone-faults`: causes faults of processes, disks and networks under the real daemon, and
+//! checks that the daemon keeps its guarantees.
 //!
-//! Separate from the simulator, which plays the same code in a world of its own: here the kernel, its
-//! file systems and its sockets are the real ones, and the daemon is the binary that ships. Invariant:
-//! a scenario passes by its own criterion or fails; one that cannot run here says why, and counts as
-//! skipped.
+//! The simulator runs the same code, but simulates the operating system. These scenarios use the
+//! real kernel, file systems and sockets.
+//!
+//! Invariant: each scenario has its own pass criterion. A scenario that cannot run on this machine
+//! prints the reason, and counts as skipped.
 
 mod cgroup;
 mod client;

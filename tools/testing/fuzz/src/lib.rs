@@ -1,10 +1,11 @@
-//! Hostile bytes: one function for each thing that reads what came from outside, with what must hold of it.
+//! The fuzz targets: one function for each decoder of untrusted bytes, with the properties that
+//! must hold for every input.
 //!
-//! Separate from the crates that it tries because one list of targets serves two drivers: the corpus test, which any
-//! compiler runs in seconds, and libFuzzer (`make fuzz`). A target panics where a property does not hold; beside
-//! its own properties each is held to a bound of memory by [`Target::check`].
+//! Two drivers share this list of targets: libFuzzer (`make fuzz`), and a test that replays the
+//! corpus in seconds with any compiler. A target panics if a property does not hold.
+//! [`Target::check`] also limits its memory.
 //!
-//! Invariant: a target is a function of its input alone, so that what was found once is found again.
+//! Invariant: a target depends only on its input, so that each failure can be reproduced.
 
 mod backup;
 mod batches;

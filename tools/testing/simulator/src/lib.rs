@@ -1,8 +1,9 @@
-//! The daemon's real code under one seed: crashes, torn writes, failing disks, cut connections.
+//! Runs the daemon's real code under simulated crashes, torn writes, failing disks and cut
+//! connections. A seed determines the whole run.
 //!
-//! A scenario builds a world from a seed, lets clients and faults loose in it, and has a
-//! [`flowstone_history`] judge what they saw. [`seeds`] runs many; a seed that fails is printed with the
-//! command that replays it.
+//! A scenario builds a cluster from a seed, and runs clients and faults in it.
+//! [`flowstone_history`] then checks what the clients saw. [`seeds`] runs many seeds, and prints
+//! the command that replays a failed one.
 
 pub mod client;
 mod consumers;

@@ -1,4 +1,4 @@
-//! `flowstone-simulator`: plays scenarios for many seeds, or one of them again.
+//! `flowstone-simulator`: runs scenarios for many seeds, or replays one seed.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! A follower's Fetch request, and the response of its leader.
+//! Encodes a follower's Fetch request, and decodes the leader's response. Both are done field by
+//! field, which costs less than building the message's structs.
 
 use std::ops::RangeInclusive;
 
@@ -19,11 +20,11 @@ use crate::tombstones::ExpiredBelow;
 const REPLICA_STATE_SINCE: i16 = 15;
 /// From this version on, a partition may tell its high watermark (KIP-1166).
 const HIGH_WATERMARK_SINCE: i16 = 18;
-/// Kafka's tag in a request.
+/// The tag of Kafka's field ReplicaState in a request.
 const REPLICA_STATE: u32 = 1;
-/// Kafka's tag in a partition of a request.
+/// The tag of Kafka's field HighWatermark in a partition of a request.
 const HIGH_WATERMARK: u32 = 1;
-/// Kafka's tag in a partition of a response.
+/// The tag of Kafka's field DivergingEpoch in a partition of a response.
 const DIVERGING_EPOCH: u32 = 0;
 
 /// A follower's Fetch request.
@@ -34,7 +35,7 @@ pub struct FollowerRequest<'a> {
     pub broker_epoch: i64,
     /// How long the leader waits for records.
     pub max_wait_ms: i32,
-    /// For how many bytes it waits.
+    /// How many bytes of records end the leader's wait.
     pub min_bytes: i32,
     /// The most bytes of the response.
     pub max_bytes: i32,
@@ -46,7 +47,7 @@ pub struct FollowerRequest<'a> {
     pub session_epoch: i32,
     /// How many earlier requests have no response yet.
     pub unanswered: Unanswered,
-    /// Neighbours of the same topic share its entry.
+    /// The partitions. Consecutive partitions of one topic are encoded as one topic entry.
     pub partitions: Few<FollowerPartition>,
     /// The partitions that leave the session.
     pub forgotten: &'a [PartitionId],
@@ -58,15 +59,15 @@ pub struct FollowerPartition {
     pub id: PartitionId,
     /// The leader epoch that the follower knows.
     pub current_leader_epoch: LeaderEpoch,
-    /// The end of its durable records.
+    /// The end of the follower's durable records.
     pub fetch_offset: Offset,
-    /// The end of its log, if that is above the fetch offset.
+    /// The follower's log end offset, if that is above the fetch offset.
     pub log_end: Option<LogEnd>,
-    /// The epoch of its last batch, or [`LeaderEpoch::NONE`].
+    /// The epoch of the follower's last batch, or [`LeaderEpoch::NONE`].
     pub last_fetched_epoch: LeaderEpoch,
-    /// Its log start offset.
+    /// The follower's log start offset.
     pub log_start: Offset,
-    /// Its high watermark; `i64::MAX` if it does not tell it.
+    /// The follower's high watermark, or `i64::MAX` to leave the field out.
     pub high_watermark: Offset,
 }
 
@@ -77,16 +78,16 @@ pub struct LeaderResponse {
     pub error_code: i16,
     /// The fetch session; 0 for none.
     pub session_id: i32,
-    /// `None` if the leader does not pipeline.
+    /// `None` if the leader does not support overlapping fetches, as Apache Kafka does not.
     pub pipelining: Option<Pipelining>,
     /// The partitions of all topics.
     pub partitions: Vec<(PartitionId, LeaderAnswer)>,
 }
 
-/// A partition in that response.
+/// One partition of a [`LeaderResponse`].
 #[derive(Clone, PartialEq, Debug)]
 pub struct LeaderAnswer {
-    /// Its error.
+    /// The partition's error code.
     pub error_code: i16,
     /// The leader's high watermark.
     pub high_watermark: Offset,
@@ -96,7 +97,7 @@ pub struct LeaderAnswer {
     pub log_start: Offset,
     /// The last epoch that both logs may share, and its end, if they diverge (KIP-595).
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// The tombstones that the leader has removed.
+    /// The offset after the last tombstone or marker that the leader has removed.
     pub expired: Option<ExpiredBelow>,
     /// Batches, as a slice of the frame. The last one may be incomplete.
     pub records: Bytes,
@@ -207,7 +208,7 @@ impl LeaderResponse {
         i32::read(encoding, reader)?; // ThrottleTimeMs
         let error_code = i16::read(encoding, reader)?;
         let session_id = i32::read(encoding, reader)?;
-        // No count is believed: the list grows as its partitions are read.
+        // The peer's counts may be false, so the list grows only as its partitions are read.
         let mut partitions = Vec::new();
         for _ in 0..array_length(reader)? {
             let topic = Uuid::read(encoding, reader)?;

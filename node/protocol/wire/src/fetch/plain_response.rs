@@ -1,4 +1,6 @@
-//! The usual Fetch response: records and offsets, without errors, aborted transactions or hints.
+//! Encodes a *plain* Fetch response: one with records and offsets, but without errors, aborted
+//! transactions or hints. Most responses are plain, and writing their fields directly costs less
+//! than building the message's structs.
 
 use bytes::Bytes;
 use flowstone_schema::extensions::FETCH_PIPELINING;
@@ -10,7 +12,8 @@ use crate::messages::{FetchResponse, TopicName};
 use crate::pipelining::Pipelining;
 use crate::{Api, EncodeError, ReplyTo, frame};
 
-/// So many bytes of records are copied into the frame. That costs less than to send them as parts of their own.
+/// Up to this many bytes of records are copied into the frame. That costs less than sending them as
+/// separate slices.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The frame's size without partitions, if it has one topic with an id.
 const HEAD_BYTES: usize = 64;
@@ -25,9 +28,9 @@ pub struct PlainResponse<'a> {
     pub session_id: i32,
     /// Whether each partition has an empty list of aborted transactions. Otherwise that list is null.
     pub is_read_committed: bool,
-    /// For a follower that pipelines its requests.
+    /// The tagged field for a follower that sends its next fetch before this response arrives.
     pub pipelining: Option<Pipelining>,
-    /// Neighbours of the same topic share its entry.
+    /// The partitions. Consecutive partitions of one topic are encoded as one topic entry.
     pub partitions: Few<PlainPartition<'a>>,
 }
 
@@ -74,7 +77,8 @@ impl PlainResponse<'_> {
         Ok(parts)
     }
 
-    /// Unless it `copies` the records, `out` has them as its next byte fields.
+    /// Writes the body. Without `copies`, `out` must already have the records as its next byte
+    /// fields.
     fn write(
         &self,
         encoding: Encoding,
@@ -125,7 +129,8 @@ impl PlainPartition<'_> {
         self.records.iter().map(Bytes::len).sum()
     }
 
-    /// Whether both belong to the same topic. A comparison of two empty names would be slow.
+    /// Whether both partitions belong to the same topic. Empty names are not compared, because that
+    /// is slow.
     fn is_beside(&self, other: &Self) -> bool {
         let have_no_names = self.topic.is_empty() && other.topic.is_empty();
         self.topic_id == other.topic_id && (have_no_names || self.topic == other.topic)

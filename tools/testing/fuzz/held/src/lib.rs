@@ -1,8 +1,9 @@
-//! How much memory something takes, by an allocator that counts.
+//! An allocator that measures how much memory a piece of code takes.
 //!
-//! Separate because tests of several crates, and both drivers of the fuzz targets, hold readers of hostile bytes to a
-//! bound with it. Invariant: only what the measuring thread asks for is counted. A binary must install it
-//! (`#[global_allocator]`).
+//! Tests and fuzz targets use it to check that a decoder allocates little for hostile input. A test
+//! program must install it with `#[global_allocator]`.
+//!
+//! Invariant: only the allocations of the measuring thread count.
 #![expect(unsafe_code, reason = "a GlobalAlloc is unsafe to write; this one counts and passes on")]
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -1,13 +1,14 @@
-//! The pure metadata quorum under one seed: its nodes are joined by a simulated network and have simulated
-//! disks, in one thread, without any runtime.
+//! A simulator of the metadata quorum alone. Its nodes, network and disks run in one thread, and a
+//! seed determines the whole run.
 //!
-//! Beside `flowstone-simulator`, which plays the daemon's shipped code: this one plays only what decides,
-//! thousands of times faster, and checks what must hold after every step. It is a package of its own so
-//! that it builds in seconds and joins no features with the daemon.
+//! `flowstone-simulator` runs the whole daemon. This simulator runs only the pure code that
+//! decides, thousands of times faster, and checks the invariants after every step. It is a package
+//! of its own, so that it builds in seconds, and Cargo does not merge its features with the
+//! daemon's.
 //!
-//! [`quorum`] says what is simulated and which rules hold; [`world`], [`network`] and [`disk`]
-//! are what it lives in; [`plan`] is what goes wrong, as data; [`seeds`] runs many, [`shrink`] makes what
-//! fails small, and [`story`] tells it.
+//! [`quorum`] has the nodes and the invariants. [`world`], [`network`] and [`disk`] simulate their
+//! environment, and a [`plan`] lists the faults of a run. [`seeds`] runs many seeds, [`shrink`]
+//! minimises a failing plan, and [`story`] prints its events.
 
 pub mod disk;
 pub mod network;

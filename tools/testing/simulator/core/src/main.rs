@@ -1,4 +1,4 @@
-//! `core-sim`: plays the metadata quorum for many seeds, or one of them again.
+//! `core-sim`: simulates the metadata quorum for many seeds, or replays one seed.
 
 use std::ops::Range;
 use std::process::ExitCode;
