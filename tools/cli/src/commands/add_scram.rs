@@ -26,7 +26,7 @@ pub const MECHANISMS: [(Mechanism, i8); 2] = [(Mechanism::Sha256, 1), (Mechanism
 pub struct Providers(Vec<Property>);
 
 impl Providers {
-    /// Those of a `server.properties` that has been checked.
+    /// Those of a `server.properties`. Loading that file reports its errors.
     pub fn of(file: &[u8]) -> Self {
         let mut all = properties::parse(&properties::decode(file)).unwrap_or_default();
         all.retain(|it| it.key.starts_with("config.providers"));
@@ -41,7 +41,7 @@ impl Providers {
         let password = all.pop().expect("it is the last").value;
         let inside = text.split_once("${").and_then(|(_, rest)| rest.split_once('}'));
         if password == text && inside.is_some_and(|(inside, _)| inside.contains(':')) {
-            let why = "the password is a reference, but config.providers of the node's file lacks its provider";
+            let why = "the password is a reference, but the node's file is missing, or its config.providers lacks this provider";
             return Err(why.to_owned());
         }
         Ok(password)
@@ -206,7 +206,7 @@ mod tests {
             ("SCRAM-SHA-256=[name=a,secret]", "expected SCRAM-SHA-256="),
             ("SCRAM-SHA-256=[password=secret]", "name is missing"),
             ("SCRAM-SHA-256=[name=a]", "password is missing"),
-            ("SCRAM-SHA-256=[name=a,password=${file:/secret:a}]", "lacks its provider"),
+            ("SCRAM-SHA-256=[name=a,password=${file:/secret:a}]", "lacks this provider"),
             ("SCRAM-SHA-256=[name=a,saltedpassword=secret]", "needs salt"),
             ("SCRAM-SHA-256=[name=a,password=secret,iterations=5]", "must be 4096 to 16384"),
             ("SCRAM-SHA-256=[name=a,password=secret,pass=x]", "\"pass\" is unknown"),

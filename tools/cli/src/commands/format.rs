@@ -106,10 +106,11 @@ impl Format {
         let config = read_config(&self.config, |file| {
             providers = Providers::of(file.bytes);
             Config::load_for_tool(file, OUTSIDE)
-        })?;
+        });
         let given = self.add_scram.iter().map(|text| add_scram::credential(text, &providers));
         let given = given.collect::<Result<Vec<_>, _>>();
         let mut credentials = given.map_err(|why| anyhow!("--add-scram: {why}"))?;
+        let config = config?; // A wrong option is reported before a wrong file.
         if let Some(path) = &self.scram_users {
             let file = fs::read(path).map_err(|why| why.to_string());
             let users = file.and_then(|file| add_scram::of_file(&file, &config, &providers));

@@ -67,7 +67,7 @@ def test_commands_connect_as_the_node_and_only_to_its_cluster(node):
 
     own = start(node)
     assert sorted(row["user"] for row in own("users list")) == ["anna", "nodes"]
-    until(lambda: not doctor(node)[1], lambda: doctor(node))
+    until(lambda: not doctor(node)[1])
     Command(None, *PATIENT)(f"cluster can-stop -c {node.properties} --allow-unavoidable --wait 2m")
 
     # An address from the command line gets no credentials, even the node's own address.
@@ -85,13 +85,13 @@ def test_a_failed_renewal_is_reported_until_the_store_is_repaired(node):
     good = node.keystore.read_bytes()
     node.keystore.write_bytes(b"no keystore")
     node.process.send_signal(signal.SIGHUP)
-    until(lambda: "listener PLAINTEXT" in doctor(node)[1].get("certificates", ""), lambda: doctor(node))
+    until(lambda: "listener PLAINTEXT" in doctor(node)[1].get("certificates", ""))
     assert doctor(node)[0] == 1
     assert "new connections use them" not in node.log.read_text()
 
     node.keystore.write_bytes(good)
     node.process.send_signal(signal.SIGHUP)
-    until(lambda: not doctor(node)[1], lambda: doctor(node))
+    until(lambda: not doctor(node)[1])
 
 
 @pytest.mark.parametrize(
