@@ -46,7 +46,15 @@ struct Consumer {
 
 impl Cluster {
     fn with<T: 'static>(shards: usize, story: impl AsyncFnOnce(Self) -> T + 'static) -> T {
-        let world = World::new(1);
+        Self::of_seed(1, shards, story)
+    }
+
+    fn of_seed<T: 'static>(
+        seed: u64,
+        shards: usize,
+        story: impl AsyncFnOnce(Self) -> T + 'static,
+    ) -> T {
+        let world = World::new(seed);
         let of_nodes = RefCell::new([1, shards, 1, 1].into_iter());
         let of_next = || of_nodes.borrow_mut().next().unwrap();
         let members = members_with(&world, 1, false, PROPERTIES, of_next);
@@ -141,8 +149,13 @@ async fn produce(client: &mut Client, index: i32) -> Option<ErrorCode> {
 }
 
 /// What each shard does at rest, and for 20 writes to as many partitions. A consumer reads all partitions.
-fn rest_and_writes(shards: usize, brokers: &'static [i32], partitions: i32) -> [Vec<ShardWork>; 2] {
-    Cluster::with(shards, async move |cluster| {
+fn rest_and_writes(
+    seed: u64,
+    shards: usize,
+    brokers: &'static [i32],
+    partitions: i32,
+) -> [Vec<ShardWork>; 2] {
+    Cluster::of_seed(seed, shards, async move |cluster| {
         let mut client = cluster.create_on(brokers, partitions).await;
         sleep(LONG).await;
         let (mut consumer, read) = (cluster.consumer(partitions).await, Rc::new(RefCell::new(0)));
@@ -171,7 +184,7 @@ fn rest_and_writes(shards: usize, brokers: &'static [i32], partitions: i32) -> [
 #[test]
 fn work_follows_the_writes_and_not_the_partitions() {
     let visits = |partitions| {
-        rest_and_writes(2, &[2, 3, 4], partitions)
+        rest_and_writes(1, 2, &[2, 3, 4], partitions)
             .map(|all| all.iter().map(|it| it.visits).sum::<u64>())
     };
     let (few, many) = (visits(40), visits(1_240));
@@ -181,10 +194,18 @@ fn work_follows_the_writes_and_not_the_partitions() {
     assert!(many[1] <= few[1] + few[1] / 4, "for the writes: {few:?} and {many:?}");
 }
 
-/// The messages of the busiest shard at rest and for the writes, with 16 shards and with 64.
+/// The messages of the busiest shard at rest and for the writes, with 16 shards and with 64. Each is the median of three seeds,
+/// because a seed may put two busy connections on one shard, on a host of any size.
 fn busiest(brokers: &'static [i32]) -> [[u64; 2]; 2] {
     let most = |all: Vec<ShardWork>| all.iter().map(|it| it.messages).max().unwrap();
-    let counts = [16, 64].map(|shards| rest_and_writes(shards, brokers, 64).map(most));
+    let counts = [16, 64].map(|shards| {
+        let runs = [1, 2, 3].map(|seed| rest_and_writes(seed, shards, brokers, 64).map(most));
+        [0, 1].map(|phase| {
+            let mut counts = runs.map(|run| run[phase]);
+            counts.sort_unstable();
+            counts[1]
+        })
+    });
     println!("messages at rest and for the writes: {counts:?}");
     counts
 }
