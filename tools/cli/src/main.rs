@@ -121,14 +121,14 @@ impl Common {
         match &self.node_config {
             _ if !self.names_no_cluster() => {}
             Some(file) => self.own_node = OwnNode::of(commands::format::load(file)?),
-            None => self.use_node_if_secured(Path::new(PACKAGED_FILE)),
+            None => self.use_node_if_secured(OwnNode::of_file(Path::new(PACKAGED_FILE))),
         }
         Ok(())
     }
 
-    /// Uses the node of this file if that needs credentials, and else no node.
-    fn use_node_if_secured(&mut self, file: &Path) {
-        self.own_node = self.names_no_cluster().then(|| OwnNode::if_secured(file)).flatten();
+    /// Uses this node if it needs credentials and the user has named no cluster. Otherwise, uses no node.
+    fn use_node_if_secured(&mut self, node: Option<OwnNode>) {
+        self.own_node = node.filter(|node| self.names_no_cluster() && node.is_secured());
     }
 }
 

@@ -12,7 +12,7 @@ use flowstone_security_settings::login::accounts::Accounts;
 use flowstone_security_settings::tls::stored::{Caller, load_for_start};
 
 use super::{Security, address, block_on};
-use crate::commands::format::own_host_name;
+use crate::commands::format::advertised_host;
 use crate::failure::Failure;
 use crate::outside::OUTSIDE;
 
@@ -46,16 +46,15 @@ impl OwnNode {
         let all = config.advertised.iter().chain(&config.listeners);
         let endpoint =
             all.chain(&config.controller_listeners).find(|it| it.listener == listener)?;
-        let host = endpoint.host.clone().filter(|host| host != "0.0.0.0" && host != "::");
-        let address = address(&host.unwrap_or_else(own_host_name), endpoint.port);
+        let address = address(&advertised_host(endpoint.host.as_deref()), endpoint.port);
         Some(Self { address, listener, config: Box::new(config) })
     }
 
-    /// The node of this file, if this user may read the file and the node needs credentials.
-    pub fn if_secured(path: &Path) -> Option<Self> {
+    /// The node of this file, if this user may read the file. JAAS lines that only the service has may be missing.
+    pub fn of_file(path: &Path) -> Option<Self> {
         let (name, bytes) = (path.display().to_string(), fs::read(path).ok()?);
         let loaded = Config::load_for_tool(File { name: &name, bytes: &bytes }, OUTSIDE).ok()?;
-        Self::of(loaded.config).filter(Self::is_secured)
+        Self::of(loaded.config)
     }
 
     /// Whether a client without credentials cannot connect, or would be subject to ACLs that the node's principal is not.

@@ -62,8 +62,9 @@ impl Doctor {
         };
         let (mut bootstrap, timeout) = (bootstrap.map(str::to_owned), common.timeout);
         let mut security = common.security()?;
-        let own = file.as_deref().filter(|_| common.names_no_cluster());
-        if let Some(node) = own.and_then(OwnNode::if_secured).filter(OwnNode::is_broker) {
+        let mut as_node = common.clone();
+        as_node.use_node_if_secured(file.as_deref().and_then(OwnNode::of_file));
+        if let Some(node) = as_node.own_node.filter(OwnNode::is_broker) {
             match node.security() {
                 Ok(own) => (bootstrap, security) = (Some(node.address), own),
                 // The other checks may show the cause.

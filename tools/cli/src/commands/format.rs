@@ -250,10 +250,9 @@ impl Format {
         };
         let advertised = config.advertised.iter().find(|told| told.listener == own.listener);
         let told = advertised.unwrap_or(own);
-        let host = told.host.clone().filter(|host| host != "0.0.0.0" && host != "::");
         Ok(Some(Endpoint {
             listener: own.listener.clone(),
-            host: host.unwrap_or_else(own_host_name),
+            host: advertised_host(told.host.as_deref()),
             port: told.port,
         }))
     }
@@ -494,6 +493,11 @@ fn write_durably(path: &Path, bytes: &[u8], prepare: impl FnOnce(&Path)) -> io::
     fs::rename(&temporary, path)?;
     sync_parent(path)?;
     sync_parent(dir) // The directory may be new too.
+}
+
+/// The host under which others reach a listener. For a listener on all interfaces, that is this machine's name.
+pub fn advertised_host(host: Option<&str>) -> String {
+    host.filter(|host| !["0.0.0.0", "::"].contains(host)).map_or_else(own_host_name, str::to_owned)
 }
 
 /// The name that a listener without a host advertises.

@@ -8,7 +8,7 @@ use anyhow::bail;
 use clap::Args;
 
 use super::format::load;
-use crate::client::{Cluster, address};
+use crate::client::{Cluster, OwnNode, address};
 use crate::doctor::{self, ClusterFacts, Target};
 use crate::failure::Failure;
 use crate::finding::{self, Finding, State};
@@ -73,7 +73,7 @@ impl CanStop {
         if let Some(file) = &self.config {
             let config = load(file)?;
             ids.push(config.settings.node_id);
-            common.use_node_if_secured(file);
+            common.use_node_if_secured(OwnNode::of(config.clone()));
             if !config.roles.broker && common.bootstrap_server.is_none() {
                 ask = doctor::ask_quorum;
             }

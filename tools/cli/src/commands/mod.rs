@@ -25,7 +25,7 @@ pub mod keygen;
 pub mod log;
 pub mod metadata;
 pub mod mirror;
-mod new_owner;
+pub mod new_owner;
 mod offsets;
 mod offsets_file;
 pub mod partitions;

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 /// The user of the packages' service.
-const SERVICE_USER: &str = "flowstone";
+pub const SERVICE_USER: &str = "flowstone";
 
 /// A log directory that root is about to format, and the user who is to own it.
 pub struct NewOwner {
@@ -51,7 +51,7 @@ impl NewOwner {
 }
 
 /// The user id and the group id of the service, in the text of `/etc/passwd`.
-fn service_user(users: &str) -> Option<(u32, u32)> {
+pub fn service_user(users: &str) -> Option<(u32, u32)> {
     let line = users.lines().find_map(|line| line.strip_prefix(SERVICE_USER)?.strip_prefix(':'))?;
     let mut ids = line.split(':').skip(1).map(|id| id.parse().ok());
     Some((ids.next()??, ids.next()??))

@@ -22,9 +22,10 @@ use anyhow::{Context, ensure};
 use rustix::fs::{Mode, OFlags, major, minor};
 use rustix::io::Errno;
 
+use crate::commands::new_owner::{SERVICE_USER, service_user};
 use crate::host::Root;
 use crate::random;
-use plan::{CRYPTTAB, FSTAB, OWNER, opened};
+use plan::{CRYPTTAB, FSTAB, opened};
 
 /// Smaller disks have no room for a file system and a few segments.
 const DISK_BYTES_MIN: u64 = 1 << 30;
@@ -113,9 +114,9 @@ pub fn obstacles(root: &Root, disk: &Disk, wanted: &Wanted, is_asked: bool) -> V
         obstacles
             .push("systemd does not run here, so nothing would open the disk at boot".to_owned());
     }
-    let users = root.text("/etc/passwd").unwrap_or_default();
-    if !users.lines().any(|line| line.split(':').next() == Some(OWNER)) {
-        obstacles.push(format!("there is no user {OWNER}: install the package {OWNER} first"));
+    if service_user(&root.text("/etc/passwd").unwrap_or_default()).is_none() {
+        obstacles
+            .push(format!("there is no user {SERVICE_USER}: install the package flowstone first"));
     }
     if let Some(place) = place_of(root, &wanted.name) {
         obstacles.push(format!("{place} has a {} already: choose another --name", wanted.name));

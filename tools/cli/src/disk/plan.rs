@@ -3,8 +3,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
-/// The user of the service.
-pub const OWNER: &str = "flowstone";
+use crate::commands::new_owner::SERVICE_USER;
+
 /// Disks that are opened at boot.
 pub const CRYPTTAB: &str = "/etc/crypttab";
 /// File systems that are mounted at boot.
@@ -207,7 +207,11 @@ pub fn steps(wanted: &Wanted) -> Vec<Step> {
         Step::run("Create the mount point", "mkdir", &["--parents", &folder])
             .undone_by("rmdir", &[&folder]),
         Step::run("Mount the disk", "mount", &[&folder]).undone_by("umount", &[&folder]),
-        Step::run("Give the disk to the service", "chown", &[&format!("{OWNER}:{OWNER}"), &folder]),
+        Step::run(
+            "Give the disk to the service",
+            "chown",
+            &[&format!("{SERVICE_USER}:{SERVICE_USER}"), &folder],
+        ),
     ]);
     steps.extend(
         has_selinux.then(|| Step::run("Label the disk for SELinux", "restorecon", &[&folder])),
