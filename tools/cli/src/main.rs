@@ -246,7 +246,7 @@ enum Command {
     Host(commands::host::Host),
     /// Estimate the nodes, cores and disks that a workload needs
     Size(commands::size::Size),
-    /// Measure a cluster under load. Needs a plaintext listener
+    /// Measure a cluster under load
     #[command(subcommand)]
     Bench(commands::bench::Bench),
     /// Print a shell's completion script

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_wire::client::correlation_id;
 use hdrhistogram::Histogram;
-use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::Pace;
+use crate::client::{READ_BYTES, Wire, describe, frame_len};
 use crate::failure::Failure;
 
 /// What one answer was worth.
@@ -144,7 +144,7 @@ impl Outcome {
 
 /// A connection with what is under way on it.
 pub struct Lane<L> {
-    stream: TcpStream,
+    wire: Wire,
     address: String,
     load: L,
     correlation: i32,
@@ -152,14 +152,14 @@ pub struct Lane<L> {
     waiting: VecDeque<(i32, Duration)>,
     /// Slices that are still to be written.
     out: VecDeque<Bytes>,
+    /// How many of them are ready for the socket. TLS has yet to encrypt the others.
+    ready: usize,
     blocked: bool,
     incoming: Vec<u8>,
     /// A buffer that was read, for the next turn.
     spare: Vec<u8>,
 }
 
-/// Bytes read at once, where no frame asks for more.
-const READ_BYTES: usize = 64 << 10;
 /// Slices written at once: 21 requests of three.
 const SLICES_MAX: usize = 63;
 /// Longest sleep, so that the end is not missed.
@@ -167,15 +167,16 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 
 impl<L: Load> Lane<L> {
     /// A lane over a connection that was negotiated.
-    pub fn new(stream: TcpStream, address: String, load: L) -> io::Result<Self> {
-        stream.set_nonblocking(true)?;
+    pub fn new(wire: Wire, address: String, load: L) -> io::Result<Self> {
+        wire.stream.set_nonblocking(true)?;
         Ok(Self {
-            stream,
+            wire,
             address,
             load,
             correlation: 0,
             waiting: VecDeque::new(),
             out: VecDeque::new(),
+            ready: 0,
             blocked: false,
             incoming: Vec::with_capacity(READ_BYTES),
             spare: Vec::with_capacity(READ_BYTES),
@@ -184,7 +185,7 @@ impl<L: Load> Lane<L> {
 
     /// Our address and the broker's.
     pub fn addresses(&self) -> Option<(SocketAddr, SocketAddr)> {
-        Some((self.stream.local_addr().ok()?, self.stream.peer_addr().ok()?))
+        Some((self.wire.stream.local_addr().ok()?, self.wire.stream.peer_addr().ok()?))
     }
 
     /// Whether a request can be queued.
@@ -202,6 +203,10 @@ impl<L: Load> Lane<L> {
     /// Writes until all is written or the socket takes no more.
     fn write(&mut self) -> io::Result<()> {
         self.blocked = false;
+        if self.ready < self.out.len() {
+            self.wire.encrypt(&mut self.out, self.ready)?;
+            self.ready = self.out.len();
+        }
         while !self.out.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let mut count = 0;
@@ -209,7 +214,7 @@ impl<L: Load> Lane<L> {
                 *slice = IoSlice::new(part);
                 count += 1;
             }
-            let mut written = match (&self.stream).write_vectored(&slices[..count]) {
+            let mut written = match (&self.wire.stream).write_vectored(&slices[..count]) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.blocked = true;
                     return Ok(());
@@ -224,6 +229,7 @@ impl<L: Load> Lane<L> {
                 }
                 written -= part.len();
                 self.out.pop_front();
+                self.ready -= 1;
             }
         }
         Ok(())
@@ -240,16 +246,16 @@ impl<L: Load> Lane<L> {
             let wanted = frame_len(&self.incoming)
                 .map_or(READ_BYTES, |len| len.saturating_sub(self.incoming.len()).max(READ_BYTES));
             self.incoming.reserve(wanted);
-            let room = self.incoming.capacity() - self.incoming.len();
-            let read = match rustix::io::read(&self.stream, spare_capacity(&mut self.incoming)) {
-                Err(rustix::io::Errno::AGAIN) => return Ok(()),
-                Err(rustix::io::Errno::INTR) => continue,
-                Err(error) => return Err(self.lost(&error.to_string())),
-                Ok(0) => return Err(self.lost("it closed the connection")),
-                Ok(read) => read,
+            let has_more = match self.wire.read(&mut self.incoming) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    return Err(self.lost("it closed the connection"));
+                }
+                read => read.map_err(|error| self.lost(&describe(&error)))?,
             };
             self.answers(run, outcome, progress)?;
-            if read < room {
+            if !has_more {
                 return Ok(()); // Rather a `poll` than a read that finds nothing.
             }
         }
@@ -311,12 +317,6 @@ impl<L: Load> Lane<L> {
     fn lost(&self, cause: &str) -> Failure {
         Failure::Unreachable { address: self.address.clone(), cause: cause.to_owned() }
     }
-}
-
-/// Bytes of the frame that `bytes` begin with, its length included.
-fn frame_len(bytes: &[u8]) -> Option<usize> {
-    let prefix = bytes.first_chunk::<4>()?;
-    Some(4 + usize::try_from(i32::from_be_bytes(*prefix)).unwrap_or(0))
 }
 
 /// Drives the lanes to the end of the run. Fails where a connection does.
@@ -395,7 +395,7 @@ fn wait<L: Load>(
             .iter()
             .map(|lane| {
                 let writable = if lane.blocked { PollFlags::OUT } else { PollFlags::empty() };
-                PollFd::from_borrowed_fd(lane.stream.as_fd(), PollFlags::IN | writable)
+                PollFd::from_borrowed_fd(lane.wire.stream.as_fd(), PollFlags::IN | writable)
             })
             .collect();
         let timeout =

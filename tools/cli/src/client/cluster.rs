@@ -1,7 +1,7 @@
 //! The cluster of `flowstone_client` with blocking calls: a command asks one thing at a time.
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::io;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use flowstone_wire::client::Request;
 use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
 use flowstone_wire::{Api, RunsOn};
 
-use super::blocking::{Blocking, connect};
-use super::connection::{Connection, Sockets, describe};
+use super::blocking::{Blocking, Wire, connect};
+use super::connection::{Connection, Sockets, describe, host_of};
 use super::security::Security;
 use super::timed::NO_ANSWER;
 use crate::failure::{Failure, check};
@@ -133,18 +133,19 @@ impl Cluster {
         Ok(block_on(self.0.open(address))?)
     }
 
-    /// The same as a socket on which this client has authenticated, for `bench`. Connections with TLS are refused.
-    pub fn open_plain(&self, address: &str) -> Result<TcpStream, Failure> {
+    /// The same as a socket that is ready for requests, for `bench`.
+    pub fn open_wire(&self, address: &str) -> Result<Wire, Failure> {
         let network = self.0.network();
-        if network.security.has_tls() {
-            let text = "flowstone bench measures plaintext listeners only";
-            return Err(Failure::Usage(text.to_owned()));
-        }
-        let stream = connect(address, self.timeout).map_err(|error| Failure::Unreachable {
+        let open = || {
+            let tls = network.security.tls().map(|tls| tls.connect(host_of(address)));
+            Wire::new(connect(address, self.timeout)?, tls.transpose().map_err(io::Error::other)?)
+        };
+        let wire = open().map_err(|error| Failure::Unreachable {
             address: address.to_owned(),
             cause: describe(&error),
         })?;
-        Ok(block_on(network.begin_on(Blocking(stream), address))?.into_socket().0)
+        let connection = block_on(network.begin_on(Blocking(wire.into()), address))?;
+        Ok(connection.into_socket().0.into_inner())
     }
 
     /// Whether the bootstrap address is a controller listener. It tells no brokers, so `call` does not work.

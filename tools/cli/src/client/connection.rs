@@ -161,7 +161,7 @@ fn lost(address: &str, cause: String) -> Error {
 }
 
 /// The host of host:port, as certificates name it.
-fn host_of(address: &str) -> &str {
+pub(super) fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }

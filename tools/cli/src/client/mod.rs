@@ -12,7 +12,7 @@ mod registry_login;
 mod security;
 mod timed;
 
-pub use blocking::connect;
+pub use blocking::{READ_BYTES, Wire, connect, frame_len};
 pub use cluster::{CONTROLLERS, Cluster, address};
 pub use connection::{Connection, Sockets, avoid, describe, wait_up_to};
 pub use flowstone_client::{

@@ -26,16 +26,14 @@ use crate::outside::OUTSIDE;
 /// How connections are secured. Clones are the same.
 #[derive(Clone, Default)]
 pub struct Security {
-    has_tls: bool,
-    /// The subject of the client's certificate.
-    subject: Option<String>,
+    tls: Option<Rc<ClientTls>>,
     account: Option<Rc<Credentials>>,
     links: flowstone_links::Security,
 }
 
 impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Security").field("has_tls", &self.has_tls).finish_non_exhaustive()
+        f.debug_struct("Security").field("has_tls", &self.tls.is_some()).finish_non_exhaustive()
     }
 }
 
@@ -101,14 +99,13 @@ impl Security {
     pub(super) fn with(tls: Option<ClientTls>, account: Option<Credentials>) -> Self {
         let plain = Self { account: account.map(Rc::new), ..Self::default() };
         let Some(tls) = tls else { return plain };
-        let subject = tls.subject.clone();
-        plain.links.use_tls(Ok(tls));
-        Self { has_tls: true, subject, ..plain }
+        plain.links.use_tls(Ok(tls.clone()));
+        Self { tls: Some(Rc::new(tls)), ..plain }
     }
 
     /// Whether it is for listeners with this protocol.
     pub const fn is_for(&self, protocol: SecurityProtocol) -> bool {
-        protocol.has_tls() == self.has_tls && protocol.has_sasl() == self.account.is_some()
+        protocol.has_tls() == self.tls.is_some() && protocol.has_sasl() == self.account.is_some()
     }
 
     /// Who logs in on a new connection.
@@ -131,7 +128,7 @@ impl Security {
                 short.into_iter().chain(whole).map(str::to_owned).collect()
             }
             None => {
-                let subject = self.subject.as_deref();
+                let subject = self.tls().and_then(|tls| tls.subject.as_deref());
                 let common =
                     subject.and_then(|it| it.split(',').find_map(|it| it.strip_prefix("CN=")));
                 let names = subject.into_iter().chain(common).map(str::to_owned);
@@ -142,9 +139,9 @@ impl Security {
         names.iter().filter(|name| *name != "*").map(|name| format!("User:{name}")).collect()
     }
 
-    /// Whether connections have TLS.
-    pub const fn has_tls(&self) -> bool {
-        self.has_tls
+    /// The TLS settings, if connections have TLS.
+    pub fn tls(&self) -> Option<&ClientTls> {
+        self.tls.as_deref()
     }
 
     /// What performs the TLS handshakes and the logins.

@@ -30,6 +30,7 @@ Examples:
   flowstone bench produce --rate 50000 --record-bytes 200          latency at 50,000 records a second
   flowstone bench produce --rate 100MB --acks 1 --json
   flowstone bench produce --topic bench --partitions 8             keeps the topic, for bench consume
+  flowstone bench produce --command-config client.properties       with TLS and SASL
 
 With --rate, latency counts from the time at which a request was due, so that stalls show. Without --rate it
 counts from the time at which it was sent. CPU time of the broker is shown if there is one leader, on this machine.";
@@ -238,7 +239,7 @@ impl Shared {
             let mine = partitions_of(partitions, nth, among);
             let load = load(cluster.node(*leader)?, &mine)?;
             let address = cluster.brokers[leader].address.clone();
-            lanes.push(Lane::new(cluster.open_plain(&address)?, address, load)?);
+            lanes.push(Lane::new(cluster.open_wire(&address)?, address, load)?);
         }
         Ok(lanes)
     }

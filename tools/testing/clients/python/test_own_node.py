@@ -80,6 +80,16 @@ def test_commands_connect_as_the_node_and_only_to_its_cluster(node):
     assert "AUTHORIZATION_FAILED" in Command(node.bootstrap, "--command-config", str(anna), *PATIENT).fails("users list", 4)
 
 
+def test_bench_writes_and_reads_with_tls_and_scram(node):
+    own = start(node)
+    short = "--topic bench --seconds 200ms --warm-up 0 --connections 2"
+    produced = own(f"bench produce {short} --partitions 2 --batch-bytes 200KiB")
+    assert produced["errors"] == 0
+    assert len(own.run("consume bench --from beginning --exit --json").stdout.splitlines()) == produced["records"] > 0
+    consumed = own(f"bench consume {short}")
+    assert (consumed["errors"], consumed["records"] > 0) == (0, True)
+
+
 def test_a_failed_renewal_is_reported_until_the_store_is_repaired(node):
     start(node)
     good = node.keystore.read_bytes()
