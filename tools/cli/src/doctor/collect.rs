@@ -294,7 +294,7 @@ pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts,
         unanswered.push(format!("{what}: {}", reason(failure)));
     };
     for broker in facts.brokers.iter_mut().filter(|broker| broker.serves()) {
-        match settings(cluster, broker.id) {
+        match ask_settings(cluster, broker.id) {
             Ok(settings) => broker.settings = settings,
             Err(failure) => note(&format!("configs of broker {}", broker.id), &failure),
         }
@@ -367,7 +367,11 @@ fn grants(cluster: &mut Cluster) -> Result<Vec<Grant>, Failure> {
         .collect())
 }
 
-fn settings(cluster: &mut Cluster, broker: i32) -> Result<BTreeMap<String, Setting>, Failure> {
+/// The configs of a running broker.
+pub fn ask_settings(
+    cluster: &mut Cluster,
+    broker: i32,
+) -> Result<BTreeMap<String, Setting>, Failure> {
     let all = configs::describe(cluster, ResourceKind::Broker, &broker.to_string(), None, false)?;
     let all = all.into_iter().map(|config| {
         let value = config.value.filter(|_| !config.is_sensitive).map(|value| value.to_string());

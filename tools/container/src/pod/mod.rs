@@ -17,7 +17,7 @@ use flowstone_config::properties;
 use crate::{Files, Plan, read_text};
 pub use layout::{BROKER_PORT, CONTROLLER_PORT, Layout, PROBE_PORT};
 pub use start::{Answer, Quorum, Start, Step};
-pub use upgrade::{Node, Roll, Upgrade};
+pub use upgrade::{Kept, Node, Roll, Upgrade};
 pub use volume::{Membership, RECORD, Record, Volume};
 
 /// Each file in this directory is named for a key, and has the key's value from a Secret.

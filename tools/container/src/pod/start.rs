@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::layout::is_broker;
+use super::volume::check_cluster_id;
 use super::{Layout, Membership, Volume};
 
 /// What another pod says.
@@ -95,11 +96,7 @@ impl Start<'_> {
     }
 
     fn check(&self, Membership { cluster_id, voters }: &Membership) -> Result<(), String> {
-        if let Some(required) = self.required_id.filter(|id| id != cluster_id) {
-            return Err(format!(
-                "clusterId is {required}, but this cluster has the id {cluster_id}, which cannot change. Remove or correct the value"
-            ));
-        }
+        self.required_id.map_or(Ok(()), |required| check_cluster_id(required, cluster_id))?;
         if let Some(own) = self.volume.cluster_id().filter(|id| id != cluster_id) {
             return Err(format!(
                 "this pod's volume belongs to cluster {own}, but the other pods belong to cluster {cluster_id}"

@@ -383,3 +383,31 @@ fn a_pod_with_old_values_does_not_leave_a_maintenance() {
         assert!(awaited(keys).unwrap().contains("kubectl delete pod f-broker-1"));
     }
 }
+
+#[test]
+fn the_hook_refuses_another_cluster_id_log_directory_or_external_port() {
+    let running = Kept {
+        cluster_id: Some("A".to_owned()),
+        metadata_dir: LOGS.to_owned(),
+        log_dirs: vec![LOGS.to_owned(), "/more".to_owned()],
+        advertised: "BROKER://f:9092,EXTERNAL://[::1]:31000".to_owned(),
+    };
+    let changed = |change: fn(&mut Kept)| {
+        let mut wanted = running.clone();
+        change(&mut wanted);
+        (running.clone(), wanted)
+    };
+    let refusal = |change| Kept::check(&[changed(change)]).err().unwrap_or_default();
+    assert!(refusal(|it| it.cluster_id = Some("B".to_owned())).contains("has the id A"));
+    assert!(refusal(|it| "/more".clone_into(&mut it.metadata_dir)).contains("not in /more"));
+    assert!(refusal(|it| it.log_dirs.truncate(1)).contains("log.dirs lacks /more"));
+    let other_port = |it: &mut Kept| "EXTERNAL://k:32000".clone_into(&mut it.advertised);
+    assert!(refusal(other_port).contains("from 31000 to 32000"));
+
+    assert_eq!(refusal(|it| it.cluster_id = None), "");
+    assert_eq!(refusal(|it| it.metadata_dir.push('/')), "");
+    assert_eq!(refusal(|it| it.log_dirs.push("/new".to_owned())), "");
+    assert_eq!(refusal(|it| "EXTERNAL://k:31000".clone_into(&mut it.advertised)), "");
+    assert_eq!(refusal(|it| "BROKER://f:9092".clone_into(&mut it.advertised)), "");
+    assert_eq!(Kept::check(&[changed(other_port), changed(|_| ())]), Ok(()));
+}

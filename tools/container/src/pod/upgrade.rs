@@ -1,8 +1,10 @@
 //! What an upgrade does to the pods. The hook mounts the installed ConfigMap and asks the pods, so it knows that under GitOps too.
 
 use std::ops::Range;
+use std::path::Path;
 
 use super::layout::is_broker;
+use super::volume::{check_cluster_id, check_log_dir, moved_metadata};
 use super::{Answer, Layout, Volume};
 
 /// What the hook learns from the port of a pod's probes.
@@ -79,6 +81,54 @@ impl Upgrade {
             ));
         }
         Ok(())
+    }
+}
+
+/// The values of a broker that the replacement of its pod must keep.
+#[derive(Clone, Debug)]
+pub struct Kept {
+    /// The cluster id. Values without `clusterId` have none.
+    pub cluster_id: Option<String>,
+    /// The directory of the metadata log.
+    pub metadata_dir: String,
+    /// The log directories. Of a running broker, only those with partitions count.
+    pub log_dirs: Vec<String>,
+    /// The value of `advertised.listeners`.
+    pub advertised: String,
+}
+
+impl Kept {
+    /// Compares each running broker with what the new values give it. Fails if its new pod would not start, or if external
+    /// clients would lose the brokers that are not yet replaced.
+    pub fn check(running_and_wanted: &[(Self, Self)]) -> Result<(), String> {
+        for (running, wanted) in running_and_wanted {
+            if let Some((id, required)) =
+                running.cluster_id.as_ref().zip(wanted.cluster_id.as_ref())
+            {
+                check_cluster_id(required, id)?;
+            }
+            if Path::new(&running.metadata_dir) != Path::new(&wanted.metadata_dir) {
+                return Err(moved_metadata(&running.metadata_dir, &wanted.metadata_dir));
+            }
+            running.log_dirs.iter().try_for_each(|dir| check_log_dir(dir, &wanted.log_dirs))?;
+        }
+        let ports =
+            |(running, wanted): &(Self, Self)| running.external_port().zip(wanted.external_port());
+        let ports: Vec<(u16, u16)> = running_and_wanted.iter().filter_map(ports).collect();
+        // If some brokers have the new port already, the upgrade completes or undoes a change.
+        match ports.first() {
+            Some((old, new)) if ports.iter().all(|(old, new)| old != new) => Err(format!(
+                "external.port changes a broker's port from {old} to {new}. All Services would change at once, while the brokers \
+                 still advertise their old ports. Change it with maintenance=true"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn external_port(&self) -> Option<u16> {
+        let address =
+            self.advertised.split(',').find_map(|it| it.trim().strip_prefix("EXTERNAL://"))?;
+        address.rsplit_once(':')?.1.parse().ok()
     }
 }
 

@@ -85,15 +85,8 @@ impl Record {
                 topic != "__cluster_metadata" && index.parse::<u32>().is_ok()
             })
         };
-        for dir in &self.log_dirs {
-            let is_kept = wanted.iter().any(|it| Path::new(it) == Path::new(dir));
-            if !is_kept && files.list(dir).is_ok_and(|names| names.iter().any(is_partition)) {
-                return Err(format!(
-                    "log.dirs lacks {dir}, which has partitions. Undo the change, and move them with `flowstone partitions move-disk`"
-                ));
-            }
-        }
-        Ok(())
+        let is_used = |dir: &&String| files.list(dir).is_ok_and(|it| it.iter().any(is_partition));
+        self.log_dirs.iter().filter(is_used).try_for_each(|dir| check_log_dir(dir, wanted))
     }
 
     /// The content of the file.
@@ -110,6 +103,33 @@ impl Record {
     }
 }
 
+/// Fails if the value `clusterId` is not the id of the cluster.
+pub(super) fn check_cluster_id(required: &str, cluster_id: &str) -> Result<(), String> {
+    if required == cluster_id {
+        return Ok(());
+    }
+    Err(format!(
+        "clusterId is {required}, but this cluster has the id {cluster_id}, which cannot change. Remove or correct the value"
+    ))
+}
+
+/// Fails if `wanted` lacks `dir`, which has partitions.
+pub(super) fn check_log_dir(dir: &str, wanted: &[String]) -> Result<(), String> {
+    if wanted.iter().any(|it| Path::new(it) == Path::new(dir)) {
+        return Ok(());
+    }
+    Err(format!(
+        "log.dirs lacks {dir}, which has partitions. Undo the change, and move them with `flowstone partitions move-disk`"
+    ))
+}
+
+/// Why the metadata log cannot be in `wanted`.
+pub(super) fn moved_metadata(before: &str, wanted: &str) -> String {
+    format!(
+        "the data of the pod is in {before}, and not in {wanted}. Undo the change of log.dirs or metadata.log.dir"
+    )
+}
+
 impl Volume {
     /// Fails if `metadata_dir` hides the directory that the pod has used so far.
     pub fn examine(
@@ -122,9 +142,7 @@ impl Volume {
         if !files.exists(&meta) {
             let before = record.map_or(LOG_DIR, |it| &it.metadata_dir);
             if files.exists(&format!("{before}/meta.properties")) {
-                return Err(format!(
-                    "the data of this pod is in {before}, and not in {metadata_dir}. Undo the change of log.dirs or metadata.log.dir"
-                ));
+                return Err(moved_metadata(before, metadata_dir));
             }
         }
         let cluster_id = match record {

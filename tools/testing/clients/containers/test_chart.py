@@ -348,9 +348,13 @@ def test_neither_a_maintenance_nor_offline_logs_come_unnoticed(release):
     assert "this revision has maintenance=true" in release.hook_log()
     # Helm leaves a refused rollback pending, and takes no upgrade until another rollback has ended.
     assert release.rollback("3").returncode == 0
-    release.upgrade("brokers.replicas=1")
-    release.wait_for_log(0, "log.dirs lacks /var/lib/kafka/data/more")
+    assert "log.dirs lacks /var/lib/kafka/data/more" in release.refusal("brokers.replicas=1")
+    assert "this cluster has the id" in release.refusal(f"{settings},clusterId=MkU3OEVBNTcwNTJENDM2Qg")
+    release.upgrade(f"{settings},config.num\\.partitions=2")
+    release.wait_until_rolled_out()
     assert any("unavoidable outage" in release.docker.log(it.container) for it in [*release.kubelet.pods.values(), *release.kubelet.ended])
+    release.upgrade("brokers.replicas=1,upgradeCheck.enabled=false")
+    release.wait_for_log(0, "log.dirs lacks /var/lib/kafka/data/more")
     assert release.rollback("1").returncode == 0
     release.wait_until_rolled_out()
     assert release.records() == ["0", "1"]

@@ -5,21 +5,23 @@ use std::path::Path;
 use std::thread::sleep;
 
 use anyhow::{Context, bail};
-use flowstone_container::pod::{BROKER_PORT, Layout, Roll, Upgrade};
+use flowstone_container::pod::{BROKER_PORT, Kept, Layout, Roll, Upgrade};
+use flowstone_wire::messages::DescribeLogDirsRequest;
 
 use super::{
     ASK_EVERY, CLIENT_FILE, SERVER_FILE, peers, plan, reachable, read_layout, write_client_files,
 };
 use crate::Common;
-use crate::client::{address, connect};
+use crate::client::{Cluster, address, connect};
 use crate::commands::container::{self, Disk};
 use crate::commands::health::Wait;
-use crate::doctor::{self, ClusterFacts};
+use crate::doctor::{self, Broker, ClusterFacts};
 use crate::failure::Failure;
 use crate::finding::{Finding, State};
 use crate::output::say;
 
 const REFUSED: &str = "the upgrade is refused (upgradeCheck.enabled=false skips this check)";
+const ADVERTISED: &str = "advertised.listeners";
 /// How often the hook tries to connect to a silent broker.
 const CONNECTS_MAX: u32 = 8;
 
@@ -65,6 +67,7 @@ pub fn check(common: &Common, wait: &Wait, is_rollback: bool) -> anyhow::Result<
     let passed = wait.pass(&common, doctor::ask_availability, "a check has failed", |facts| {
         let mut findings = judge_removal(&layout, facts, &upgrade);
         if stops_nodes {
+            check_kept(&layout, &mut common.connect()?, facts)?;
             // A broker that nobody can reach is down, whatever its probes say.
             let unusable: Vec<i32> =
                 facts.brokers.iter().filter(|it| it.reached.is_err()).map(|it| it.id).collect();
@@ -90,6 +93,41 @@ fn check_values(layout: &Layout) -> anyhow::Result<()> {
         reachable::check_certificates(layout, id, &config)?;
     }
     Ok(())
+}
+
+/// Compares the new values with the brokers that serve. The hook has no volumes, so it asks the brokers.
+fn check_kept(layout: &Layout, cluster: &mut Cluster, facts: &ClusterFacts) -> Result<(), Failure> {
+    let is_pod = |it: &&Broker| {
+        layout.brokers().contains(&it.id) && it.address == address(&layout.host(it.id), BROKER_PORT)
+    };
+    let mut pairs = Vec::new();
+    for broker in facts.brokers.iter().filter(|it| it.serves()).filter(is_pod) {
+        let settings = doctor::ask_settings(cluster, broker.id)?;
+        let broker = Broker { settings, ..broker.clone() };
+        let dirs =
+            cluster.call(broker.id, |_| DescribeLogDirsRequest::default().with_topics(None))?;
+        let used = dirs.results.iter().filter(|dir| !dir.topics.is_empty());
+        let metadata_dir = match broker.setting("metadata.log.dir") {
+            "" => broker.setting("log.dirs").split(',').next().unwrap_or_default().trim(),
+            dir => dir,
+        };
+        let running = Kept {
+            cluster_id: facts.id.clone(),
+            metadata_dir: metadata_dir.to_owned(),
+            log_dirs: used.map(|dir| dir.log_dir.to_string()).collect(),
+            advertised: broker.setting(ADVERTISED).to_owned(),
+        };
+        let plan = plan(layout, broker.id, &layout.first_voters())?;
+        let config = container::load(&plan, Path::new(SERVER_FILE))?;
+        let wanted = Kept {
+            cluster_id: plan.required_cluster_id,
+            advertised: config.server_text(ADVERTISED).unwrap_or_default().to_owned(),
+            metadata_dir: config.metadata_dir,
+            log_dirs: config.data_dirs,
+        };
+        pairs.push((running, wanted));
+    }
+    Kept::check(&pairs).map_err(Failure::Usage)
 }
 
 /// A pod that restarts again and again is silent at times. A pod that stays silent may serve clients.
