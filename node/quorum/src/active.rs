@@ -225,7 +225,7 @@ impl MetadataQuorum {
         let (mut effects, end) = (Vec::new(), self.0.raft.borrow().log_end());
         if self.0.files.log.takes().is_ok()
             && let Some(active) = &mut *self.0.active.borrow_mut()
-            && self.leads_in(active.epoch)
+            && self.runs_timers_in(active.epoch)
         {
             if let Some(epoch) = self.0.own_broker.get() {
                 // Its process runs, or this would not.
@@ -274,8 +274,12 @@ impl MetadataQuorum {
     /// When [`Self::tick_controller`] is due.
     pub(crate) fn controller_deadline(&self) -> flowstone_types::Instant {
         let active = self.0.active.borrow();
-        let leads = active.as_ref().filter(|active| self.leads_in(active.epoch));
+        let leads = active.as_ref().filter(|active| self.runs_timers_in(active.epoch));
         leads.map_or(flowstone_types::Instant::NEVER, |active| active.controller.next_deadline())
+    }
+
+    fn runs_timers_in(&self, epoch: LeaderEpoch) -> bool {
+        self.leads_in(epoch) && !self.0.is_closing.get()
     }
 
     pub(crate) fn leads_in(&self, epoch: LeaderEpoch) -> bool {

@@ -117,6 +117,8 @@ pub(crate) struct Inner {
     pub me: ReplicaKey,
     pub role: Role,
     pub counts: Counts,
+    /// Whether the node has begun to close its connections. The controller then hears no heartbeats, so its timers stand still.
+    pub is_closing: Cell<bool>,
     failure: RefCell<Option<anyhow::Error>>,
     failed: Notify,
     stopping: Cell<bool>,
@@ -217,6 +219,7 @@ impl MetadataQuorum {
             counts: Counts::default(),
             failure: RefCell::default(),
             failed: Notify::new(),
+            is_closing: Cell::new(false),
             stopping: Cell::new(false),
         });
         assert!(flushes.0.set(Rc::downgrade(&inner)).is_ok(), "a log is opened once");
@@ -230,8 +233,9 @@ impl MetadataQuorum {
     }
 
     /// Gives up the leadership before this node stops, and waits briefly until the other voters are
-    /// told. A single voter stays the leader.
+    /// told. A single voter stays the leader, but fences no more brokers.
     pub async fn resign(&self) {
+        self.0.is_closing.set(true);
         if self.0.raft.borrow().leading().is_none() || self.is_only_voter() {
             return;
         }

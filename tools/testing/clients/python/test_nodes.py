@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import socket
+import struct
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -265,3 +266,20 @@ def test_a_backup_is_restored_after_the_metadata_log_was_shortened(new_site: New
     host.start()
     quotas = json.dumps(admin_of(site)("quotas list"))
     assert ("alice" in quotas, "bob" in quotas) == (True, False)
+
+
+def test_the_only_voter_fences_no_broker_while_it_stops(new_site: NewSite) -> None:
+    """A client that reads no responses holds up the stop for five seconds. Meanwhile, no heartbeat can arrive."""
+    site = new_site(["controller", "broker"], {"broker.heartbeat.interval.ms": "200", "broker.session.timeout.ms": "2000"})
+    site.set_up(list(site.hosts.values()))
+    admin_of(site)
+    controller = site.hosts[1]
+    with socket.socket() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        client.settimeout(1)
+        client.connect(("127.0.0.1", controller.controller_port))
+        with contextlib.suppress(TimeoutError):
+            while True:
+                client.sendall(struct.pack(">ihhih", 10, 18, 0, 1, -1) * 1000)  # ApiVersions
+        assert controller.stop() == 0
+    assert "fencing broker" not in controller.log.read_text().partition('"stopping"')[2]
