@@ -19,7 +19,7 @@ from harness.roll import restart, roll
 from harness.tiered import MIB, Directory, History
 from harness.until import HANG_SECONDS, until
 
-RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8"}
+RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8", "0.3.0": RELEASED / "ec4fdcb6"}
 PARTITIONS = 3
 SETTINGS = {
     "offsets.topic.replication.factor": "3",
