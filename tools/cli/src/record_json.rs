@@ -62,7 +62,9 @@ pub fn read(
     let is_record = ["key", "value", "key_base64", "value_base64", "headers"];
     let is_record = is_record.iter().any(|name| fields.0.contains_key(*name));
     // Where a record came from is no part of its copy, but must be what we write.
-    fields.text("topic")?;
+    for name in ["topic", "key_type", "value_type"] {
+        fields.text(name)?;
+    }
     fields.take("offset", "a number", Value::as_i64)?;
     let index = |value: &Value| value.as_i64().and_then(|index| i32::try_from(index).ok());
     let partition = fields.take("partition", "a number", index)?;

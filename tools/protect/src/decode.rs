@@ -32,8 +32,19 @@ pub enum NotDecoded {
     },
 }
 
+/// A decoded key or value.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Shown {
+    /// Valid JSON.
+    pub json: String,
+    /// The records or the message that it has, if its schema offers several. The JSON does not name them.
+    pub types: Vec<String>,
+    /// What the JSON lacks, or shows in another form.
+    pub warning: Option<String>,
+}
+
 /// The key or the value of a record as valid JSON. Its schema tells whether it is Avro, Protobuf or JSON.
-pub fn decode(record: &Record, part: Part, schemas: &Schemas) -> Result<String, NotDecoded> {
+pub fn decode(record: &Record, part: Part, schemas: &Schemas) -> Result<Shown, NotDecoded> {
     let bytes = part.of(record).ok_or(NotDecoded::NotFramed)?;
     let id = match part.schema_id(record) {
         // The ids of a registry are positive. A small number of 8 bytes begins like the id 0.
@@ -49,10 +60,9 @@ pub fn decode(record: &Record, part: Part, schemas: &Schemas) -> Result<String, 
         }
         Ok(Schema::Protobuf(schema)) => encoded(Format::Protobuf)
             .and_then(|it| protobuf::decode(it.payload, schema, &it.indexes, &mut out)),
-        Ok(Schema::Json(_)) => encoded(Format::FramedJson).and_then(|it| {
-            let json = serde_json::from_slice::<&RawValue>(it.payload);
-            json.map(|json| out.raw(json)).map_err(|_| Cause::Malformed("JSON"))
-        }),
+        Ok(Schema::Json(_)) => {
+            encoded(Format::FramedJson).and_then(|it| json(it.payload, &mut out))
+        }
         Ok(Schema::Missing | Schema::Invalid(_)) => return Err(NotDecoded::NoSuchSchema(id)),
         Err(Cause::SchemasNeeded(_)) => return Err(NotDecoded::SchemaNeeded(id)),
         Err(cause) => Err(cause),
@@ -61,4 +71,33 @@ pub fn decode(record: &Record, part: Part, schemas: &Schemas) -> Result<String, 
         Ok(()) => Ok(out.finish()),
         Err(cause) => Err(NotDecoded::Invalid { id, field: out.field.map(str::to_owned), cause }),
     }
+}
+
+fn json(payload: &[u8], out: &mut JsonText<'_>) -> Result<(), Cause> {
+    if let Ok(json) = serde_json::from_slice::<&RawValue>(payload) {
+        out.raw(json);
+        return Ok(());
+    }
+    let quoted = quote_non_finite(payload);
+    out.raw(serde_json::from_slice::<&RawValue>(&quoted).map_err(|_| Cause::Malformed("JSON"))?);
+    out.warn(|| "NaN and Infinity are not JSON, and are shown as strings".to_owned());
+    Ok(())
+}
+
+/// Python's serializer writes these numbers without quotes.
+fn quote_non_finite(mut rest: &[u8]) -> Vec<u8> {
+    let (mut json, mut is_in_string) = (Vec::with_capacity(rest.len()), false);
+    while let Some(&first) = rest.first() {
+        let words: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
+        if let Some(word) = words.into_iter().find(|it| !is_in_string && rest.starts_with(it)) {
+            json.extend([b"\"", word, b"\""].concat());
+            rest = &rest[word.len()..];
+            continue;
+        }
+        is_in_string ^= first == b'"';
+        let taken;
+        (taken, rest) = rest.split_at(rest.len().min(if first == b'\\' { 2 } else { 1 }));
+        json.extend_from_slice(taken);
+    }
+    json
 }

@@ -1,5 +1,6 @@
 //! The JSON text that the decoders of Avro and Protobuf write, and its limits.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::Write;
 
@@ -8,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
-use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
+use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX, Shown};
 
 /// The most bytes of JSON for each byte of a value. One byte may stand for the name of a field and a symbol of an enum.
 pub(crate) const GROWTH_MAX: usize = 256;
@@ -22,12 +23,15 @@ pub(crate) struct JsonText<'a> {
     bytes_max: usize,
     /// The innermost field that is being written. After an error, it is the field that has failed.
     pub field: Option<&'a str>,
+    /// See [`Shown::types`].
+    pub types: BTreeSet<&'a str>,
+    warning: Option<String>,
 }
 
 impl<'a> JsonText<'a> {
     pub(crate) fn for_value(value: &[u8]) -> Self {
         let bytes_max = (BYTES_ALWAYS + GROWTH_MAX * value.len()).min(OUTPUT_BYTES_MAX);
-        Self { bytes: Vec::new(), bytes_max, field: None }
+        Self { bytes: Vec::new(), bytes_max, field: None, types: BTreeSet::new(), warning: None }
     }
 
     /// Whether another value may be written at this depth.
@@ -84,8 +88,17 @@ impl<'a> JsonText<'a> {
         }
     }
 
-    pub(crate) fn finish(self) -> String {
-        String::from_utf8(self.bytes).expect("only text was written")
+    /// Only the first warning counts.
+    pub(crate) fn warn(&mut self, warning: impl FnOnce() -> String) {
+        self.warning.get_or_insert_with(warning);
+    }
+
+    pub(crate) fn finish(self) -> Shown {
+        Shown {
+            json: String::from_utf8(self.bytes).expect("only text was written"),
+            types: self.types.into_iter().map(str::to_owned).collect(),
+            warning: self.warning,
+        }
     }
 }
 

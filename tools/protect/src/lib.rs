@@ -29,7 +29,7 @@ mod varint;
 
 pub use batch::{Comparison, Protected};
 pub use coverage::{Coverage, Remark};
-pub use decode::{NotDecoded, decode};
+pub use decode::{NotDecoded, Shown, decode};
 pub use fingerprint::Fingerprint;
 pub use keys::{InvalidKeys, KeyId, Keys, NotOpened, Sealer};
 pub use refusal::{Cause, Refusal};

@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use flowstone_http::escaped;
-use flowstone_links::http::{HttpError, Request, Response, Server, Url};
+use flowstone_links::http::{HttpError, Request, Server, Url};
 use flowstone_protect::{SchemaId, SchemaText};
 use flowstone_tls::{ClientTls, Settings, cas_of_host};
 use flowstone_wire::{Uuid, hyphenated};
@@ -20,9 +20,26 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 const REFERENCES_MAX: usize = 256;
 /// The registry's `error_code` for an unknown id. Another 404 may come from a wrong URL.
 const SCHEMA_NOT_FOUND: u64 = 40403;
+/// Confluent's clients repeat a request after these statuses, and after 500.
+const BUSY: [u16; 5] = [408, 429, 502, 503, 504];
+const GUIDS: &str = "/schemas/guids/";
 
 const UNKNOWN_WAIT_KEY: &str = "unknown.wait.ms";
 const UNKNOWN_WAIT: Duration = Duration::from_mins(3);
+
+/// Why a registry has not given a schema.
+pub struct Unanswered {
+    /// The reason.
+    pub why: String,
+    /// Whether the same request may succeed later.
+    pub may_pass: bool,
+}
+
+impl From<String> for Unanswered {
+    fn from(why: String) -> Self {
+        Self { why, may_pass: false }
+    }
+}
 
 /// A schema registry.
 pub struct Registry {
@@ -58,7 +75,7 @@ impl Registry {
     }
 
     /// A schema of a record of `topic`, with all that it refers to. `None` if no server has it.
-    pub async fn fetch(&self, id: SchemaId, topic: &str) -> Result<Option<SchemaText>, String> {
+    pub async fn fetch(&self, id: SchemaId, topic: &str) -> Result<Option<SchemaText>, Unanswered> {
         // The subject selects the context of the id. With another strategy for subject names, there is no such subject.
         let by_number = async |id: u32, part: &str| {
             let path = format!("/schemas/ids/{id}");
@@ -69,7 +86,7 @@ impl Registry {
             SchemaId::Number(id) => by_number(id, "value").await,
             SchemaId::OfKey(id) => by_number(id, "key").await,
             SchemaId::Guid(guid) => {
-                self.get(&format!("/schemas/guids/{}", hyphenated(Uuid(guid))), None).await
+                self.get(&format!("{GUIDS}{}", hyphenated(Uuid(guid))), None).await
             }
         };
         let Some(schema) = found? else { return Ok(None) };
@@ -91,7 +108,7 @@ impl Registry {
         schema: &Value,
         seen: &mut BTreeSet<(String, String)>,
         text: &mut SchemaText,
-    ) -> Result<(), String> {
+    ) -> Result<(), Unanswered> {
         // A reference without a context is in the context of its schema.
         let own = schema["subject"].as_str().and_then(|it| it.strip_prefix(":.")?.split_once(':'));
         for reference in schema["references"].as_array().into_iter().flatten() {
@@ -104,7 +121,7 @@ impl Registry {
             let version = reference["version"].as_i64().unwrap_or(-1);
             let path = format!("/subjects/{subject}/versions/{version}");
             if seen.len() == REFERENCES_MAX {
-                return Err(format!("a schema has more than {REFERENCES_MAX} references"));
+                return Err(format!("a schema has more than {REFERENCES_MAX} references").into());
             }
             if seen.insert((path.clone(), name.to_owned())) {
                 let referred = self.get(&path, None).await?.ok_or(format!("{path} is missing"))?;
@@ -112,53 +129,65 @@ impl Registry {
                 text.names.push(name.to_owned());
             }
         }
-        text.texts.push(schema["schema"].as_str().ok_or("its response has no schema")?.to_owned());
+        let own =
+            schema["schema"].as_str().ok_or_else(|| "its response has no schema".to_owned())?;
+        text.texts.push(own.to_owned());
         Ok(())
     }
 
     /// Asks one server after the other. A follower may lag, so `None` needs the answers of all. An error has no id, since
     /// an id is content of a record.
-    async fn get(&self, path: &str, subject: Option<&str>) -> Result<Option<Value>, String> {
+    async fn get(&self, path: &str, subject: Option<&str>) -> Result<Option<Value>, Unanswered> {
         let headers = self.login.headers().await?;
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let query = subject.map(|it| format!("&subject={}", escaped(it))).unwrap_or_default();
-        let (mut failure, mut lacks_subject) = (None, false);
+        let (mut failure, mut lacks_subject) = (None::<Unanswered>, false);
         for server in &self.servers {
-            let ask = async |format: &str| {
-                call(server, &format!("{path}?{format}deleted=true{query}"), &headers).await
-            };
-            // Karapace fails to serialize a Protobuf schema that has references, and gives its text.
-            let answer = match ask("format=serialized&").await {
-                Ok(response) if response.status == 500 => ask("").await,
-                answer => answer,
-            };
-            let why = match answer {
-                Ok(response) => {
-                    let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-                    match response.status {
-                        200 => return Ok(Some(json)),
-                        403 | 404 if subject.is_some() => {
-                            lacks_subject = true;
-                            continue;
-                        }
-                        404 if json["error_code"] == SCHEMA_NOT_FOUND => continue,
-                        status => {
-                            if status == 401 {
-                                self.login.refused();
-                            }
-                            format!("HTTP status {status}")
-                        }
-                    }
+            let answer = ask(server, path, &format!("deleted=true{query}"), &headers).await;
+            let (why, may_pass) = match answer {
+                Ok((200, json)) => return Ok(Some(json)),
+                Ok((403 | 404, _)) if subject.is_some() => {
+                    lacks_subject = true;
+                    continue;
                 }
-                Err(error) => error.to_string(),
+                // A registry without GUIDs does not know their path.
+                Ok((404, json))
+                    if json["error_code"] == SCHEMA_NOT_FOUND || path.starts_with(GUIDS) =>
+                {
+                    continue;
+                }
+                Ok((status, _)) => {
+                    if status == 401 {
+                        self.login.refused();
+                    }
+                    (format!("HTTP status {status}"), BUSY.contains(&status) || status == 500)
+                }
+                Err(error) => (error.to_string(), true),
             };
-            failure = Some(format!(
-                "{}: {why}. Check the keys schema.registry.*",
-                server.url().authority()
-            ));
+            let server = server.url().authority();
+            failure = Some(Unanswered {
+                why: format!("{server}: {why}. Check the keys schema.registry.*"),
+                may_pass: may_pass || failure.is_some_and(|it| it.may_pass),
+            });
         }
         failure.filter(|_| !lacks_subject).map_or(Ok(None), Err)
     }
+}
+
+/// The status and the JSON for a schema. Only a Protobuf schema is asked for as a descriptor too, because Apicurio refuses that
+/// format for the other types. Karapace fails with 500 if the schema has references, and then its text is used.
+async fn ask(
+    server: &Server,
+    path: &str,
+    query: &str,
+    headers: &[(&str, &str)],
+) -> Result<(u16, Value), HttpError> {
+    let plain = call(server, &format!("{path}?{query}"), headers).await?;
+    if plain.0 != 200 || plain.1["schemaType"] != "PROTOBUF" {
+        return Ok(plain);
+    }
+    let serialized = call(server, &format!("{path}?format=serialized&{query}"), headers).await?;
+    Ok(if serialized.0 == 200 || BUSY.contains(&serialized.0) { serialized } else { plain })
 }
 
 /// The TLS settings of the keys `ssl.*`. Without a truststore, the host's CAs are trusted.
@@ -175,9 +204,10 @@ async fn call(
     server: &Server,
     path: &str,
     headers: &[(&str, &str)],
-) -> Result<Response, HttpError> {
+) -> Result<(u16, Value), HttpError> {
     let target = format!("{}{path}", server.url().target().trim_end_matches('/'));
     let (head, call) =
         server.send(&Request { method: "GET", target: &target, headers }, None).await?;
-    Ok(Response { status: head.status, body: call.body(RESPONSE_BYTES_MAX).await? })
+    let body = call.body(RESPONSE_BYTES_MAX).await?;
+    Ok((head.status, serde_json::from_slice(&body).unwrap_or_default()))
 }

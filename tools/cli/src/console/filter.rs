@@ -172,7 +172,10 @@ mod tests {
 
     #[test]
     fn a_key_is_found_as_a_whole() {
-        let is = |typed, json: &str| Wanted::new(typed).is(b"\0", &Decoded::Json(json.to_owned()));
+        let is = |typed, json: &str| {
+            let shown = flowstone_protect::Shown { json: json.to_owned(), ..Default::default() };
+            Wanted::new(typed).is(b"\0", &Decoded::Json(shown))
+        };
         assert!(
             is("a-7", "\"a-7\"") && is("\"a-7\"", "\"a-7\"") && is("{ \"a\": 7 }", "{\"a\":7}")
         );

@@ -28,7 +28,7 @@ impl<'a> Form<'a> {
             text.starts_with(['{', '[']) && serde_json::from_str::<&RawValue>(text).is_ok()
         };
         match decoded {
-            Decoded::Json(json) => Self::Json(readable(json)),
+            Decoded::Json(shown) => Self::Json(readable(&shown.json)),
             Decoded::Failed(_) => Self::Binary(bytes),
             Decoded::Plain => match text(bytes) {
                 Some(text) if is_json(text) => Self::Json(readable(text)),

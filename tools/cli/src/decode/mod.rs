@@ -3,71 +3,29 @@
 //! Invariant: no record and no answer of the registry ends the caller. A key or a value gets its JSON, or a reason.
 
 mod form;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use flowstone_batch::Record;
-use flowstone_config::hide;
-use flowstone_protect::{NotDecoded, Part, SchemaId, Schemas, decode};
+use flowstone_protect::{NotDecoded, Part, SchemaId, SchemaText, Schemas, Shown, decode};
 
-use crate::Common;
-use crate::client::{Registry, block_on, read_properties};
-use crate::failure::Failure;
+use crate::client::{Registry, block_on};
 pub use form::{Form, HEX_LINE_BYTES, hex_dump, readable};
+pub use settings::{RegistryOption, RegistrySettings};
 
 /// The registry is asked again for a schema that it has not given, once it was not asked for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The same after so many requests. Binary data may begin like any id.
 const LOOKUPS_MAX: usize = 1_000;
-const NO_REGISTRY: &str =
-    "no schema registry is set. Give --schema-registry, or schema.registry.url in --command-config";
-
-/// The option that names a registry.
-#[derive(Args, Clone, Debug)]
-pub struct RegistryOption {
-    /// The URLs of a schema registry, separated by commas [default: schema.registry.url of --command-config]
-    #[arg(long, value_name = "URL")]
-    schema_registry: Option<String>,
-}
-
-impl RegistryOption {
-    /// The keys `schema.registry.*` come from the client properties, where Kafka's consumers have them too.
-    pub fn settings(&self, common: &Common) -> Result<RegistrySettings, Failure> {
-        let file = common.command_config.as_deref().map(read_properties);
-        let (properties, secrets) = file.transpose()?.unwrap_or_default();
-        let own = properties
-            .iter()
-            .filter_map(|it| Some((it.key.strip_prefix("schema.registry.")?, it.value.trim())));
-        let keys = own.chain(self.schema_registry.as_deref().map(|url| ("url", url)));
-        let keys = keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-        Ok(RegistrySettings { keys, secrets })
-    }
-}
-
-/// How a registry is reached. Unlike a [`Registry`], threads can share it.
-#[derive(Clone)]
-pub struct RegistrySettings {
-    keys: BTreeMap<String, String>,
-    /// The values from config providers. No message may show them.
-    secrets: Vec<String>,
-}
-
-impl RegistrySettings {
-    /// The client. It does not contact the registry.
-    pub fn client(&self) -> Result<Registry, String> {
-        let registry = Registry::new(&self.keys).map_err(|why| hide(why, self.secrets.iter()))?;
-        registry.ok_or_else(|| NO_REGISTRY.to_owned())
-    }
-}
 
 /// The result for a key or a value.
 pub enum Decoded {
     /// It is null, or has no schema.
     Plain,
     /// Its JSON.
-    Json(String),
+    Json(Shown),
     /// Why it has no JSON.
     Failed(String),
 }
@@ -127,10 +85,16 @@ impl Decoder {
             self.unanswered.clear();
             self.lookups = 0;
         }
-        let expects_schema = self.settings.keys.contains_key("url") && part == Part::Value;
+        let expects_schema = self.settings.has_url() && part == Part::Value;
+        // A key of the type long begins like an id, from 2^24 on.
+        let is_long =
+            part == Part::Key && part.of(record).is_some_and(|key| key.len() == size_of::<i64>());
         let why = loop {
             match decode(record, part, &self.schemas) {
-                Ok(json) => return Decoded::Json(json),
+                Ok(shown) if is_long && shown.warning.is_some() => return Decoded::Plain,
+                Ok(shown) => return Decoded::Json(shown),
+                // One binary key in 128, such as a hash, begins like an id.
+                Err(NotDecoded::NoSuchSchema(_)) if part == Part::Key => return Decoded::Plain,
                 Err(NotDecoded::SchemaNeeded(id)) => {
                     if let Err(why) = self.fetch(id) {
                         break why;
@@ -146,8 +110,7 @@ impl Decoder {
                 Err(why) => break why.to_string(),
             }
         };
-        // A key of the type long begins like an id, from 2^24 on.
-        if part == Part::Key && part.of(record).is_some_and(|key| key.len() == size_of::<i64>()) {
+        if is_long {
             return Decoded::Plain;
         }
         self.failures += 1;
@@ -167,7 +130,10 @@ impl Decoder {
             ));
         }
         let began = Instant::now();
-        let answer = block_on(registry.fetch(id, &self.topic));
+        // A registry that has just failed would otherwise cost all pauses for each further id.
+        let pauses = self.settings.pauses().filter(|_| self.unanswered.is_empty());
+        let answer =
+            fetch(registry, id, &self.topic, pauses, self.wait_max.saturating_sub(self.waited));
         self.lookups += 1;
         self.waited += began.elapsed();
         self.asked_at = Instant::now();
@@ -177,12 +143,31 @@ impl Decoder {
                 Ok(())
             }
             Err(why) => {
-                let why = hide(why, self.settings.secrets.iter());
+                let why = self.settings.without_secrets(why);
                 let why = format!("the registry has not given schema {id}: {why}");
                 self.unanswered.insert(id, why.clone());
                 self.has_registry_failed = true;
                 Err(why)
             }
         }
+    }
+}
+
+/// Repeats a request after each of `pauses` that ends within `time_max`, if its failure may pass.
+fn fetch(
+    registry: &Registry,
+    id: SchemaId,
+    topic: &str,
+    mut pauses: impl Iterator<Item = Duration>,
+    time_max: Duration,
+) -> Result<Option<SchemaText>, String> {
+    let began = Instant::now();
+    loop {
+        let failure = match block_on(registry.fetch(id, topic)) {
+            Ok(text) => return Ok(text),
+            Err(failure) => failure,
+        };
+        let pause = pauses.next().filter(|it| failure.may_pass && began.elapsed() + *it < time_max);
+        std::thread::sleep(pause.ok_or(failure.why)?);
     }
 }

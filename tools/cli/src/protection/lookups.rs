@@ -211,7 +211,7 @@ async fn fetch(
 ) -> Result<Answer, String> {
     let mut schemas = Vec::with_capacity(ids.len());
     for id in ids {
-        schemas.push((*id, registry.fetch(*id, topic).await?));
+        schemas.push((*id, registry.fetch(*id, topic).await.map_err(|it| it.why)?));
     }
     let knows_topic =
         schemas.iter().any(|(_, text)| text.is_some()) || registry.latest(topic).await.is_some();

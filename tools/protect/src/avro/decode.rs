@@ -1,8 +1,8 @@
 //! An Avro value as JSON. A union is written as its value, without the name of the branch.
 
+use super::Schema;
 use super::input::Input;
 use super::schema::{Type, TypeId, UUID_MASK};
-use super::{MALFORMED, Schema};
 use crate::Cause;
 use crate::json_text::JsonText;
 
@@ -18,7 +18,12 @@ pub(crate) fn decode<'a>(
     }
     let mut decoder = Decoder { input: Input { rest: value }, schema, out };
     decoder.value(schema.root, 0)?;
-    if decoder.input.rest.is_empty() { Ok(()) } else { Err(MALFORMED) }
+    // Confluent's deserializers ignore such bytes. Kafka Streams puts the start of a window there.
+    let rest = decoder.input.rest.len();
+    if rest > 0 {
+        out.warn(|| format!("{rest} bytes after the Avro value are not shown"));
+    }
+    Ok(())
 }
 
 struct Decoder<'a, 'b> {
@@ -56,6 +61,9 @@ impl Decoder<'_, '_> {
             Type::Enum(symbols) => self.out.raw(&symbols[self.input.index(symbols.len())?]),
             Type::Union(branches) => {
                 let branch = branches[self.input.index(branches.len())?];
+                if schema.choices.contains(&id) {
+                    self.out.types.extend(schema.records.get(&branch).map(String::as_str));
+                }
                 self.value(branch, depth + 1)?;
             }
             Type::Array(of) => {

@@ -28,7 +28,7 @@ impl Logical {
         let name = json["logicalType"].as_str()?;
         Some(match name {
             "date" => Self::Date,
-            "decimal" => Self::Decimal { scale: json["scale"].as_i64().unwrap_or(0) },
+            "decimal" => Self::Decimal { scale: scale(&json["scale"])? },
             "big-decimal" => Self::BigDecimal,
             "uuid" => Self::Uuid,
             _ => {
@@ -70,6 +70,15 @@ impl Logical {
             Self::Uuid => Some(uuid(u128::from_be_bytes(bytes.try_into().ok()?))),
             Self::Date | Self::Time(_) | Self::Timestamp(_) | Self::LocalTimestamp(_) => None,
         }
+    }
+}
+
+/// Some schemas have the number in quotes. Any other scale makes the logical type invalid.
+fn scale(json: &Value) -> Option<i64> {
+    match json {
+        Value::Null => Some(0),
+        Value::String(text) => text.parse().ok(),
+        number => number.as_i64(),
     }
 }
 

@@ -47,6 +47,10 @@ pub(crate) struct Schema {
     pub(super) root: TypeId,
     /// The types that have a logical type.
     pub(super) logical: BTreeMap<TypeId, Logical>,
+    /// The full name of each record.
+    pub(super) records: BTreeMap<TypeId, String>,
+    /// The unions of several records.
+    pub(super) choices: BTreeSet<TypeId>,
     /// Records, enums and fixed types, by their full names.
     names: BTreeMap<String, TypeId>,
 }
@@ -67,8 +71,11 @@ impl Schema {
         let kind = match json {
             Value::Array(branches) => {
                 let branches = branches.iter().map(|branch| self.add(branch, namespace));
-                let union = Type::Union(branches.collect::<Result<_, _>>()?);
-                return Ok(self.push(union));
+                let branches: Vec<_> = branches.collect::<Result<_, _>>()?;
+                let records = branches.iter().filter(|it| self.records.contains_key(it)).count();
+                let id = self.push(Type::Union(branches));
+                self.choices.extend((records > 1).then_some(id));
+                return Ok(id);
             }
             Value::Object(_) if !json["type"].is_string() => {
                 return self.add(&json["type"], namespace);
@@ -113,6 +120,7 @@ impl Schema {
             "enum" => Type::Enum(json["symbols"].as_array().ok_or(lacks("symbols"))?.clone()),
             "fixed" => Type::Fixed(json["size"].as_u64().ok_or(lacks("size"))? as usize),
             _ => {
+                self.records.insert(id, name.clone());
                 let mut fields = Vec::new();
                 for field in json["fields"].as_array().ok_or(lacks("fields"))? {
                     let name = field["name"].as_str().ok_or(lacks("name of a field"))?.to_owned();

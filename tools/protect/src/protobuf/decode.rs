@@ -21,6 +21,9 @@ pub(crate) fn decode<'a>(
     out: &mut JsonText<'a>,
 ) -> Result<(), Cause> {
     let message = &schema.messages[schema.message(indexes)?];
+    if schema.top.len() > 1 || indexes.len() > 1 {
+        out.types.insert(&message.full_name[1..]);
+    }
     Decoder { schema, out }.message(message, &[Item { bytes: value, ..ABSENT }], 0)
 }
 
@@ -200,6 +203,12 @@ impl<'a> Decoder<'a, '_> {
 
     fn field(&mut self, field: &Field, items: &[Item<'_>], depth: usize) -> Result<(), Cause> {
         let schema = self.schema;
+        if field.declared == Declared::Unknown {
+            let Field { name, type_name, .. } = field;
+            self.out.warn(|| {
+                format!("the registry lacks the type {type_name}, so the field {name} is shown undecoded")
+            });
+        }
         if let Declared::Message(id) = field.declared {
             let entry = &schema.messages[id];
             if entry.kind == Kind::Entry || entry.kind == Kind::LikeEntry && field.is_repeated {

@@ -193,7 +193,7 @@ pub(crate) struct Schema {
     pub(super) messages: Vec<Message>,
     pub(super) enums: Vec<Enum>,
     /// The messages at the top of the schema's own file.
-    top: Vec<MessageId>,
+    pub(super) top: Vec<MessageId>,
     /// Messages and enums, by full names that begin with a dot.
     pub(super) names: BTreeMap<String, Declared>,
 }

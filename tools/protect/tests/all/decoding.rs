@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flowstone_batch::{BatchBuilder, Record};
-use flowstone_protect::{Cause, NotDecoded, Part, SchemaId, SchemaText, Schemas, decode};
+use flowstone_protect::{Cause, NotDecoded, Part, SchemaId, SchemaText, Schemas, Shown, decode};
 use flowstone_types::{Offset, Timestamp};
 use serde_json::Value;
 
@@ -56,13 +56,17 @@ impl Case {
     }
 
     fn decode(&self, value: &[u8], schemas: &Schemas) -> Result<Value, NotDecoded> {
-        let json = decode(&record(value, self.header.as_deref()), Part::Value, schemas)?;
+        let json = decode(&record(value, self.header.as_deref()), Part::Value, schemas)?.json;
         Ok(serde_json::from_str(&json).expect(&json))
     }
 }
 
 /// The JSON of a value of the schema 7, or why it has none.
 fn decoded(schema_type: &str, schema: &str, payload: &[u8]) -> Result<String, NotDecoded> {
+    shown(schema_type, schema, payload).map(|it| it.json)
+}
+
+fn shown(schema_type: &str, schema: &str, payload: &[u8]) -> Result<Shown, NotDecoded> {
     let record = record(&[b"\0\0\0\0\x07", payload].concat(), None);
     decode(&record, Part::Value, &schemas(ID, schema_type, vec![schema.to_owned()]))
 }
@@ -119,7 +123,6 @@ fn the_reason_names_the_schema_and_the_field() {
     let proto = "message M { M m = 1; string s = 2; }";
     for (result, why) in [
         (decoded("AVRO", avro, b"\x02\xfe\xff\xff\xff\x7fx"), "Avro (schema 7, field b)"),
-        (decoded("AVRO", avro, b"\x02\x02xy"), "Avro (schema 7)"),
         (decoded("PROTOBUF", proto, b"\0\x0a\x03\x12\x01\xff"), "Protobuf (schema 7, field s)"),
         (decoded("PROTOBUF", proto, b"\x02\x02"), "Protobuf (schema 7)"),
         (decoded("JSON", "{}", b"{\"a\":"), "JSON (schema 7)"),
@@ -204,4 +207,48 @@ fn repeated_items_of_protobuf_are_merged() {
         let tags = decoded("PROTOBUF", schema, b"\0\x1a\x06\x0a\x01k\x12\x01v");
         assert_eq!(tags.unwrap(), r#"{"tags":{"k":"v"}}"#);
     }
+}
+
+#[test]
+fn a_scale_that_is_no_number_is_not_zero() {
+    let of = |scale: &str| {
+        let schema = format!(r#"{{"type":"bytes","logicalType":"decimal","scale":{scale}}}"#);
+        decoded("AVRO", &schema, b"\x04\x0f\xda").unwrap()
+    };
+    assert_eq!(["\"2\"", "\"two\"", "2.5"].map(of), ["\"40.58\"", "\"D9o=\"", "\"D9o=\""]);
+}
+
+#[test]
+fn googles_common_types_need_no_reference() {
+    let schema = "message M { google.type.Decimal d = 1; google.type.Interval i = 2; google.type.PhoneNumber p = 3; }";
+    let payload = b"\0\x0a\x07\x0a\x0519.90\x12\x04\x12\x02\x08\x01\x1a\x05\x12\x03\x12\x017";
+    let json = r#"{"d":{"value":"19.90"},"i":{"end_time":"1970-01-01T00:00:01Z"},"p":{"short_code":{"number":"7"}}}"#;
+    let expected = Shown { json: json.to_owned(), ..Shown::default() };
+    assert_eq!(shown("PROTOBUF", schema, payload), Ok(expected));
+}
+
+#[test]
+fn what_is_not_shown_as_stored_has_a_warning() {
+    for (kind, schema, payload, json, warning) in [
+        ("AVRO", "\"int\"", &b"\x02\0\0"[..], "1", "2 bytes after"),
+        ("JSON", "{}", br#"[NaN,-Infinity,"\" NaN"]"#, r#"["NaN","-Infinity","\" NaN"]"#, "NaN"),
+        ("PROTOBUF", "message M { Lost l = 1; }", b"\0\x0a\0", r#"{"l":""}"#, "the type Lost"),
+    ] {
+        let shown = shown(kind, schema, payload).unwrap();
+        assert_eq!(shown.json, json);
+        assert!(shown.warning.is_some_and(|it| it.contains(warning)), "{kind}");
+    }
+}
+
+#[test]
+fn one_of_several_types_is_named() {
+    let record = |name| format!(r#"{{"type":"record","name":"a.{name}","fields":[]}}"#);
+    let types = |kind, schema: &str, payload: &[u8]| shown(kind, schema, payload).unwrap().types;
+    let events = format!("[{},{}]", record("Opened"), record("Closed"));
+    assert_eq!(types("AVRO", &events, b"\0"), ["a.Opened"]);
+    assert_eq!(types("AVRO", &events, b"\x02"), ["a.Closed"]);
+    assert!(types("AVRO", &format!("[\"null\",{}]", record("Only")), b"\x02").is_empty());
+    let messages = "package a; message Opened {} message Closed {}";
+    assert_eq!(types("PROTOBUF", messages, b"\x02\x02"), ["a.Closed"]);
+    assert!(types("PROTOBUF", "message Only {}", b"\0").is_empty());
 }

@@ -4,6 +4,7 @@ import base64
 import html
 import json
 import re
+import uuid
 from urllib.parse import quote
 
 import pytest
@@ -76,6 +77,27 @@ def test_consume_fails_at_its_end_if_the_registry_has_failed(broker, registry, t
     done = flowstone.run(f"{line} --decode --schema-registry {registry.url}")
     assert (done.returncode, len(done.stdout.splitlines())) == (1, len(DAMAGED) + len(CASES) + 2)
     assert "HTTP status 401" in json.loads(done.stdout.splitlines()[3])["error"]
+
+
+def test_a_busy_registry_is_asked_again_and_a_group_skips_no_record(broker, registry, name, tmp_path):
+    (tmp_path / "client").write_text(f"schema.registry.url={registry.url}\nbasic.auth.user.info={USER_INFO}\nretries.wait.ms=1\n")
+    flowstone = Command(broker.bootstrap, "--command-config", str(tmp_path / "client"), *PATIENT)
+    # Apicurio refuses this format for Avro, and Karapace has no GUIDs.
+    registry.schemas = registry.schemas | {"/schemas/ids/2?format=serialized": {"error_code": 400}, f"/schemas/guids/{uuid.UUID(int=2**128 - 1)}": {"error_code": 404}}
+    hashes = [base64.b64encode(bytes([first, 7 if first == 0 else 255]) + 30 * b"\xff").decode() for first in (0, 1)]
+    records = [{"value": "text"}, *({"key_base64": key, "value_base64": base64.b64encode(ORDER).decode()} for key in hashes)]
+    flowstone(f"topics create {name} -p 1")
+    flowstone(f"produce {name} -f json", "".join(f"{json.dumps(it)}\n" for it in records))
+
+    def consume(failures):
+        registry.failures = failures
+        done = flowstone.run(f"consume {name} --group {name} --from beginning --exit --decode -f json")
+        return done.returncode, [json.loads(line) for line in done.stdout.splitlines()]
+
+    status, lines = consume(100 * [503])
+    assert (status, [it["value"] for it in lines]) == (1, ["text"])
+    status, lines = consume([429, 500, 503])
+    assert (status, [(it["key_base64"], it["value"]) for it in lines]) == (0, [(key, CASES[0]["json"]) for key in hashes])
 
 
 def test_the_console_finds_each_line_that_it_shows(flowstone, topic):

@@ -94,8 +94,8 @@ fn with_schema(format: &str, data: &[u8], text: impl Fn(&[u8]) -> String) {
     schemas.insert(SchemaId::Number(7), Some(&schema));
     any_format(format, &data[at..], &schemas);
     let record = first_record(&batch_of(&data[at..])).expect("it has one");
-    if let Ok(json) = decode(&record, Part::Value, &schemas) {
-        serde_json::value::RawValue::from_string(json).expect("a decoded value is JSON");
+    if let Ok(shown) = decode(&record, Part::Value, &schemas) {
+        serde_json::value::RawValue::from_string(shown.json).expect("a decoded value is JSON");
     }
 }
 

@@ -165,7 +165,8 @@ impl Consume {
     ) -> anyhow::Result<()> {
         let decryption = |file| Decryption::new(file, common.command_config.as_deref());
         let mut decryption = self.decrypt.as_deref().map(decryption).transpose()?;
-        let decoding = || Decoding::new(self.registry.settings(common)?, &self.topic);
+        let decoding =
+            || Decoding::new(self.registry.settings(common)?, &self.topic, self.group.is_some());
         let mut decoding = self.decode.then(decoding).transpose()?;
         let mut as_kafka = KafkaLines::new(&self.formatter_property, cluster, &self.topic)?;
         let mut out = BufWriter::new(io::stdout().lock());
@@ -237,11 +238,12 @@ impl Consume {
                     let written = match (&mut decoding, &mut as_kafka) {
                         (Some(decoding), _) => {
                             let separator = self.key_separator.as_deref();
-                            writeln!(
-                                out,
-                                "{}",
-                                decoding.line(format, separator, part.partition, record)
-                            )
+                            let line = decoding.line(format, separator, part.partition, record);
+                            let Some(line) = line else {
+                                left = 0;
+                                break;
+                            };
+                            writeln!(out, "{line}")
                         }
                         (None, Some(lines)) => lines.print(&mut out, part.partition, record),
                         (None, None) => self.print(&mut out, format, part.partition, record),

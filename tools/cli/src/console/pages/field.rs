@@ -32,6 +32,10 @@ pub fn field(bytes: Option<&[u8]>, decoded: &Decoded, bytes_max: usize) -> Marku
         (shown)
         @if left_out > 0 { " " span.note { "and " (count(left_out)) " more bytes" } }
         @if let Decoded::Failed(why) = decoded { div.note { "Not decoded: " (why) } }
+        @if let Decoded::Json(shown) = decoded {
+            @if !shown.types.is_empty() { div.note { "Type: " (shown.types.join(", ")) } }
+            @if let Some(warning) = &shown.warning { div.note { "Warning: " (warning) } }
+        }
     }
 }
 
