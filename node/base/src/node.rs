@@ -109,6 +109,8 @@ pub struct Status {
     pub has_uploaded: AtomicBool,
     /// How many leaders have yet to compare their log with that store before they take records.
     pub comparing_leaders: AtomicU32,
+    /// Each open connection that has sent a Produce with `acks=0` has a clone.
+    pub acks_0_producers: Arc<()>,
     /// The throttles of replication.
     pub throttles: Arc<Throttles>,
     /// The limits of log compaction.
@@ -147,6 +149,7 @@ impl Default for Status {
             is_shut_out: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
             comparing_leaders: AtomicU32::new(0),
+            acks_0_producers: Arc::default(),
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),

@@ -331,9 +331,17 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
 }
 
 fn lagging_replicas(cluster: &ClusterFacts) -> Finding {
-    let evidence =
-        partitions(cluster, |_, partition| partition.isr.len() < partition.replicas.len());
-    let advice = "Some of their replicas are not in sync: a broker is down or slow. `flowstone topics describe --under-replicated` shows which.";
+    let mut evidence = Vec::new();
+    for topic in &cluster.topics {
+        for partition in topic.partitions.iter().filter(|it| it.isr.len() < it.replicas.len()) {
+            let mut outside = partition.replicas.iter().filter(|id| !partition.isr.contains(id));
+            let why = outside.find_map(|id| {
+                Some(format!(" (broker {id}: {})", cluster.why_broken(topic, partition, *id)?))
+            });
+            evidence.push(format!("{}-{}{}", topic.name, partition.index, why.unwrap_or_default()));
+        }
+    }
+    let advice = "Some of their replicas are not in sync: a broker is down or slow, or its disk takes no records. `flowstone topics describe --under-replicated` shows which.";
     judge("replicas", State::Warning, &evidence, "all are in sync", advice)
 }
 

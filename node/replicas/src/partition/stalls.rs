@@ -75,6 +75,13 @@ impl Partition {
         is_prepared
     }
 
+    /// No producer with `acks=0` is connected to this broker.
+    pub fn forget_acks_0(&self) {
+        if self.replica().must_keep_leading() {
+            self.shell.run(|replica, _| replica.forget_acks_0());
+        }
+    }
+
     /// The controller has ended the leadership in `epoch`.
     pub fn stepped_down(&self, epoch: LeaderEpoch) {
         if self.is_led() && self.leader_epoch() == epoch {

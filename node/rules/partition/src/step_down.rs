@@ -11,7 +11,7 @@
 //! its `acks`. So if the leader takes records again without an answer, `acks=1` waits for the followers too.
 //!
 //! A producer with `acks=0` learns of a new leader only by losing records, and sends none again. So its records are taken until the
-//! end. And a leader that has such a producer stays on a slow disk, as in Kafka.
+//! end. And a leader stays on a slow disk while such a producer is connected, as in Kafka.
 
 use crate::effect::{Effect, NotCommitted, Refused};
 use crate::isr::HandOver;
@@ -191,6 +191,13 @@ impl<A, W> Replica<A, W> {
         let Role::Leader(leader) = &mut self.role else { return };
         if !core::mem::replace(&mut leader.has_acks_0, true) {
             self.cancel_step_down(effects);
+        }
+    }
+
+    /// No producer with `acks=0` is connected to this broker. One that connects again asks for the leader first.
+    pub const fn forget_acks_0(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.has_acks_0 = false;
         }
     }
 

@@ -18,6 +18,7 @@ use std::cell::{Cell, OnceCell};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use tracing::warn;
 
 /// `client.id` of Kafka's own admin clients inside brokers, which may write to internal topics.
@@ -44,6 +45,8 @@ pub struct Client {
     pub last_refusal: LastRefusal,
     /// When it last sent a Produce.
     pub produced_at: Cell<Option<Instant>>,
+    /// Its clone of the node's `acks_0_producers`, once it has sent a Produce with `acks=0`.
+    pub sends_acks_0: OnceCell<Arc<()>>,
     /// For how long its last request waited in the socket.
     pub queued_nanos: u64,
     /// Whether it waits for the answers to its offset commits.
@@ -128,6 +131,7 @@ impl Client {
             has_joined_group: Cell::new(false),
             last_refusal: LastRefusal::default(),
             produced_at: Cell::new(None),
+            sends_acks_0: OnceCell::new(),
             queued_nanos: 0,
             commit_pace: CommitPace::default(),
             is_sent_away: Cell::new(false),

@@ -143,6 +143,9 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     }
     let Call { shard, client, reply_to, began, .. } = call;
     let acks = request.acks;
+    if acks == 0 {
+        client.sends_acks_0.get_or_init(|| shard.node.status.acks_0_producers.clone());
+    }
     let mut begun = begin(call, request).await;
     // As in Kafka, a client that gets no response is not held to its time.
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };

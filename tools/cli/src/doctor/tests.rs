@@ -695,6 +695,11 @@ fn break_replica(facts: &mut Facts, broker: i32) {
     of_topic.insert((1, broker), "its disk is full".to_owned());
 }
 
+fn break_replica_outside_isr(facts: &mut Facts) {
+    break_replica(facts, 3);
+    cluster(facts).topics[0].partitions[1].isr.retain(|id| *id != 3);
+}
+
 fn damage_segment(facts: &mut Facts) {
     let (subject, text) = ("orders-1 on broker 2".into(), "offset 4 cannot be read".into());
     cluster(facts).symptoms.push(Symptom { kind: 9, subject, text, ..Symptom::default() });
@@ -709,6 +714,7 @@ fn a_node_that_answers_and_does_not_work_fails_the_checks() {
     let cases: &[Case] = &[
         (|it| break_replica(it, 1), "writable", Wrong, "orders-1 (broker 1: its disk is full)"),
         (|it| break_replica(it, 3), "writable", Wrong, "orders-1 (broker 3"),
+        (break_replica_outside_isr, "replicas", Warning, "orders-1 (broker 3: its disk is full)"),
         (stop_metadata, "metadata", Wrong, "broker 2: no metadata"),
         (damage_segment, "damaged segments", Wrong, "orders-1 on broker 2: offset 4"),
         (|it| voters(it)[0].silent_ms = 4_000, "controllers", Wrong, "active controller 7"),

@@ -25,13 +25,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
 /// How often the report of a slow disk is repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// What the operator is told of leaders that do not step down.
-const STAYS: &str = "leaders stay on a slow disk, because producers with acks=0 would lose records. To move them anyway, stop the broker";
+const STAYS: &str = "leaders stay on a slow disk, because producers with acks=0 would lose records. To move them anyway, run `flowstone cluster drain`";
 
 /// The speeds of the log directories, and whether the metadata advances.
 #[derive(Default)]
@@ -182,6 +183,9 @@ fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
 /// The in-sync replicas of a shard in these directories, and with `all_leaders` its other leaders. Leaders that must stay are
 /// left out.
 fn in_sync_on(shard: &Shard, directories: &[Uuid], all_leaders: bool) -> Vec<SlowReplica> {
+    if Arc::strong_count(&shard.node.status.acks_0_producers) == 1 {
+        shard.replicas.for_each(|partition| partition.forget_acks_0());
+    }
     let image = shard.view.image();
     let is_in_sync =
         |id| image.topics.partition(id).is_some_and(|it| it.isr.contains(&shard.node.id));

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::sim::DiskFaults;
-use flowstone_runtime::{now, sleep};
+use flowstone_runtime::{connect, now, sleep};
 use flowstone_simulator::client::{Client, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::CLUSTER_METADATA;
+use flowstone_wire::client::encode;
 use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeQuorumRequest};
 use flowstone_wire::symptoms::{Kind, Symptoms};
@@ -84,6 +85,23 @@ fn an_active_controller_whose_disk_hangs_resigns() {
         cluster.until("another controller is active", is_replaced).await;
         assert_eq!(cluster.brokers().await.len(), 3);
         assert!(cluster.create_named("u").await);
+    });
+}
+
+#[test]
+fn a_leader_stays_on_a_hanging_disk_until_its_producer_with_acks_0_disconnects() {
+    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+        let leader = cluster.led().await.0;
+        let client = connect(cluster.broker(leader).unwrap().1).await.unwrap();
+        let request = produce_request("t", 0, one_record(b"value")).with_acks(0);
+        client.send(vec![encode(&request, 8, 0, None).unwrap()]).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        cluster.freeze_disk(leader);
+        assert!(!cluster.produce(10).await);
+        sleep(Duration::from_secs(4)).await;
+        assert!(!cluster.produce(10).await);
+        drop(client);
+        cluster.until("another broker takes a record", async |it| it.produce(10).await).await;
     });
 }
 
