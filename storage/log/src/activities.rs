@@ -4,8 +4,8 @@
 //! `CONFLICTS`. A task that runs one activity inside of another adds that to the test for deadlocks.
 
 use Activity::{
-    Allocate, Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Retention, Store,
-    Suspend, Swap, Tombstones, Write,
+    Allocate, Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Repair, Retention,
+    Store, Suspend, Swap, Tombstones, Write,
 };
 
 /// What a task does with a log.
@@ -29,9 +29,11 @@ pub enum Activity {
     Retention,
     /// Compacts the log. A pass gives up once it could not begin again.
     Pass,
-    /// Stores a result of a pass.
+    /// Repairs a damaged segment. A repair gives up once it could not begin again.
+    Repair,
+    /// Stores a result of a pass or a repair.
     PassStep,
-    /// Puts cleaned segments in the place of the old ones.
+    /// Puts cleaned segments in the place of the old ones, or writes over damaged bytes.
     Swap,
     /// Copies the log to another log directory.
     Move,
@@ -67,6 +69,9 @@ const CONFLICTS: &[(Activity, Activity)] = &[
     (Retention, Swap),    // Both remove segments.
     (Pass, Move),         // A copy continues where its file of the same name ends.
     (Close, Pass),        // The directory may belong to the next topic of this name afterwards.
+    (Pass, Repair),       // Both replace segments, with the same temporary files.
+    (Repair, Move),       // A copy would keep the damaged bytes.
+    (Close, Repair),      // As for a pass.
     (Close, Move),        // A move removes its future directory first.
 ];
 

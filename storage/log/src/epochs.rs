@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::fmt::Write;
+use flowstone_batch::BatchHeader;
 use flowstone_types::{LeaderEpoch, Offset};
 
 use crate::checkpoint::{CorruptCheckpoint, Lines};
@@ -66,6 +67,12 @@ impl Epochs {
     pub fn of(&self, offset: Offset) -> LeaderEpoch {
         let after = self.entries.partition_point(|(_, start)| *start <= offset);
         after.checked_sub(1).map_or(LeaderEpoch::NONE, |at| self.entries[at].0)
+    }
+
+    /// Whether a batch has another epoch than the one that is known for its offsets. Old batches have none.
+    pub fn contradict(&self, batch: &BatchHeader) -> bool {
+        let (known, told) = (self.of(batch.base_offset), batch.leader_epoch);
+        known != told && known != LeaderEpoch::NONE && told != LeaderEpoch::NONE
     }
 
     /// Kafka's `endOffsetFor`: the largest epoch not above `epoch`, and where the next one began

@@ -23,6 +23,7 @@ mod offset_table;
 pub mod pacing;
 mod producers;
 pub mod recovery;
+pub mod repair;
 pub mod routing;
 mod scan;
 pub mod scheduling;

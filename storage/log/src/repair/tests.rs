@@ -1,0 +1,229 @@
+use flowstone_batch::{BatchBuilder, BatchHeader};
+use flowstone_types::{LeaderEpoch, ProducerId, Timestamp, TombstoneState};
+
+use super::*;
+use crate::compaction::Span;
+use crate::{Active, Epochs};
+
+const BYTES_MAX: usize = 4_000;
+const END: Offset = Offset(24);
+const ALL: [i64; 7] = [10, 12, 14, 16, 18, 20, 22];
+const COMPACTED: OwnLog = OwnLog {
+    is_compacted: true,
+    tombstones: TombstoneState { expired_below: Some(Offset(10)), copying_from: None },
+    durable_end: Offset(50),
+};
+
+fn filled(mut builder: BatchBuilder, value: &[u8]) -> Vec<u8> {
+    for _ in 0..2 {
+        builder.push(Timestamp(1000), Some(b"key"), Some(value), &[]);
+    }
+    builder.build().to_vec()
+}
+
+fn builder(base: i64) -> BatchBuilder {
+    BatchBuilder::new(Offset(base)).leader_epoch(LeaderEpoch(3))
+}
+
+/// Batches of two records and of one size, at these offsets.
+fn batches_at(bases: &[i64]) -> Vec<u8> {
+    bases.iter().flat_map(|base| filled(builder(*base), &[*base as u8; 20])).collect()
+}
+
+fn batch_bytes() -> usize {
+    batches_at(&[0]).len()
+}
+
+fn epochs() -> Epochs {
+    let mut epochs = Epochs::default();
+    epochs.assign(LeaderEpoch(3), Offset(0));
+    epochs
+}
+
+/// The holes of the segment from offset 10 to [`END`]. Each window is as short as the survey allows.
+fn survey(file: &[u8], epochs: &Epochs, bytes_max: usize) -> Result<Vec<Hole>, Unfit> {
+    let mut segment = Active::new(Offset(10), Timestamp(0)).describe(Timestamp(0));
+    segment.bytes = file.len() as u64;
+    let mut survey = Survey::new(Span { segment, end: END }, bytes_max);
+    let (mut holes, mut len) = (Vec::new(), 0);
+    loop {
+        let window = Bytes::copy_from_slice(&file[survey.position() as usize..][..len]);
+        len = match survey.feed(&window, epochs)? {
+            Surveyed::More(needed) => needed,
+            Surveyed::Hole(hole) => {
+                holes.push(hole);
+                0
+            }
+            Surveyed::End => return Ok(holes),
+        };
+        assert!(len <= bytes_max);
+    }
+}
+
+fn only_hole(file: &[u8]) -> Hole {
+    let [hole] = survey(file, &epochs(), BYTES_MAX).unwrap().try_into().unwrap();
+    hole
+}
+
+/// The segment with these batches, of which the one at `index` has a flipped bit in its records.
+fn flipped(bases: &[i64], index: usize) -> Vec<u8> {
+    let mut file = batches_at(bases);
+    file[index * batch_bytes() + 70] ^= 1;
+    file
+}
+
+fn response(records: Vec<u8>) -> Fetched {
+    Fetched { records: records.into(), high_watermark: Offset(40), expired_below: Some(Offset(0)) }
+}
+
+/// Asks a replica that has these batches.
+fn from(bases: &[i64]) -> impl Fn(Offset) -> Fetched {
+    |offset| response(batches_at(&bases[bases.partition_point(|base| *base + 1 < offset.0)..]))
+}
+
+fn judge(hole: &Hole, own: &OwnLog, fetch: impl Fn(Offset) -> Fetched) -> Result<Mend, Unfit> {
+    let mut stand_in = StandIn::new(hole, BYTES_MAX);
+    while let Some(offset) = stand_in.wanted() {
+        stand_in.add(&fetch(offset), &epochs())?;
+    }
+    stand_in.verdict(own)
+}
+
+/// The file after a repair from a replica with these batches, which tells nothing of its tombstones.
+fn restored(mut file: Vec<u8>, bases: &[i64]) -> Vec<u8> {
+    for hole in survey(&file, &epochs(), BYTES_MAX).unwrap() {
+        let fetch = |offset| Fetched { expired_below: None, ..from(bases)(offset) };
+        let Ok(Mend::Restore(bytes)) = judge(&hole, &COMPACTED, fetch) else { panic!("{hole:?}") };
+        file[hole.position as usize..hole.end() as usize].copy_from_slice(&bytes);
+    }
+    file
+}
+
+#[test]
+fn each_flipped_bit_is_restored_from_its_batch_alone() {
+    let whole = batches_at(&ALL);
+    assert_eq!(survey(&whole, &epochs(), BYTES_MAX), Ok(vec![]));
+    for index in [0, 3, 6] {
+        for bit in 0..8 * batch_bytes() {
+            let mut file = whole.clone();
+            file[index * batch_bytes() + bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(restored(file, &ALL[index..=index]), whole, "bit {bit} of batch {index}");
+        }
+    }
+}
+
+#[test]
+fn lost_bytes_are_restored_wherever_they_begin_and_end() {
+    let whole = batches_at(&ALL);
+    for fill in [0, 2, 0xff] {
+        for start in 0..whole.len() {
+            let mut file = whole.clone();
+            file[start..whole.len().min(start + 300)].fill(fill);
+            file[40] ^= 1;
+            assert_eq!(restored(file, &ALL), whole, "{fill} from {start}");
+        }
+    }
+}
+
+#[test]
+fn a_compacted_segment_is_restored_from_a_replica_with_the_same_batches() {
+    let bases = [10, 14, 18, 22];
+    for index in 0..4 {
+        assert_eq!(restored(flipped(&bases, index), &bases), batches_at(&bases));
+    }
+    // Offset 18 has become 14. Either batch could be the damaged one, so both are fetched.
+    let mut file = batches_at(&bases);
+    file[2 * batch_bytes() + 7] = 14;
+    assert_eq!(only_hole(&file).offsets, Offset(12)..Offset(22));
+    assert_eq!(restored(file, &bases), batches_at(&bases));
+}
+
+#[test]
+fn a_batch_inside_of_a_record_does_not_end_a_hole() {
+    let outer = filled(builder(12), &batches_at(&[14]));
+    let mut file = [batches_at(&ALL[..1]), outer.clone(), batches_at(&ALL[2..])].concat();
+    file[batch_bytes() + 30] ^= 1;
+    let hole = only_hole(&file);
+    assert_eq!((hole.bytes.len(), hole.offsets), (outer.len(), Offset(12)..Offset(14)));
+}
+
+#[test]
+fn replicas_with_damage_of_their_own_fill_one_hole_together() {
+    let mut file = batches_at(&ALL);
+    file[batch_bytes()..4 * batch_bytes()].fill(0);
+    let hole = only_hole(&file);
+    let mut stand_in = StandIn::new(&hole, BYTES_MAX);
+    let mut add = |records| stand_in.add(&response(records), &epochs());
+    assert_eq!(add(flipped(&ALL[1..], 1)), Ok(()));
+    assert_eq!(add(flipped(&ALL[2..], 0)), Err(Unfit::NoBatch(Offset(14))));
+    assert_eq!(add(batches_at(&ALL[2..])[..batch_bytes() + 80].to_vec()), Ok(()));
+    assert_eq!(add(batches_at(&ALL[3..])), Ok(()));
+    assert_eq!(stand_in.verdict(&COMPACTED), Ok(Mend::Restore(batches_at(&ALL[1..4]).into())));
+}
+
+#[test]
+fn batches_of_another_history_are_refused() {
+    let (hole, own) = (only_hole(&flipped(&ALL, 2)), OwnLog { is_compacted: false, ..COMPACTED });
+    let of_epoch_4 = builder(14).leader_epoch(LeaderEpoch(4));
+    for (records, unfit) in [
+        (vec![], Unfit::NoBatch(Offset(14))),
+        (batches_at(&[13]), Unfit::Offsets(Offset(13))),
+        (batches_at(&[15]), Unfit::Offsets(Offset(15))),
+        (filled(of_epoch_4, &[14; 20]), Unfit::Epoch(Offset(14))),
+        (filled(builder(14), &[14; 21]), Unfit::Differs),
+        (batches_at(&[16]), Unfit::Differs),
+        (filled(builder(14), &[14; BYTES_MAX]), Unfit::TooLarge(BYTES_MAX)),
+    ] {
+        assert_eq!(judge(&hole, &own, |_| response(records.clone())), Err(unfit));
+    }
+}
+
+#[test]
+fn other_records_stand_in_only_if_no_deleted_key_can_return() {
+    let hole = only_hole(&flipped(&ALL, 2));
+    let check = |own: OwnLog, expired_below: Option<i64>| {
+        let expired_below = expired_below.map(Offset);
+        judge(&hole, &own, |offset| Fetched { expired_below, ..from(&[12, 18])(offset) })
+    };
+    let lacking = |below: Option<i64>| OwnLog {
+        tombstones: TombstoneState { expired_below: below.map(Offset), copying_from: None },
+        ..COMPACTED
+    };
+    let without = Mend::Substitute { batches: Bytes::new(), compacted_below: Offset(40) };
+    assert_eq!(check(lacking(Some(14)), Some(14)), Ok(without));
+    for below in [Some(15), None] {
+        assert_eq!(check(COMPACTED, below), Err(Unfit::MayRevive));
+        assert_eq!(check(lacking(below), Some(0)), Err(Unfit::MayRevive));
+    }
+    assert_eq!(check(OwnLog { durable_end: Offset(39), ..COMPACTED }, Some(0)), Err(Unfit::Ahead));
+}
+
+/// This log has removed the batch at 12, and the source has removed the one at 14.
+#[test]
+fn the_same_size_does_not_show_the_same_records() {
+    let hole = only_hole(&flipped(&[10, 14, 16, 18, 20, 22], 1));
+    let fetch = |offset| Fetched { expired_below: None, ..from(&[12, 16])(offset) };
+    assert_eq!(judge(&hole, &COMPACTED, fetch), Err(Unfit::MayRevive));
+    let in_transaction = builder(12).producer(ProducerId(1), 0, 0).transactional();
+    let records = [filled(in_transaction, b"aborted"), batches_at(&[14])].concat();
+    assert_eq!(judge(&hole, &COMPACTED, |_| response(records.clone())), Err(Unfit::MayBeAborted));
+}
+
+#[test]
+fn a_wrong_checkpoint_of_the_epochs_changes_no_batch() {
+    let (file, mut wrong) = (batches_at(&ALL), epochs());
+    wrong.assign(LeaderEpoch(4), Offset(14));
+    assert!(wrong.contradict(&BatchHeader::parse(&batches_at(&[14])).unwrap()));
+    let [hole] = survey(&file, &wrong, BYTES_MAX).unwrap().try_into().unwrap();
+    let mut stand_in = StandIn::new(&hole, BYTES_MAX);
+    assert_eq!(stand_in.add(&from(&ALL)(Offset(14)), &wrong), Ok(()));
+    assert!(hole.is_readable);
+    assert_eq!(stand_in.verdict(&COMPACTED), Ok(Mend::Restore(hole.bytes.clone())));
+}
+
+#[test]
+fn a_hole_above_the_limit_is_refused() {
+    let mut file = batches_at(&ALL);
+    file[..5 * batch_bytes()].fill(0);
+    assert_eq!(survey(&file, &epochs(), 400), Err(Unfit::TooLarge(400)));
+}
