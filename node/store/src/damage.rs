@@ -1,13 +1,19 @@
-//! The one place where damage in the segments of an open log becomes known.
+//! The one place where damage in the segments of an open log becomes known, and where its repair becomes due (`repair.rs`).
 //!
 //! A read, an upload or a compaction that fails on a segment calls [`Inner::read_failed`]. The offset is then read again from time to
-//! time. The damage counts until that read succeeds, or until the log no longer has the offset. A restart forgets it.
+//! time. The damage counts until that read or a repair succeeds, or until the log no longer has the offset. A restart forgets it.
+//!
+//! No checksum covers a batch's leader epoch, or the checkpoint of the epochs. A batch that contradicts the checkpoint is therefore
+//! only in doubt: it is served, as in Kafka, and a repair compares it with another replica.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flowstone_log::compaction::Span;
+use flowstone_log::windows::headers;
 use flowstone_log::{Activity, Wanted};
 use flowstone_runtime::{now, spawn};
 use flowstone_types::{Instant, Offset};
@@ -16,9 +22,11 @@ use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Inner, Log, State};
 use crate::store::Store;
 
-/// The pause before damage is read again. It doubles up to the limit.
-const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The first pause before damage is read again, and before a repair is tried again. Each doubles up to its limit.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// A repair reads the whole segment.
+const REPAIR_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 /// Records that a log has, and cannot read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,8 +43,36 @@ pub(crate) struct DamagedSegments(BTreeMap<Offset, Found>);
 
 struct Found {
     offset: Offset,
-    check_at: Instant,
+    /// When the offset is read again. `None` if reads succeed, and only a leader epoch is in doubt.
+    check: Option<Attempts>,
+    repair: Attempts,
+}
+
+#[derive(Clone, Copy)]
+struct Attempts {
+    next_at: Instant,
     pause: Duration,
+}
+
+impl Attempts {
+    fn from_now() -> Self {
+        Self { next_at: now(), pause: PAUSE_MIN }
+    }
+
+    fn put_off(&mut self, pause_max: Duration) {
+        *self = Self { next_at: now().after(self.pause), pause: pause_max.min(2 * self.pause) };
+    }
+}
+
+/// How one attempt to repair a segment has ended.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    /// It has replaced some bytes.
+    pub has_mended: bool,
+    /// It has left no hole.
+    pub is_whole: bool,
+    /// If it has left holes: the first offset that cannot be read.
+    pub unreadable: Option<Offset>,
 }
 
 impl ReadError {
@@ -56,32 +92,52 @@ impl State {
     fn stores(&self, offset: Offset) -> bool {
         self.goes_on() && (self.core.local_start()..self.ends.written()).contains(&offset)
     }
+
+    /// Whether a segment is sealed, stored and committed. Other replicas serve only committed records.
+    fn may_repair(&self, span: &Span) -> bool {
+        let is_stored =
+            span.end <= self.writer.base && !self.sealing.contains_key(&span.segment.base);
+        is_stored && span.end <= self.committed() && self.core.has_spans(&[*span])
+    }
+
+    /// Notes that a repair begins, unless it may not now.
+    pub fn begin_repair(&mut self, span: &Span) -> bool {
+        let may_begin = self.may_repair(span) && !self.truncations.is_cutting();
+        if may_begin {
+            self.cleaning.rely_on_all();
+        }
+        may_begin
+    }
 }
 
 impl Log {
     /// Its known damage, once for each segment, the oldest first.
     pub fn damage(&self) -> Vec<Damage> {
         let state = self.0.state.borrow();
-        let left = state.damaged.0.iter().filter(|(_, found)| state.stores(found.offset));
+        let all = state.damaged.0.iter();
+        let left = all.filter(|(_, found)| found.check.is_some() && state.stores(found.offset));
         left.map(|(base, found)| Damage { path: self.0.log_path(*base), offset: found.offset })
             .collect()
     }
 }
 
 impl Store {
-    /// Begins to read the damage again that is due.
+    /// Begins to read the damage again that is due, and tells the watchers of the repairs that are due.
     pub(crate) fn check_damage(&self) {
         for Log(log) in self.damaged_logs() {
             let mut state = log.state.borrow_mut();
             let mut damaged = std::mem::take(&mut state.damaged);
             damaged.0.retain(|_, found| state.stores(found.offset));
-            for (base, found) in damaged.0.iter_mut().filter(|(_, it)| it.check_at <= now()) {
-                found.check_at = Instant::NEVER;
-                spawn(log.clone().read_again(*base, found.offset));
+            for (base, found) in &mut damaged.0 {
+                if let Some(check) = found.check.as_mut().filter(|it| it.next_at <= now()) {
+                    check.next_at = Instant::NEVER;
+                    spawn(log.clone().read_again(*base, found.offset));
+                }
             }
             state.damaged = damaged;
             drop(state);
             log.follow_damage();
+            log.ask_for_repair();
         }
     }
 }
@@ -89,19 +145,79 @@ impl Store {
 impl Inner {
     /// Notes that reading the records at `offset` from disk has failed. Only damage counts.
     pub fn read_failed(&self, offset: Offset, error: &ReadError) {
-        let mut state = self.state.borrow_mut();
-        if error.is_damage() && state.stores(offset) {
-            let base = state.core.locate(offset).base;
-            let found = Found { offset, check_at: now(), pause: CHECK_PAUSE_MIN };
-            state.damaged.0.entry(base).or_insert(found);
-            drop(state);
-            self.follow_damage();
+        if error.is_damage() {
+            self.found(offset, Some(Attempts::from_now()));
         }
+    }
+
+    /// Notes the first of these batches from disk whose leader epoch is in doubt.
+    pub fn check_epochs(&self, batches: &[Bytes]) {
+        let state = self.state.borrow();
+        let in_doubt = headers(batches).find(|(_, header)| state.core.epochs.contradict(header));
+        drop(state);
+        if let Some((_, header)) = in_doubt {
+            self.found(header.last_offset(), None);
+        }
+    }
+
+    fn found(&self, offset: Offset, check: Option<Attempts>) {
+        let mut state = self.state.borrow_mut();
+        if !state.stores(offset) {
+            return;
+        }
+        let base = state.core.locate(offset).base;
+        if state.damaged.0.get(&base).is_some_and(|it| it.check.is_some() || check.is_none()) {
+            return;
+        }
+        state.damaged.0.insert(base, Found { offset, check, repair: Attempts::from_now() });
+        drop(state);
+        self.follow_damage();
+        self.ask_for_repair();
     }
 
     /// Has housekeeping look at this log if, and only if, it has damage.
     pub fn follow_damage(&self) {
         self.shard.damaged.set(self.id, !self.state.borrow().damaged.0.is_empty());
+    }
+
+    fn ask_for_repair(&self) {
+        if !self.due_repairs().is_empty() {
+            self.watcher.repair_due();
+        }
+    }
+
+    /// The segments whose repair is due.
+    pub fn due_repairs(&self) -> Vec<Span> {
+        let state = self.state.borrow();
+        let is_due = |span: &Span| {
+            let found = state.damaged.0.get(&span.segment.base);
+            found.is_some_and(|it| it.repair.next_at <= now()) && state.may_repair(span)
+        };
+        state.core.spans().filter(is_due).collect()
+    }
+
+    /// Forgets the damage of the segment at `base`, or sets the time of the next attempt.
+    pub fn repair_ended(&self, base: Offset, outcome: &Outcome) {
+        let mut state = self.state.borrow_mut();
+        if outcome.is_whole && outcome.has_mended {
+            state.damaged.0.remove(&base);
+            state.cleaning.try_again();
+        } else if let Some(offset) = outcome.unreadable {
+            // The offset that was found first may be readable by now.
+            let check = Some(Attempts::from_now());
+            let known = state.damaged.0.get(&base);
+            let mut repair = known.map_or_else(Attempts::from_now, |it| it.repair);
+            repair.put_off(REPAIR_PAUSE_MAX);
+            state.damaged.0.insert(base, Found { offset, check, repair });
+        } else if let Some(Found { check, repair, .. }) = state.damaged.0.get_mut(&base) {
+            repair.put_off(REPAIR_PAUSE_MAX);
+            // A doubt that stays is noted, so that each read does not raise it again.
+            if check.is_none() && (outcome.is_whole || repair.pause == REPAIR_PAUSE_MAX) {
+                repair.next_at = Instant::NEVER;
+            }
+        }
+        drop(state);
+        self.follow_damage();
     }
 
     async fn read_again(self: Rc<Self>, base: Offset, offset: Offset) {
@@ -111,11 +227,11 @@ impl Inner {
         let is_stored = self.state.borrow().stores(offset);
         let is_intact = !is_stored || self.read_disk(wanted).await.is_ok();
         let damaged = &mut self.state.borrow_mut().damaged.0;
+        let Some(found) = damaged.get_mut(&base).filter(|it| it.offset == offset) else { return };
         if is_intact {
             damaged.remove(&base);
-        } else if let Some(found) = damaged.get_mut(&base) {
-            found.check_at = now().after(found.pause);
-            found.pause = CHECK_PAUSE_MAX.min(2 * found.pause);
+        } else if let Some(check) = &mut found.check {
+            check.put_off(CHECK_PAUSE_MAX);
         }
     }
 }

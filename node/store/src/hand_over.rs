@@ -165,7 +165,8 @@ fn is_healthy(log: &Inner) -> bool {
 
 /// Whether it is healthy, and has no task that takes long.
 fn may_leave(log: &Inner) -> bool {
-    let lasting = [Activity::Pass, Activity::Move, Activity::Retention, Activity::Suspend];
+    let lasting =
+        [Activity::Pass, Activity::Repair, Activity::Move, Activity::Retention, Activity::Suspend];
     is_healthy(log) && !lasting.into_iter().any(|activity| log.tasks.has(activity))
 }
 

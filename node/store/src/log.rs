@@ -34,6 +34,8 @@ pub trait Watcher {
     fn start_raised(&self) {}
     /// A sealed segment has got its index files.
     fn segment_stored(&self) {}
+    /// A segment is damaged, and [`Log::repair`] should be called. This is repeated with each tick while that is due.
+    fn repair_due(&self) {}
 }
 
 /// Where an appended batch is.

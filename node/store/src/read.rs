@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_batch::BatchHeader;
 use flowstone_log::scheduling::Class;
 use flowstone_log::{Activity, Cut, CutEnd, Located, Wanted, cut, old_format};
 use flowstone_runtime::{Buffer, PAGE_BYTES, now};
@@ -102,6 +103,8 @@ struct SegmentPosition {
     position: u64,
     /// The position is from an index file.
     is_indexed: bool,
+    /// If that index says that the batch at the position ends with the wanted offset: the position of the entry before.
+    earlier: Option<u64>,
 }
 
 impl SegmentPosition {
@@ -114,7 +117,7 @@ impl SegmentPosition {
 /// Whether a window at a position from the index starts as it must: with a batch at or before what
 /// is wanted.
 fn is_indexed_at(window: &[u8], from: Offset) -> bool {
-    flowstone_batch::BatchHeader::parse(window).is_ok_and(|header| header.base_offset <= from)
+    BatchHeader::parse(window).is_ok_and(|header| header.base_offset <= from)
 }
 
 /// What memory has of a read.
@@ -218,7 +221,10 @@ impl Log {
             let written = self.0.state.borrow().ends.written();
             let stored = Wanted { below: wanted.below.min(written), ..wanted };
             match self.0.read_disk(stored).await {
-                Ok(Some(out)) => break Ok(out),
+                Ok(Some(out)) => {
+                    self.0.check_epochs(&out.parts);
+                    break Ok(out);
+                }
                 Err(error) => {
                     self.0.read_failed(from, &error);
                     break Err(error);
@@ -360,6 +366,13 @@ impl Inner {
                 place = self.place(wanted.from).await?;
                 continue;
             }
+            if let Some(earlier) = place.earlier.take()
+                && BatchHeader::parse(&window).is_ok_and(|it| it.last_offset() < wanted.from)
+            {
+                // Its base offset may be damaged, and the read would pass it over. Only the batch before it can show that.
+                (place.position, place.is_indexed) = (earlier, earlier > 0);
+                continue;
+            }
             let found = cut(&window, wanted, Some(&place.segment()));
             let at = place.position + found.range.end as u64;
             // The caller would wait for as much memory as a damaged length says.
@@ -428,12 +441,15 @@ impl Inner {
             };
             (located, known)
         };
-        let position = match known {
-            Some(position) => position,
-            None => self.indexes(base, bytes).await?.index.floor(offset),
+        let [position, before] = if let Some(position) = known {
+            [position; 2]
+        } else {
+            let indexes = self.indexes(base, bytes).await?;
+            [offset, offset.plus(-1)].map(|offset| indexes.index.floor(offset))
         };
         let is_indexed = known.is_none() && position > 0;
-        Ok(SegmentPosition { base, limit: bytes, next, position: u64::from(position), is_indexed })
+        let (position, earlier) = (position.into(), (before < position).then_some(before.into()));
+        Ok(SegmentPosition { base, limit: bytes, next, position, is_indexed, earlier })
     }
 
     /// Reads the bytes of the segment at `base` at `positions`; fewer if its file ends before.
@@ -466,7 +482,7 @@ impl Inner {
             && self.has_segment(base)
         {
             self.damage.tell(|left_out| {
-                tracing::error!(%error, position, left_out, "records cannot be read, and consumers stop there. Check the disk. Another in-sync replica leads, and serves them, once this broker is stopped");
+                tracing::error!(%error, position, left_out, "records cannot be read, and consumers stop there until they are repaired. Check the disk");
             });
         }
         read?;
@@ -488,7 +504,7 @@ impl Inner {
         let path = self.log_path(base);
         if self.has_segment(base) {
             self.damage.tell(|left_out| {
-                tracing::error!(path = %path.display(), position, %offset, left_out, "corrupt batch: it is not served, and consumers stop there. See \"Damaged files\" in docs/repair.md");
+                tracing::error!(path = %path.display(), position, %offset, left_out, "corrupt batch: it is not served, and consumers stop there until it is repaired. See \"Damaged files\" in docs/repair.md");
             });
         }
         ReadError::Corrupt { path, position, offset }

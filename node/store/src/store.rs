@@ -53,6 +53,8 @@ pub(crate) struct Shard {
     pub compacted: LogSet,
     /// Logs with known damage.
     pub damaged: LogSet,
+    /// Damaged places that were repaired.
+    pub repairs: Cell<u64>,
     /// Logs that wait for their turn to be opened. Sending lets one go first.
     pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
@@ -83,6 +85,8 @@ pub struct Usage {
     pub waiting_bytes: usize,
     /// Open segment files.
     pub files: usize,
+    /// Damaged places that were repaired so far.
+    pub repairs: u64,
     /// Group commits so far.
     pub commits: CommitStats,
     /// Age of the oldest group commit that has not ended, in nanoseconds; 0 if none runs.
@@ -111,6 +115,7 @@ impl Store {
             visits: Cell::new(0),
             compacted: LogSet::default(),
             damaged: LogSet::default(),
+            repairs: Cell::new(0),
             to_open: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),
             tails: RefCell::default(),
@@ -176,6 +181,7 @@ impl Store {
             index_bytes: shard.index_bytes(),
             waiting_bytes: shard.disks.iter().map(|disk| disk.room.used()).sum(),
             files: shard.files.borrow().weight(),
+            repairs: shard.repairs.get(),
             commits,
             commit_running_nanos: now().since(oldest).as_nanos() as u64,
         }

@@ -13,6 +13,7 @@ mod cleaner;
 mod expiry;
 mod output;
 mod pass;
+mod substitute;
 mod swap;
 mod tombstones;
 
@@ -36,6 +37,7 @@ use expiry::Expiry;
 
 pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
 pub(crate) use output::discard;
+pub(crate) use substitute::{Substitute, substitute};
 pub(crate) use swap::finish_swaps;
 pub(crate) use tombstones::Tombstones;
 
@@ -54,7 +56,7 @@ pub(crate) struct Cleaning {
     stored: Offset,
     /// How far the passes that have swapped a segment have read. Those that did not end are not in the checkpoint.
     swapped_below: Offset,
-    /// The latest pass relies on all records below this offset. `None` once a truncation has removed some.
+    /// The latest pass or repair relies on all records below this offset. `None` once a truncation has removed some.
     pass_below: Option<Offset>,
     pauses: u32,
     expiry: Expiry,
@@ -75,10 +77,31 @@ impl Cleaning {
     /// Notes that the log is about to lose its records from `to` on.
     pub fn truncate(&mut self, to: Offset) {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
-        self.checkpoint.truncate(to);
         self.swapped_below = self.swapped_below.min(to);
-        self.expiry.truncate(to);
+        self.dirty_from(to);
+    }
+
+    /// Has the records from `offset` on compacted again. Returns the checkpoint that says so.
+    fn dirty_from(&mut self, offset: Offset) -> &Checkpoint {
+        self.checkpoint.truncate(offset);
+        self.expiry.truncate(offset);
         self.oldest_dirty = None;
+        &self.checkpoint
+    }
+
+    /// Notes that a repair begins. Any truncation ends it.
+    pub const fn rely_on_all(&mut self) {
+        self.pass_below = Some(Offset(i64::MAX));
+    }
+
+    /// Whether the log still has all records on which the latest pass or repair relies.
+    pub const fn is_untruncated(&self) -> bool {
+        self.pass_below.is_some()
+    }
+
+    /// Ends the pause after a pass that has failed, because a segment was repaired.
+    pub fn try_again(&mut self) {
+        (self.not_before, self.is_uncleanable) = (Instant::default(), false);
     }
 
     /// The name of the checkpoint file, if a truncation to `to` must remove it.
@@ -102,9 +125,9 @@ pub(crate) async fn load_checkpoint(
     Ok(Checkpoint::default())
 }
 
-/// Why a pass ended early.
+/// Why a pass or a repair ended early.
 #[derive(Debug, Error)]
-enum Stop {
+pub(crate) enum Stop {
     /// Not a failure: the log was truncated, moved or closed, or lost segments to retention.
     #[error("the log has changed")]
     Outdated,

@@ -14,6 +14,7 @@ use flowstone_log::scheduling::Class;
 use flowstone_log::{Activity, End, FileKind, ProducerState, names};
 use flowstone_runtime::{
     Buffer, File, OpenOptions, PAGE_BYTES, Yielder, deadline, fs, now, offload, random_bytes,
+    wall_clock,
 };
 use flowstone_types::{Offset, ProducerId, Timestamp};
 use tracing::info;
@@ -29,6 +30,8 @@ use crate::tasks::Guard;
 pub(super) struct Pass<'a> {
     pub log: &'a Rc<Inner>,
     clock: Clock,
+    /// What its task runs: a pass, or a repair that swaps a segment.
+    activity: Activity,
 }
 
 /// A stage of the pass. Another thread has it while it takes a window.
@@ -48,7 +51,7 @@ pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool
     let time = clock.now();
     let Some(due) = next_pass(log, time) else { return Ok(false) };
     let _pass = log.tasks.try_begin(Activity::Pass).expect("a pass that is due may begin");
-    let pass = Pass { log, clock };
+    let pass = Pass { log, clock, activity: Activity::Pass };
     match pass.clean(due, time).await {
         Ok(is_short) => Ok(is_short),
         Err(Stop::Storage(error)) if error.is_failed_write() => Err(Stop::Storage(error)),
@@ -84,7 +87,12 @@ fn begin(log: &Inner, due: &Due) -> (Rules, Checkpoint) {
     (rules, Checkpoint { first_dirty: state.first_dirty(), ..state.cleaning.checkpoint.clone() })
 }
 
-impl Pass<'_> {
+impl<'a> Pass<'a> {
+    /// For a repair that is running.
+    pub fn of_repair(log: &'a Rc<Inner>) -> Self {
+        Self { log, clock: Clock { time: wall_clock(), at: now() }, activity: Activity::Repair }
+    }
+
     async fn clean(&self, due: Due, time: Timestamp) -> Result<bool, Stop> {
         let (log, cleaner, began) = (self.log, &self.log.shard.config.cleaner, now());
         let (rules, checkpoint) = begin(log, &due);
@@ -304,7 +312,7 @@ impl Pass<'_> {
         Ok(open.await)
     }
 
-    async fn store(&self, checkpoint: Checkpoint) -> Result<(), Stop> {
+    pub async fn store(&self, checkpoint: Checkpoint) -> Result<(), Stop> {
         let _step = self.step().await?;
         let text = {
             let mut state = self.log.state.borrow_mut();
@@ -330,7 +338,7 @@ impl Pass<'_> {
         let (log, state) = (self.log, self.log.state.borrow());
         let is_online = matches!(state.health, Health::Online) && log.dir_failure().is_none();
         let is_wanted = state.core.config().compaction.is_some() && !log.shard.closed.get();
-        let is_current = state.cleaning.pass_below.is_some() && log.tasks.may_begin(Activity::Pass);
+        let is_current = state.cleaning.is_untruncated() && log.tasks.may_begin(self.activity);
         if is_online && is_wanted && is_current { Ok(()) } else { Err(Stop::Outdated) }
     }
 

@@ -5,8 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::common::*;
+use crate::repair::{Replica, spoil};
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId};
-use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_runtime::{deadline, fs, now, sleep, spawn, wall_clock};
 use flowstone_store::{Compaction, Durability, Log, LogConfig, LogDir, Store, StoreConfig};
 use flowstone_types::{Offset, TombstoneState, Uuid};
 
@@ -176,6 +177,20 @@ impl Node {
         self.log.move_to(Uuid(2)).await.unwrap();
     }
 
+    /// Damages the first segment. Returns an intact copy.
+    async fn damage(&self) -> Replica {
+        let path = self.log.path().join("00000000000000000000.log");
+        let copy = Replica::new(fs::read(&path).await.unwrap());
+        spoil(&path, 60, 1, |byte| byte ^ 1).await;
+        self.log.read(Offset(0), self.log.log_end(), 1, true).await.unwrap_err();
+        copy
+    }
+
+    async fn stall_repair(&self) {
+        let copy = self.damage().await;
+        self.stall(async move |it| it.log.repair(&copy, 1 << 20).await).await;
+    }
+
     async fn delete(&self) {
         self.store.delete(self.log.clone()).await.unwrap();
     }
@@ -327,6 +342,33 @@ fn a_swap_waits_for_retention() {
 #[test]
 fn a_move_waits_for_a_pass() {
     check(Node::stall_pass, Node::begin_move);
+}
+
+#[test]
+fn a_repair_waits_for_a_pass() {
+    check(
+        async |it| {
+            it.hang(".log.cleaned");
+            it.begin(Node::clean).await;
+        },
+        async |it| {
+            let copy = it.damage().await;
+            while !it.log.damage().is_empty() {
+                it.log.repair(&copy, 1 << 20).await;
+                sleep(Duration::from_secs(1)).await;
+            }
+        },
+    );
+}
+
+#[test]
+fn a_move_waits_for_a_repair() {
+    check(Node::stall_repair, Node::begin_move);
+}
+
+#[test]
+fn a_deletion_waits_for_a_repair() {
+    check(Node::stall_repair, Node::delete);
 }
 
 #[test]

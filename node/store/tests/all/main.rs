@@ -20,6 +20,7 @@ mod journal;
 mod moves;
 mod open_files;
 mod progress;
+mod repair;
 mod replay;
 mod reserve;
 mod retention;

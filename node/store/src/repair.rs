@@ -1,0 +1,280 @@
+//! Repairs a damaged segment with batches of other replicas: performs what `flowstone_log::repair` decides.
+//!
+//! The segment is read from front to back. Each hole whose own bytes another replica has is restored in place, so that needs no
+//! free space, and does not depend on other holes. Batches that are compacted differently need a new segment
+//! (`cleaning/substitute.rs`).
+//!
+//! Invariants:
+//! - A restore gives no intact byte another value. So a crash leaves each sector as it was, or mended.
+//! - A repair gives up for a truncation, a move or a shutdown, also while it waits for another replica.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_log::Activity;
+use flowstone_log::compaction::Span;
+use flowstone_log::repair::{Fetched, Hole, Mend, OwnLog, StandIn, Survey, Surveyed, Unfit};
+use flowstone_log::scheduling::Class;
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, deadline, now};
+use flowstone_types::{NodeId, Offset};
+use thiserror::Error;
+use tracing::{info, warn};
+
+use crate::cleaning::{Stop, Substitute, substitute};
+use crate::damage::Outcome;
+use crate::error::{Action, StorageError};
+use crate::log::{Inner, Log};
+
+/// How long a repair waits for a compaction of its log to give up. The repairs of other logs wait meanwhile.
+const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The replicas that a repair may ask.
+pub trait Sources {
+    /// Their brokers.
+    fn brokers(&self) -> Vec<NodeId>;
+    /// The committed batches of one of them from an offset on, or why there are none.
+    fn fetch(&self, broker: NodeId, from: Offset) -> impl Future<Output = Result<Fetched, String>>;
+}
+
+/// Why damage stays.
+#[derive(Debug, Error)]
+enum Unrepaired {
+    #[error("no in-sync replica has batches that can stand in ({0})")]
+    NoCopy(String),
+    #[error(transparent)]
+    Unfit(#[from] Unfit),
+    #[error(transparent)]
+    Stopped(#[from] Stop),
+}
+
+impl From<StorageError> for Unrepaired {
+    fn from(error: StorageError) -> Self {
+        Self::Stopped(error.into())
+    }
+}
+
+impl Log {
+    /// Tries to repair the segments for which [`crate::Watcher::repair_due`] was called. It holds at most `bytes_max` each of
+    /// damaged bytes, of the batches for them, and of batches that wait for a new segment.
+    pub async fn repair(&self, sources: &impl Sources, bytes_max: usize) {
+        let log = &self.0;
+        for span in log.due_repairs() {
+            if sources.brokers().is_empty() || log.tasks.has(Activity::Move) {
+                return;
+            }
+            let begun = deadline(now().after(BEGIN_PATIENCE), log.tasks.begin(Activity::Repair));
+            let Some(_repair) = begun.await else { return };
+            if !log.state.borrow_mut().begin_repair(&span) {
+                continue;
+            }
+            let mut repair = Repair { log, span, sources, bytes_max, outcome: Outcome::default() };
+            match repair.run().await {
+                Ok(()) => repair.outcome.is_whole = true,
+                Err(Unrepaired::Stopped(Stop::Storage(error))) if error.is_failed_write() => {
+                    return log.shard.fail_dir(log.dir(), &error);
+                }
+                // Files that changed under the repair are not damaged.
+                Err(_) if repair.check().is_err() => continue,
+                Err(why) => {
+                    warn!(path = %log.log_path(span.segment.base).display(), "the damaged segment is not repaired yet, and this is tried again: {why}. See \"Damaged files\" in docs/repair.md");
+                }
+            }
+            log.repair_ended(span.segment.base, &repair.outcome);
+        }
+    }
+}
+
+/// One attempt for one segment.
+struct Repair<'a, S> {
+    log: &'a Rc<Inner>,
+    span: Span,
+    sources: &'a S,
+    bytes_max: usize,
+    outcome: Outcome,
+}
+
+impl<S: Sources> Repair<'_, S> {
+    /// Mends what it can. Returns the reason for the first hole that stays.
+    async fn run(&mut self) -> Result<(), Unrepaired> {
+        let (log, mut survey) = (self.log, Survey::new(self.span, self.bytes_max));
+        let file = log.shard.file(log, self.span.segment.base, false).await?;
+        let (mut window, mut first_error) = (Bytes::new(), None);
+        let (mut substitutes, mut held_bytes) = (Vec::new(), 0);
+        loop {
+            let began = survey.position();
+            let surveyed = survey.feed(&window, &log.state.borrow().core.epochs)?;
+            let hole = match surveyed {
+                Surveyed::More(bytes) => {
+                    window = self.read(&file, survey.position(), bytes).await?;
+                    continue;
+                }
+                Surveyed::Hole(hole) => hole,
+                Surveyed::End => break,
+            };
+            window = window.slice((hole.end() - began) as usize..);
+            let stays = match self.find_stand_in(&hole).await {
+                Ok((Mend::Restore(batches), from)) => {
+                    self.restore(&hole, batches, from).await?;
+                    continue;
+                }
+                Ok((Mend::Substitute { batches, compacted_below }, from)) => {
+                    held_bytes += batches.len();
+                    let (positions, offsets) = (hole.position..hole.end(), hole.offsets.clone());
+                    let fits = held_bytes <= self.bytes_max;
+                    let found = (Substitute { positions, offsets, batches, compacted_below }, from);
+                    substitutes.extend(fits.then_some(found));
+                    (!fits).then_some(Unfit::TooLarge(self.bytes_max).into())
+                }
+                Err(why @ Unrepaired::Stopped(_)) => return Err(why),
+                Err(why) => Some(why),
+            };
+            first_error = first_error.or(stays);
+            let from = hole.offsets.start.max(log.state.borrow().core.local_start());
+            if !hole.is_readable && from < hole.offsets.end {
+                self.outcome.unreadable.get_or_insert(from);
+            }
+        }
+        first_error.map_or(Ok(()), Err)?;
+        let (substitutes, sources): (Vec<_>, Vec<_>) = substitutes.into_iter().unzip();
+        if !substitutes.is_empty() {
+            substitute(log, self.span, &substitutes).await?;
+        }
+        for (it, from) in substitutes.iter().zip(sources) {
+            self.count(&it.offsets, from);
+        }
+        Ok(())
+    }
+
+    /// The batches for a hole, and the broker that has sent the last ones. One replica may be compacted further than another, so
+    /// each gets to be asked first.
+    async fn find_stand_in(&self, hole: &Hole) -> Result<(Mend, NodeId), Unrepaired> {
+        let (mut brokers, mut reasons) = (self.sources.brokers(), Vec::new());
+        for _ in 0..brokers.len() {
+            match self.ask_in_turn(hole, &brokers).await? {
+                Ok(found) => return Ok(found),
+                Err(why) => reasons.push(format!("broker {}: {why}", brokers[0])),
+            }
+            brokers.rotate_left(1);
+        }
+        Err(Unrepaired::NoCopy(reasons.join("; ")))
+    }
+
+    /// Fetches from the first broker. Where a broker's own copy ends, the next one continues.
+    async fn ask_in_turn(
+        &self,
+        hole: &Hole,
+        brokers: &[NodeId],
+    ) -> Result<Result<(Mend, NodeId), String>, Stop> {
+        let (log, mut stand_in) = (Log(self.log.clone()), StandIn::new(hole, self.bytes_max));
+        let (mut at, mut failures_left) = (0, 0);
+        while let Some(from) = stand_in.wanted() {
+            let fetch = self.sources.fetch(brokers[at], from.max(log.log_start()));
+            let added = self.unless_outdated(fetch).await?.and_then(|fetched| {
+                log.with_epochs(|epochs| stand_in.add(&fetched, epochs))
+                    .map_err(|it| it.to_string())
+            });
+            match added {
+                Ok(()) => failures_left = brokers.len() - 1,
+                Err(why) if failures_left == 0 => return Ok(Err(why)),
+                Err(_) => (at, failures_left) = ((at + 1) % brokers.len(), failures_left - 1),
+            }
+        }
+        let own = OwnLog {
+            is_compacted: log.config().compaction.is_some(),
+            tombstones: log.tombstone_state(),
+            durable_end: log.durable_end(),
+        };
+        Ok(stand_in.verdict(&own).map(|mend| (mend, brokers[at])).map_err(|it| it.to_string()))
+    }
+
+    /// Writes the hole's own batches over the pages in which they differ from it.
+    async fn restore(&mut self, hole: &Hole, batches: Bytes, from: NodeId) -> Result<(), Stop> {
+        let differs = |(old, new): (&u8, &u8)| old != new;
+        let pairs = || hole.bytes.iter().zip(&batches[..]);
+        let Some((first, last)) = pairs().position(differs).zip(pairs().rposition(differs)) else {
+            return Ok(());
+        };
+        // The kernel need not read a page that is written whole. So a sector that cannot be read is replaced too.
+        let skip = hole.position as usize % PAGE_BYTES;
+        let start = ((skip + first) / PAGE_BYTES * PAGE_BYTES).saturating_sub(skip);
+        let end = ((skip + last + 1).next_multiple_of(PAGE_BYTES) - skip).min(batches.len());
+
+        let (log, base) = (self.log, self.span.segment.base);
+        let _step = self.unless_outdated(log.tasks.begin(Activity::PassStep)).await?;
+        let _swap = log.tasks.begin(Activity::Swap).await;
+        self.check()?;
+        // Not directly: that takes whole pages, and would lengthen the file.
+        let (path, options) = (log.log_path(base), OpenOptions { write: true, ..<_>::default() });
+        let file =
+            File::open(&path, options).await.map_err(StorageError::io(Action::Open, &path))?;
+        let written = file.write_at(vec![batches.slice(start..end)], hole.position + start as u64);
+        written.await.map_err(StorageError::io(Action::Write, &path))?;
+        file.datasync().await.map_err(StorageError::io(Action::Flush, &path))?;
+        log.shard.reads.borrow_mut().forget(log.id, Some(base));
+        self.count(&hole.offsets, from);
+        Ok(())
+    }
+
+    fn count(&mut self, offsets: &Range<Offset>, from: NodeId) {
+        let (log, path) = (self.log, self.log.log_path(self.span.segment.base));
+        self.outcome.has_mended = true;
+        log.shard.repairs.set(log.shard.repairs.get() + 1);
+        info!(path = %path.display(), first_offset = %offsets.start, last_offset = %offsets.end.plus(-1), broker = from.0, "damaged records were replaced from another replica. Check the disk");
+    }
+
+    /// At least `bytes` of the segment from `position` on. Zeros stand for the pages that the disk cannot read.
+    async fn read(&self, file: &File, position: u64, bytes: usize) -> Result<Bytes, Stop> {
+        let skip = position as usize % PAGE_BYTES;
+        let page = position - skip as u64;
+        let len = (skip + bytes).max(self.log.log_dir().drive().step_bytes());
+        let len = len.min((self.span.segment.bytes - page) as usize);
+        if let Some(all) = self.read_pages(file, page, len).await? {
+            return Ok(all.slice(skip..));
+        }
+        let mut all = vec![0; len];
+        for (at, part) in (page..).step_by(PAGE_BYTES).zip(all.chunks_mut(PAGE_BYTES)) {
+            if let Some(read) = self.read_pages(file, at, part.len()).await? {
+                part.copy_from_slice(&read);
+            }
+        }
+        Ok(Bytes::from(all).slice(skip..))
+    }
+
+    /// `None` if the disk does not return all of these bytes.
+    async fn read_pages(&self, file: &File, at: u64, len: usize) -> Result<Option<Bytes>, Stop> {
+        self.check()?;
+        let turn = self.log.log_dir().drive().turn(Class::Background, len).await;
+        let (read, buffer) = turn.run(file.read_at(Buffer::for_read(len), at)).await;
+        let path = self.log.log_path(self.span.segment.base);
+        match read.map_err(StorageError::io(Action::Read, &path)) {
+            Ok(read) if read >= len => Ok(Some(buffer.freeze().slice(..len))),
+            Err(error) if error.may_pass() => Err(error.into()),
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    /// Whether the repair may go on.
+    fn check(&self) -> Result<(), Stop> {
+        let (log, state) = (self.log, self.log.state.borrow());
+        let is_online = state.goes_on() && log.dir_failure().is_none() && !log.shard.closed.get();
+        let is_current = state.cleaning.is_untruncated() && state.core.has_spans(&[self.span]);
+        let may_go_on = is_online && is_current && log.tasks.may_begin(Activity::Repair);
+        if may_go_on { Ok(()) } else { Err(Stop::Outdated) }
+    }
+
+    /// Waits for `work`, while the repair may go on.
+    async fn unless_outdated<T>(&self, work: impl Future<Output = T>) -> Result<T, Stop> {
+        let mut work = pin!(work);
+        let mut outdated = pin!(self.log.tasks.until(|| self.check().is_err()));
+        poll_fn(|context| match outdated.as_mut().poll(context) {
+            Poll::Ready(()) => Poll::Ready(Err(Stop::Outdated)),
+            Poll::Pending => work.as_mut().poll(context).map(Ok),
+        })
+        .await
+    }
+}
