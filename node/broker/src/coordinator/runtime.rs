@@ -376,6 +376,9 @@ impl<C: Core> Coordinator<C> {
     /// serves this partition. `None` if the coordinator is gone.
     async fn replay(&self) -> Option<(C::Loading, Offset)> {
         let (partition, subject) = (self.partition.id.index, C::SUBJECT);
+        let may_pass = |error: &ReadError| {
+            matches!(error, ReadError::Storage(_)) || self.partition.may_repair(error)
+        };
         let mut pause = LOAD_RETRY_MIN;
         loop {
             let place = self.context.loads.acquire().await;
@@ -386,7 +389,7 @@ impl<C: Core> Coordinator<C> {
             }
             match replayed {
                 Ok(replayed) => return Some(replayed),
-                Err(why) if matches!(why.downcast_ref(), Some(ReadError::Storage(_))) => {
+                Err(why) if why.downcast_ref().is_some_and(may_pass) => {
                     error!(partition, ?pause, "cannot load {subject}; will try again: {why:#}");
                 }
                 Err(why) => {

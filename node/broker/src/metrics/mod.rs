@@ -449,6 +449,9 @@ metrics! {
         "Segments of a partition's log." = |all, out| all.logs(out, |log| log.segments as i64);
     Gauge "flowstone_log_damaged_segments" [topic, partition]
         "Segments in which a read, an upload or compaction has found damage. Only partitions that have any are listed." = |all, out| all.damaged_segments(out);
+    Counter "flowstone_log_repairs_total" []
+        "Damaged places in segments that were replaced from another replica. A disk that needs repairs may fail soon." =
+        |all, out| out.put(&[], all.sum(|shard| shard.store.repairs));
     Gauge "kafka_log_logmanager_offlinelogdirectorycount" []
         "Log directories that are offline: they could not be opened, or a write or flush failed." =
         |all, out| out.put(&[], all.dirs.iter().filter(|dir| dir.is_offline).count());

@@ -14,6 +14,7 @@ use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
 use flowstone_runtime::turn_began;
 use flowstone_types::{NodeId, Offset};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::tombstones::ExpiredBelow;
 
 /// What was read from one partition.
@@ -40,7 +41,7 @@ pub struct PartitionRead {
     pub elsewhere: Option<NodeId>,
     /// Whether a follower gets OFFSET_MOVED_TO_TIERED_STORAGE. Apache Kafka needs the log start offset with that error.
     pub is_moved: bool,
-    /// For a follower of a compacted partition that is behind.
+    /// For a follower of a compacted partition that is behind, and for a repair.
     pub expired: Option<ExpiredBelow>,
     /// Whether the follower is answered without records, too.
     pub has_news: bool,
@@ -177,7 +178,7 @@ pub async fn read_partition<K>(
             }
         }
     }
-    if reader.is_follower() && wanted.offset < read.high_watermark.0 {
+    if reader.is_replica() && wanted.offset < read.high_watermark.0 {
         // After the read, because compaction may have removed a tombstone meanwhile. It may also have done so under an earlier policy.
         let matters = |offset: &Offset| {
             *offset > partition.log.log_start() || partition.replica().rules().is_compacted
@@ -256,12 +257,19 @@ async fn read_records<K>(
             })
         } else {
             let local = match log.read_for_fetch(next, end, bytes_max).await {
-                Ok(records) if records.has_empty_batch && !reader.is_follower() => {
+                Ok(records) if records.has_empty_batch && !reader.is_replica() => {
                     Box::pin(for_consumer(log, records, end, bytes_max)).await
                 }
                 other => other,
             };
-            local.map_err(NotRead::from)
+            local.map_err(|error| {
+                // Kafka's consumers give up after CORRUPT_MESSAGE, and try again after this error.
+                if !reader.is_replica() && partition.may_repair(&error) {
+                    NotRead::Refused(Refusal::new(ErrorCode::KafkaStorageError, error.to_string()))
+                } else {
+                    error.into()
+                }
+            })
         };
         match records {
             Ok(first) if first.left_out > 0 && room.is_empty => {

@@ -13,6 +13,9 @@ use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use flowstone_wire::StrBytes;
 use std::sync::Arc;
 
+/// The replica id with which followers answer too. A broker sends it for a repair.
+pub const ANY_REPLICA: NodeId = NodeId(-2);
+
 /// Reads the `isolation_level` of a request.
 pub fn isolation(level: i8) -> Isolation {
     if level == 1 { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
@@ -31,6 +34,8 @@ pub enum Reader {
         rack: Option<StrBytes>,
         /// The racks of the brokers, if it may be sent to a replica that is near (KIP-392).
         racks: Option<Arc<Image>>,
+        /// Whether it has sent [`ANY_REPLICA`].
+        is_repair: bool,
     },
     /// A follower.
     Follower {
@@ -79,6 +84,16 @@ impl Reader {
     /// Whether it is a follower.
     pub fn is_follower(&self) -> bool {
         matches!(self, Self::Follower { .. })
+    }
+
+    /// Whether it fetches for a repair.
+    pub fn is_repair(&self) -> bool {
+        matches!(self, Self::Consumer { is_repair: true, .. })
+    }
+
+    /// Whether it stores the batches in a replica. It then needs the empty ones, and must know which tombstones are gone.
+    pub fn is_replica(&self) -> bool {
+        self.is_follower() || self.is_repair()
     }
 
     /// Whether it gets no records of this partition now, such as under a replication throttle.

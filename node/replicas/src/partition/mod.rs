@@ -29,7 +29,7 @@ use flowstone_partition::{
     Rack, Refused, Replica, Role, Rules, WaitKey, WhyOffline,
 };
 use flowstone_runtime::{now, wall_clock};
-use flowstone_store::{AppendError, Appended, Log, LogState};
+use flowstone_store::{AppendError, Appended, Log, LogState, ReadError};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use shell::{EpochsOf, Shell};
@@ -309,6 +309,11 @@ impl Partition {
     #[inline]
     pub fn has_followers(&self) -> bool {
         acks::has_followers(&self.shell.replica())
+    }
+
+    /// Whether a read has failed on damage that another replica may repair.
+    pub fn may_repair(&self, error: &ReadError) -> bool {
+        matches!(error, ReadError::Corrupt { .. }) && (!self.is_led() || self.has_followers())
     }
 
     /// Asks the replica. It is told the log start first, because retention moves it.

@@ -547,6 +547,10 @@ impl Watcher for Shell {
         });
     }
 
+    fn repair_due(&self) {
+        self.work.repair(self.id);
+    }
+
     fn moved(&self) {
         self.work.place(self.id);
     }

@@ -13,6 +13,7 @@
 //! | `answers.rs` | gives a leader's answer to its replica |
 //! | `first_writes.rs` | tells followers which new logs to open first |
 //! | `ranges.rs` | asks a leader where its log starts and ends, and other replicas for the offsets that tiered storage needs |
+//! | `repair.rs` | fetches the batches for a damaged segment from other replicas |
 //! | `isr_changes.rs` | asks the controller for other ISRs |
 
 mod answers;
@@ -24,6 +25,7 @@ mod follower_session;
 mod isr_changes;
 mod pacing;
 mod ranges;
+mod repair;
 mod response_size;
 #[cfg(test)]
 mod tests;
@@ -39,7 +41,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 /// The most connections that one shard of a follower has to one leader. Flowstone 0.1.0 has so many. This release has one for each
-/// [`work::Class`], one for ranges, and one on which a leader probes a follower.
+/// [`work::Class`], one for ranges, one during a repair, and one on which a leader probes a follower.
 pub const CONNECTIONS_OF_A_SHARD: usize = 9;
 
 /// Starts the tasks of a shard. They end when the node stops.
@@ -61,6 +63,7 @@ pub fn start<E: Display + 'static>(
     let links = Rc::new(links);
     spawn(first_writes::run(Rc::clone(&context), Rc::clone(&links)));
     spawn(fetcher::run(Rc::clone(&context), links));
+    spawn(repair::run(Rc::clone(&context)));
     spawn(isr_changes::run(context, alter_partition));
 }
 

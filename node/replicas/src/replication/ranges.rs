@@ -5,6 +5,7 @@
 
 use super::broker_address;
 use super::context::Context;
+use crate::fetch::reader::ANY_REPLICA;
 use crate::partition::Partition;
 use flowstone_links::{Link, Links};
 use flowstone_partition::{LeaderRange, Role};
@@ -32,8 +33,6 @@ const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
 /// The first offset that is not in tiered storage. A leader without ListOffsets v11 refuses it.
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
-/// The replica id with which a follower answers too.
-const ANY_REPLICA: NodeId = NodeId(-2);
 /// How long a follower waits for tiered storage, before it asks its leader again.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the leader may ask the store for `EARLIEST_PENDING_UPLOAD`. Other replicas wait meanwhile.

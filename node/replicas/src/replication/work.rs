@@ -13,7 +13,7 @@ use flowstone_runtime::local::{Notify, Receiver, Sender, oneshot};
 use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +76,10 @@ pub struct Work {
     first_writes: RefCell<Vec<PartitionId>>,
     /// There is such a partition.
     pub first_writes_wait: Notify,
+    /// Replicas with a damaged segment whose repair is due, in the order in which they have asked.
+    repairs: RefCell<VecDeque<PartitionId>>,
+    /// There is such a replica.
+    pub repairs_wait: Notify,
     /// Changes of ISRs, for metrics.
     pub isrs: IsrCounts,
     /// The throttles of this broker.
@@ -130,6 +134,20 @@ impl Work {
     /// Takes those partitions.
     pub fn take_first_writes(&self) -> Vec<PartitionId> {
         self.first_writes.take()
+    }
+
+    /// The repair of a damaged segment of this replica is due.
+    pub fn repair(&self, id: PartitionId) {
+        let mut repairs = self.repairs.borrow_mut();
+        if !repairs.contains(&id) {
+            repairs.push_back(id);
+            self.repairs_wait.notify_all();
+        }
+    }
+
+    /// Takes the replica that has waited longest for a repair.
+    pub fn take_repair(&self) -> Option<PartitionId> {
+        self.repairs.borrow_mut().pop_front()
     }
 
     /// All sources. Each has what [`Work::fetch`] notifies.

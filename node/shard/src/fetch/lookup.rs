@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub enum Sender {
     Consumer,
     Follower,
+    /// A broker that fetches for a repair. Its ClusterAction on the cluster stands for Read, as a follower's does.
+    Repair,
     /// It names a replica id, but lacks ClusterAction on the cluster.
     RefusedFollower,
 }
@@ -36,13 +38,16 @@ impl<'a> Lookup<'a> {
         reader: &Reader,
         is_session: bool,
     ) -> Self {
-        let sender = if !reader.is_follower() {
-            Sender::Consumer
-        } else if permissions.check_cluster(AclOperation::ClusterAction).is_ok() {
-            Sender::Follower
-        } else {
-            Sender::RefusedFollower
-        };
+        let sender =
+            if reader.is_repair() && permissions.allows_cluster(AclOperation::ClusterAction) {
+                Sender::Repair
+            } else if !reader.is_follower() {
+                Sender::Consumer
+            } else if permissions.check_cluster(AclOperation::ClusterAction).is_ok() {
+                Sender::Follower
+            } else {
+                Sender::RefusedFollower
+            };
         Self { shard, permissions, sender, is_session }
     }
 
@@ -99,7 +104,7 @@ impl<'a> Lookup<'a> {
             Sender::Consumer => {
                 self.permissions.partition(AclOperation::Read, topic, *topic_id, *index)
             }
-            Sender::Follower => {
+            Sender::Follower | Sender::Repair => {
                 self.permissions.accessed(AclOperation::Read, topic, *topic_id, *index)
             }
             // As in Kafka.

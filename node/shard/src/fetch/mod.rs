@@ -64,7 +64,7 @@ pub async fn read(
     places: &mut Places<PartitionKey>,
     mut limits: FetchLimits,
 ) -> Option<Reads> {
-    if limits.reader.is_follower() && permissions.needs_foresight() {
+    if limits.reader.is_replica() && permissions.needs_foresight() {
         Box::pin(permissions.foresee([Question::cluster(AclOperation::ClusterAction)])).await;
     }
     let lookup = Lookup::new(shard, permissions, &limits.reader, limits.is_session);

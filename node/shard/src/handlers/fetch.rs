@@ -17,7 +17,7 @@ use flowstone_base::session_room::PARTITION_BYTES;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
 use flowstone_replicas::fetch::partition_read::ReadResult;
 use flowstone_replicas::fetch::places::{Outcome, Places};
-use flowstone_replicas::fetch::reader::{Reader, isolation};
+use flowstone_replicas::fetch::reader::{ANY_REPLICA, Reader, isolation};
 use flowstone_replicas::fetch::session::{
     Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
 };
@@ -234,6 +234,7 @@ fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
         // A copy: a slice would keep the request's frame in memory.
         rack: (client.version >= FOLLOWERS_ANSWER_SINCE_VERSION).then(|| string(&*request.rack_id)),
         racks: is_near_offered.then(|| shard.view.image()),
+        is_repair: request.replica_id.0 == ANY_REPLICA.0,
     }
 }
 

@@ -297,6 +297,10 @@ fn a_broker_reports_the_damage_that_compaction_has_found() {
             assert!(cluster.produce(600_000).await);
         }
         control.corrupt(member.machine, Path::new(DAMAGED), 1_000, b"damage");
+        // The damage stays, because no other replica answers.
+        for other in [5, 6] {
+            control.delay(member.machine, cluster.node(other).machine, "-repair");
+        }
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         let reported = async |it: &Cluster| {
             let all = it.symptoms(4).await.all;

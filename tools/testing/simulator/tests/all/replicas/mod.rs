@@ -15,6 +15,7 @@ mod placement;
 mod producer;
 mod producer_state;
 mod quiet;
+mod repair;
 mod requests;
 mod share_consumer;
 mod share_dead_letters;

@@ -1,0 +1,99 @@
+//! Fetches the batches for the repair of a damaged segment from the other in-sync replicas.
+//!
+//! The request is a consumer's Fetch with the replica id -2, as Kafka's ReplicaVerificationTool sends it. So followers answer too,
+//! only with committed records, and no leader takes the request for the progress of a follower. A shard repairs one log at a time.
+
+use super::broker_address;
+use super::context::Context;
+use crate::fetch::reader::ANY_REPLICA;
+use flowstone_base::life::Stage;
+use flowstone_links::Links;
+use flowstone_log::repair::Fetched;
+use flowstone_store::{Log, Sources};
+use flowstone_types::{NodeId, Offset, PartitionId, millis};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::{BrokerId, FetchRequest};
+use flowstone_wire::tombstones::ExpiredBelow;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+
+/// The versions of Fetch that have both topic ids and the field `replica_id`.
+const VERSIONS: RangeInclusive<i16> = 13..=14;
+/// The size of one response. A replica sends the first batch whatever its size.
+const RESPONSE_BYTES: i32 = 256 << 10;
+/// How long a replica may wait for records, such as from tiered storage.
+const WAIT_MS: i32 = 500;
+/// The most damaged bytes in a row that are repaired, unless the topic's batches may be large.
+const HOLE_BYTES_MAX: usize = 8 << 20;
+/// Damage may span two batches, and the two behind it show where it ends.
+const HOLE_BATCHES: usize = 4;
+
+/// Repairs the logs that ask for it, until the node stops.
+pub async fn run(context: Rc<Context>) {
+    let Context { base, replicas, to_brokers, .. } = &*context;
+    while base.life.stage() < Stage::Stopping {
+        let Some(id) = replicas.work.take_repair() else {
+            replicas.work.repairs_wait.notified().await;
+            continue;
+        };
+        let Some(log) = replicas.find(id).map(|it| Log::clone(&it.log)) else { continue };
+        let Ok(settings) = base.view.settings(id.topic) else { continue };
+        let bytes_max = HOLE_BYTES_MAX.max(HOLE_BATCHES * settings.rules(true).max_message_bytes);
+        let links = Links::new(format!("broker-{}-repair", base.node.id), to_brokers);
+        log.repair(&InSyncReplicas { context: &context, id, links }, bytes_max).await;
+    }
+}
+
+/// The other in-sync replicas of a partition.
+struct InSyncReplicas<'a> {
+    context: &'a Context,
+    id: PartitionId,
+    links: Links,
+}
+
+impl Sources for InSyncReplicas<'_> {
+    fn brokers(&self) -> Vec<NodeId> {
+        let (base, image) = (&self.context.base, self.context.base.view.image());
+        let isr = image.topics.partition(self.id).into_iter().flat_map(|it| it.isr.iter());
+        isr.copied().filter(|id| *id != base.node.id).collect()
+    }
+
+    async fn fetch(&self, broker: NodeId, from: Offset) -> Result<Fetched, String> {
+        let Context { base, responses, .. } = self.context;
+        let (link, timeout) = {
+            let (config, image) = (base.view.config(), base.view.image());
+            let address = broker_address::address(&image, broker, &config.inter_broker_listener);
+            let link = self.links.to(&address.ok_or("it is not registered")?);
+            (link, millis(config.settings.replica_socket_timeout_ms))
+        };
+        let partition = FetchPartition::default()
+            .with_partition(self.id.index)
+            .with_fetch_offset(from.0)
+            .with_partition_max_bytes(RESPONSE_BYTES);
+        let topic =
+            FetchTopic::default().with_topic_id(self.id.topic).with_partitions(vec![partition]);
+        let request = FetchRequest::default()
+            .with_replica_id(BrokerId(ANY_REPLICA.0))
+            .with_max_wait_ms(WAIT_MS)
+            .with_min_bytes(1)
+            .with_max_bytes(RESPONSE_BYTES)
+            .with_topics(vec![topic]);
+        let _memory = responses.hold(RESPONSE_BYTES as u64);
+        let response = link.call_in(VERSIONS, &request, timeout).await;
+        let topics = response.map_err(|error| error.to_string())?.responses;
+        let answer = topics.into_iter().flat_map(|topic| topic.partitions).next();
+        let answer = answer.ok_or("its response lacks the partition")?;
+        let code = answer.error_code;
+        base.own_rights.note(code, format_args!("broker {broker}"), "Read on all topics");
+        if code != 0 {
+            let name = ErrorCode::from_number(code).map_or("an unknown error", ErrorCode::name);
+            return Err(format!("{name} at offset {from}"));
+        }
+        Ok(Fetched {
+            high_watermark: Offset(answer.high_watermark),
+            expired_below: ExpiredBelow::of(&answer.unknown_tags).map(|it| it.0),
+            records: answer.records.unwrap_or_default(),
+        })
+    }
+}
