@@ -18,6 +18,9 @@ const GROUP_LAG_MAX: i64 = 10_000;
 /// The share of partitions that another replica than the preferred one may lead.
 const DISPLACED_PERCENT_MAX: usize = 10;
 
+/// The name of the check for damage.
+pub const DAMAGED_SEGMENTS: &str = "damaged segments";
+
 /// What to do if the quorum has no leader.
 pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no leaders are elected. Start the controllers that are down: more than half must run. If their disks are lost, see `flowstone metadata recover --help`.";
 
@@ -188,10 +191,10 @@ fn damaged_segments(cluster: &ClusterFacts) -> Option<Finding> {
     let damaged = cluster.symptoms.iter().filter(|it| it.kind == Kind::DamagedSegment as i8);
     let lines = damaged.map(|it| format!("{}: {}", it.subject, it.text));
     let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
-    let advice = "Consumers of this replica stop at that offset. If another replica is in sync, stop the broker, create an empty file \
-         flowstone-cut-allowed in the partition's directory, and start the broker: it copies the records again. Without another \
-         replica, see \"Damaged files\" in docs/repair.md.";
-    (!evidence.is_empty()).then(|| judge("damaged segments", State::Wrong, &evidence, "", advice))
+    let advice = "Consumers of this replica wait at that offset. The broker replaces the records from another in-sync replica, and \
+         its log says why that has not worked yet. Start the replicas that are down. If the damage stays, see \"Damaged files\" in \
+         docs/repair.md.";
+    (!evidence.is_empty()).then(|| judge(DAMAGED_SEGMENTS, State::Wrong, &evidence, "", advice))
 }
 
 /// `None` without evidence, because only Flowstone brokers report it. Without an active controller, no broker gets metadata.

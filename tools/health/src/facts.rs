@@ -6,7 +6,7 @@ use flowstone_client::{Partition, code_name};
 use flowstone_config::Source;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::DescribeLogDirsResponse;
-use flowstone_wire::symptoms::{RequestTimes, SlowRequests, Symptom, Symptoms};
+use flowstone_wire::symptoms::{Kind, RequestTimes, SlowRequests, Symptom, Symptoms};
 use flowstone_wire::tiered::TieredStatus;
 
 /// What the brokers of a cluster said.
@@ -58,6 +58,17 @@ impl ClusterFacts {
         broker: i32,
     ) -> Option<&str> {
         self.broken.get(&topic.name)?.get(&(partition.index, broker)).map(String::as_str)
+    }
+
+    /// The brokers that report a damaged segment of a partition.
+    pub fn damaged_replicas(&self, topic: &str, index: i32) -> Vec<i32> {
+        let broker = |subject: &str| {
+            let (partition, broker) = subject.split_once(" on broker ")?;
+            let (name, number) = partition.rsplit_once('-')?;
+            broker.parse().ok().filter(|_| name == topic && number.parse() == Ok(index))
+        };
+        let damaged = self.symptoms.iter().filter(|it| it.kind == Kind::DamagedSegment as i8);
+        damaged.filter_map(|it| broker(&it.subject)).collect()
     }
 
     /// Notes what a broker says about its health.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flowstone_client::Partition;
 
-use crate::cluster::{availability, min_in_sync, partitions};
+use crate::cluster::{DAMAGED_SEGMENTS, availability, min_in_sync, partitions};
 use crate::facts::{ClusterFacts, Topic, Voter, host_of, log_directories_of};
 use crate::finding::{Finding, State, judge};
 use crate::quorum::SILENCE_MS_MAX;
@@ -16,6 +16,12 @@ pub fn health(cluster: &ClusterFacts) -> Vec<Finding> {
         .chain(super::nodes::check(cluster, State::Good))
         .chain(cluster.unanswered.iter().map(unanswered))
         .collect()
+}
+
+/// The checks that must pass before a roll or a balance goes on. Damage may stay for long, and concerns only the steps that touch its
+/// partition.
+pub fn health_for_maintenance(cluster: &ClusterFacts) -> Vec<Finding> {
+    health(cluster).into_iter().filter(|it| it.check != DAMAGED_SEGMENTS).collect()
 }
 
 /// The checks of `flowstone cluster can-stop`. `None` if the cluster lacks one of the nodes.
@@ -68,6 +74,7 @@ pub fn can_stop(
             "These partitions would refuse acks=all. Wait until more replicas are in sync.",
         ),
     ];
+    findings.extend(last_intact_copies(cluster, nodes, &others).filter(|_| !allows_unavoidable));
     findings.extend(old_metadata(cluster, nodes));
     findings.extend(cluster.quorum.as_ref().map(|quorum| {
         let heard = voters.iter().filter(|it| it.lag.is_some() && it.silent_ms <= SILENCE_MS_MAX);
@@ -93,6 +100,23 @@ pub fn can_stop(
     let is_needed = |why: &&String| !own.iter().any(|request| why.starts_with(request));
     findings.extend(cluster.unanswered.iter().filter(is_needed).map(unanswered));
     Some(findings)
+}
+
+/// The partitions that would be left with only damaged replicas among the brokers that are `running`. `None` if there is none.
+fn last_intact_copies(
+    cluster: &ClusterFacts,
+    nodes: &[i32],
+    running: &BTreeSet<i32>,
+) -> Option<Finding> {
+    let evidence = partitions(cluster, |topic, partition| {
+        let damaged = cluster.damaged_replicas(&topic.name, partition.index);
+        let intact = || partition.isr.iter().filter(|id| !damaged.contains(id));
+        !damaged.is_empty()
+            && intact().any(|id| nodes.contains(id))
+            && !intact().any(|id| running.contains(id))
+    });
+    let advice = "Their other in-sync replicas have damaged segments. Wait for the repair, or see \"Damaged files\" in docs/repair.md.";
+    (!evidence.is_empty()).then(|| judge("last intact copy", State::Wrong, &evidence, "", advice))
 }
 
 /// A leader with old metadata may go on waiting for a follower that has stopped. And if all brokers have old metadata, so have

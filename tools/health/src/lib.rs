@@ -20,6 +20,6 @@ pub use facts::{
     log_directories_of,
 };
 pub use finding::{Finding, State, by_urgency, judge, some_of};
-pub use gates::{can_stop, health, nodes_of_rack};
+pub use gates::{can_stop, health, health_for_maintenance, nodes_of_rack};
 pub use space::{bytes_text, judge_space};
 pub use tiered::local_setting;

@@ -725,6 +725,23 @@ fn a_node_that_answers_and_does_not_work_fails_the_checks() {
 }
 
 #[test]
+fn damage_stops_only_the_restart_of_the_last_intact_copy() {
+    let facts = &mut healthy();
+    damage_segment(facts);
+    let cluster = cluster(facts);
+    let mut damage_on = |broker: i32| {
+        let subject = format!("orders-1 on broker {broker}");
+        cluster.symptoms.push(Symptom { kind: 9, subject, ..Symptom::default() });
+        assert!(problems(health_for_maintenance(cluster)).is_empty());
+        assert!(problems(can_stop(cluster, &[1], true).unwrap()).is_empty());
+        [1, 2, 3].map(|node| problems(can_stop(cluster, &[node], false).unwrap()).is_empty())
+    };
+    assert_eq!(damage_on(2), [true, true, true]);
+    assert_eq!(damage_on(3), [false, true, true]);
+    assert_eq!(damage_on(1), [true, true, true], "no copy is intact");
+}
+
+#[test]
 fn no_follower_of_a_leader_with_old_metadata_can_stop() {
     let facts = &mut healthy();
     let cluster = cluster(facts);

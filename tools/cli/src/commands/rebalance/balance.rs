@@ -10,7 +10,7 @@ use flowstone_balance::Tolerance;
 use serde_json::json;
 
 use super::mover::Mover;
-use super::state::{Plan, State};
+use super::state::{Plan, State, names};
 use crate::client::Cluster;
 use crate::commands::partitions::{Place, moves, throttle};
 use crate::failure::Failure;
@@ -146,10 +146,11 @@ fn plan(state: &State, tolerance: Tolerance) -> Plan {
     state.plan(&planner)
 }
 
-/// The first check of `cluster health` that fails.
+/// The first check of `cluster health` that fails, apart from damaged segments.
 fn trouble(state: &State) -> Option<String> {
-    let bad =
-        doctor::health(&state.facts).into_iter().find(|it| it.state != finding::State::Good)?;
+    let bad = doctor::health_for_maintenance(&state.facts)
+        .into_iter()
+        .find(|it| it.state != finding::State::Good)?;
     Some(format!("{}: {}", bad.check, bad.found))
 }
 
@@ -164,6 +165,13 @@ fn measured(cluster: &mut Cluster, time: Duration) -> Result<State, Failure> {
     thread::sleep(time);
     // A broker closes connections that are idle for long. The next call then opens another.
     let mut state = crate::client::until(cluster.timeout, || State::read(cluster))?;
+    let damaged = state.leave_out_damaged();
+    if !damaged.is_empty() {
+        eprintln!(
+            "These partitions have a damaged replica, and are not moved: {}",
+            names(&damaged)
+        );
+    }
     let (seconds, ends) = (began.elapsed().as_secs_f64(), offsets(cluster, survey::END));
     let starts = offsets(cluster, survey::LOCAL_START);
     for (place, partition) in state.places.iter().zip(&mut state.partitions) {

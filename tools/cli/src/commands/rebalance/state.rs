@@ -82,6 +82,16 @@ impl State {
         Ok(Self { facts, brokers, free_bytes, places, partitions })
     }
 
+    /// Plans without the partitions that have a damaged replica, and returns them. A new replica could not copy the damaged
+    /// records, and a move could remove the last intact copy.
+    pub fn leave_out_damaged(&mut self) -> Vec<Place> {
+        let all = std::mem::take(&mut self.places).into_iter().zip(self.partitions.drain(..));
+        let (intact, damaged): (Vec<_>, Vec<_>) = all
+            .partition(|((topic, index), _)| self.facts.damaged_replicas(topic, *index).is_empty());
+        (self.places, self.partitions) = intact.into_iter().unzip();
+        damaged.into_iter().map(|(place, _)| place).collect()
+    }
+
     /// Plans as if the broker had no cordon.
     pub fn activate(&mut self, id: i32, serves: bool) {
         self.brokers.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_active = serves);

@@ -174,9 +174,9 @@ impl Roll {
         Ok(chosen)
     }
 
-    /// Why `cluster health` does not pass, apart from the nodes of `--without`.
+    /// Why `cluster health` does not pass, apart from damaged segments and the nodes of `--without`.
     fn against_health(&self, facts: &ClusterFacts) -> Option<String> {
-        problem(doctor::health(&nodes::without(facts, &self.without)))
+        problem(doctor::health_for_maintenance(&nodes::without(facts, &self.without)))
     }
 
     /// Why the next node cannot be restarted now.
