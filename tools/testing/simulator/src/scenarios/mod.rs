@@ -7,8 +7,7 @@
 //! | --- | --- |
 //! | `storage`, `follower`, `broker`, `crash-points` | files, indexes and memory, after torn writes and at each moment of a power loss |
 //! | `cluster`, `sessions`, `races` | aimed races, changes of nodes during faults, and the equality of the replicas' files |
-//! | `stalls`, `loss` | waits far below Kafka's timeouts, the floor of the ISR, and that no living broker is replaced |
-//! | `moves` | that no record is stored whose producer gets an error |
+//! | `stalls` | the floor of the ISR, and a producer's wait for an unresponsive follower, a slow disk or a lost site |
 //! | `tiered` | each answer against an untiered log, and each object in the store |
 //! | `recover`, `restore` | that no producer id is used twice, and repairs with absent brokers or an old backup |
 //! | `repair-changes` | the configs, users and ACLs that a plan must name |
@@ -20,7 +19,6 @@ pub mod broker;
 pub mod cluster;
 pub mod follower;
 pub mod groups;
-pub mod loss;
 pub mod share_group;
 pub mod storage;
 pub mod swarm;
@@ -30,7 +28,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 20] = [
+pub const SCENARIOS: [Scenario; 18] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -58,11 +56,6 @@ pub const SCENARIOS: [Scenario; 20] = [
         play: swarm::play,
     },
     Scenario {
-        name: "moves",
-        about: "a hundred planned moves of a leader: no record is lost or doubled, with acks=1 or without idempotence",
-        play: cluster::stalls::moves::play,
-    },
-    Scenario {
         name: "tiered",
         about: "the faults of races with tiered topics, and a store that fails and lists late: each answer is that of an untiered log",
         play: cluster::races::tiered::play,
@@ -76,11 +69,6 @@ pub const SCENARIOS: [Scenario; 20] = [
         name: "sessions",
         about: "the same beside partitions without traffic, so that followers rest in their fetch sessions",
         play: cluster::play_with_sessions,
-    },
-    Scenario {
-        name: "loss",
-        about: "brokers and controllers that lose each other: who has ended is replaced, and nobody else",
-        play: loss::play,
     },
     Scenario {
         name: "recover",

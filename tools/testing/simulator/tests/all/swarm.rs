@@ -148,6 +148,9 @@ fn removed_records_deleted_keys_and_refused_readers_stay_gone() {
     breaks(ledger.judge_copy(T, &[(0, id(0)), (2, id(2))], second(3)), "Gone: a deleted key");
     ledger.removed(&Excuse::all("a trim"), second(3));
     breaks(judge(&mut ledger, &[(2, 2)]), "Gone: a record is back after a trim");
+    ledger.sending(id(3), SENT);
+    ledger.turned_down(id(3), second(4));
+    breaks(judge(&mut ledger, &[(3, 3)]), "Gone: a record is back after an error");
     assert_eq!(ledger.judge_reader("t", "anna", "copy"), Ok(()));
     ledger.refuse("t", "anna", "a revocation");
     breaks(ledger.judge_reader("t", "anna", "copy"), "Gone: a user reads");
@@ -257,4 +260,30 @@ histories! {
         "three-nodes short-timeouts second-site plain acks-all monitoring; +0 fail-over leader plain 1; +0 isolate leader plain 15000",
     followers_that_start_without_the_quorum_are_not_heard:
         "one-controller short-timeouts plain acks-1; +0 kill controller plain 20000; +500 kill follower plain 500; +0 kill last-follower plain 500",
+    the_balance_loses_and_doubles_nothing:
+        "one-controller eager-balance lagging-followers plain acks-1 acks-all; +1500 move-leader leader plain 1 x3",
+    elections_and_drains_lose_and_double_nothing:
+        "three-nodes lagging-followers plain acks-1 acks-all pipelining; +1500 move-leader leader plain 1 x2; +1500 drain leader plain 1 x2",
+    a_roll_loses_and_doubles_nothing_and_fences_no_other_broker:
+        "three-nodes lagging-followers plain acks-1 acks-all; +0 roll leader plain 1",
+    a_reassignment_loses_and_doubles_nothing:
+        "one-controller spare-broker lagging-followers plain acks-1 acks-all; +2000 replace-replica leader plain 1 x3; +0 balance leader plain 1",
+    a_slow_disk_loses_and_doubles_nothing:
+        "three-nodes plain acks-1 acks-all; +0 stall-disk leader plain 3000",
+    a_drain_before_slow_followers_stops_no_producer:
+        "one-controller plain acks-1; +0 slow-followers leader plain 8000; +1000 drain leader plain 6000",
+    a_killed_broker_is_replaced_at_once_and_a_living_one_is_not:
+        "six-nodes plain acks-1; +0 reset-connections leader plain 1 x3; +0 kill leader plain 2000",
+    a_killed_controller_that_leads_is_replaced_before_its_session_ends:
+        "three-nodes plain two-partitions acks-1; +0 kill controller plain 6000",
+    clients_behind_slow_links_are_served_beside_fast_ones:
+        "one-node short-timeouts plain acks-all slow-links",
+    records_fill_most_of_a_small_disk:
+        "one-node short-timeouts plain acks-all small-disks; +0 cut-power leader plain 500",
+    a_damaged_batch_of_the_only_replica_is_reported:
+        "one-node short-timeouts plain acks-all; +0 damage-batch leader plain 1",
+    a_damaged_batch_of_a_follower_is_reported:
+        "one-controller short-timeouts plain acks-all; +0 damage-batch follower plain 1",
+    retention_goes_on_behind_a_lost_object:
+        "one-node short-timeouts tiered acks-all; +1000 lose-object leader tiered 1",
 }

@@ -27,7 +27,9 @@ pub async fn finish(run: &Run) {
     copies::judge_mirror(run).await;
     for _ in 0..run.site().brokers().count().min(3) {
         for partition in run.partitions() {
-            commands::rotate_leader(run, partition).await;
+            if commands::prefer_next(run, partition).await.is_some() {
+                commands::elect(run, Some(partition)).await;
+            }
         }
         judge(run).await;
     }

@@ -27,8 +27,9 @@ use futures_lite::future::zip;
 use super::commands::BULK;
 use super::ledger::{Acks, Receipt, Sent, Service, TopicPartition};
 use super::monitor::Claims;
-use super::run::{Client, Run, TICK};
+use super::run::{Client, Run, TICK, TIMEOUT};
 use super::table::Kind;
+use super::trouble::Trouble;
 use crate::client::{one_record, produce_request};
 use crate::network::Simulated;
 use crate::workload::pause;
@@ -85,13 +86,13 @@ pub struct Clients {
     generation: Cell<u32>,
     /// The clients that wait for a response.
     busy: Cell<u32>,
-    hurried_at: Cell<Option<Instant>>,
+    hurried_until: Cell<Instant>,
 }
 
 impl Clients {
-    /// Makes the producers quick for a moment, so that a step meets records on their way.
-    pub fn hurry(&self) {
-        self.hurried_at.set(Some(now()));
+    /// Makes the producers quick for `time` and a moment, so that a step meets records on their way.
+    pub fn hurry(&self, time: Duration) {
+        self.hurried_until.update(|it| it.max(now().after(time + HURRY.1)));
     }
 
     pub fn is_held(&self) -> bool {
@@ -146,7 +147,7 @@ impl Clients {
         let until = now().after(Duration::from_millis(random_u64() % ms_max));
         loop {
             pause(HURRY.0).await;
-            if now() >= until || self.hurried_at.get().is_some_and(|at| now().since(at) < HURRY.1) {
+            if now() >= until || now() < self.hurried_until.get() {
                 return;
             }
             sleep(Duration::from_millis(30)).await;
@@ -181,6 +182,8 @@ pub struct Producer<'a> {
     /// Its number in the ids of its records. It changes when the producer gives up records, which may then arrive late.
     number: u32,
     unanswered: Vec<(RecordId, Bytes)>,
+    /// When the first attempt after its last success began.
+    waiting_since: Option<Instant>,
 }
 
 impl<'a> Producer<'a> {
@@ -196,12 +199,22 @@ impl<'a> Producer<'a> {
             identity: None,
             number,
             unanswered,
+            waiting_since: None,
         }
     }
 
     /// One attempt.
     pub async fn write(&mut self) -> Result<(), Error> {
+        let since = *self.waiting_since.get_or_insert(now());
         let result = self.attempt().await;
+        self.waiting_since.take_if(|_| result.is_ok());
+        let waited = now().since(since.max(self.run.calm_at.get()));
+        assert!(
+            self.wait_max().is_none_or(|max| waited <= max),
+            "Live: a producer waits too long for a planned move: {} to {} for {waited:?}",
+            self.name,
+            self.partition
+        );
         if let Err(error) = &result {
             self.run.control.note(format_args!("{} to {}: {error}", self.name, self.partition));
             self.leader = None;
@@ -214,6 +227,10 @@ impl<'a> Producer<'a> {
             }
         }
         result
+    }
+
+    fn wait_max(&self) -> Option<Duration> {
+        self.run.wait_max(self.style.awaited_acks()?)
     }
 
     async fn attempt(&mut self) -> Result<(), Error> {
@@ -316,9 +333,16 @@ impl<'a> Producer<'a> {
             check(|| "produce".to_owned(), it.error_code, None)?;
             Ok((*id, Receipt { at: now(), acks, broker, offset: Some(it.base_offset) }))
         });
+        let began = now();
         let results: Vec<Result<_, Error>> = join_all(calls, usize::MAX).await;
         receipts.extend(results.iter().flatten());
         self.unanswered.retain(|(id, _)| receipts.iter().all(|it| it.0 != *id));
+        let is_planned =
+            self.wait_max().is_some() && self.run.trouble.get() != Trouble::SlowFollowers;
+        if is_planned && self.identity.is_none() && now().since(began) < TIMEOUT {
+            let mut ledger = self.run.ledger.borrow_mut();
+            self.unanswered.iter().for_each(|(id, _)| ledger.turned_down(*id, now()));
+        }
         results.into_iter().try_for_each(|it| it.map(drop))
     }
 

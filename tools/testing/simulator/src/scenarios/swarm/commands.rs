@@ -1,9 +1,11 @@
 //! The operator's changes of topics. Faults go on meanwhile, and each request is repeated until it succeeds.
 
+use std::time::Duration;
+
 use flowstone_client::{Configs, Error, NewTopic, check};
 use flowstone_metadata::{Image, ResourceKind, raw};
 use flowstone_runtime::{now, random_u64, sleep};
-use flowstone_types::{Instant, NodeId, Uuid};
+use flowstone_types::{Instant, NodeId, Offset, Uuid};
 use flowstone_wire::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
@@ -34,6 +36,8 @@ use crate::scenarios::cluster::{DATA, reassignment};
 /// The topic of a flood.
 pub const BULK: &str = "bulk";
 const TIMEOUT_MS: i32 = 1_000;
+/// Longer than a hand-over to followers that lag, and shorter than a client waits.
+const ELECTION_TIMEOUT_MS: i32 = 1_400;
 /// The timestamp with which ListOffsets asks for the first offset on the leader's disk.
 const LOCAL_START: i64 = -4;
 
@@ -50,9 +54,7 @@ pub async fn create_topics(run: &Run) {
     }
     if run.has("little-memory") && !run.has("second-site") {
         let partitions = if run.has("many-partitions") { 600 } else { 3 };
-        let replication_factor = run.site().brokers().count().min(2) as i16;
-        let (name, configs) = (BULK.to_owned(), Configs::new());
-        create_as(run, NewTopic { name, partitions, replication_factor, configs }).await;
+        create_unjudged(run, BULK, partitions, 2).await;
     }
     run.until_calm().await;
 }
@@ -73,8 +75,16 @@ async fn create(run: &Run, name: &str) {
         .chain([("retention.ms", "-1")])
         .collect();
     let partitions = run.partition_counts.borrow()[name];
-    let (name, replication_factor) = (name.to_owned(), run.site().brokers().count() as i16);
+    let replicas = run.site().brokers().count() - usize::from(run.has("spare-broker"));
+    let (name, replication_factor) = (name.to_owned(), replicas as i16);
     create_as(run, NewTopic { name, partitions, replication_factor, configs: configs(&all) }).await;
+}
+
+/// Creates a topic of which the ledger does not hear.
+pub async fn create_unjudged(run: &Run, name: &str, partitions: i32, replicas_max: usize) {
+    let replication_factor = run.site().brokers().count().min(replicas_max) as i16;
+    let (name, configs) = (name.to_owned(), Configs::new());
+    create_as(run, NewTopic { name, partitions, replication_factor, configs }).await;
 }
 
 async fn create_as(run: &Run, topic: NewTopic) {
@@ -99,34 +109,60 @@ pub async fn add_partition(run: &Run, step: Step) -> Option<()> {
     Some(())
 }
 
+/// With `eager-balance`, the controller elects the preferred replica by itself.
 pub async fn move_leader(run: &Run, step: Step) -> Option<()> {
+    let (partition, must_move) = (step.partition(), run.is_untouched());
     run.tell(format_args!("move the leader of {}", step.topic));
-    rotate_leader(run, step.partition()).await
+    let former = prefer_next(run, partition).await?;
+    let is_elected = !run.has("eager-balance") && elect(run, Some(partition)).await;
+    if must_move {
+        assert!(
+            !is_elected || run.site().leader(partition) != Some(former),
+            "Honest: an election is answered before its leader has moved: {partition}"
+        );
+        run.until_moved(partition, former).await;
+    }
+    Some(())
 }
 
-/// Makes the replica after the leader the preferred one, and asks once for its election.
-pub async fn rotate_leader(run: &Run, partition: TopicPartition) -> Option<()> {
+/// Makes the replica after the leader the preferred one. Returns the leader.
+pub async fn prefer_next(run: &Run, partition: TopicPartition) -> Option<i32> {
     let told = run.site().partition(partition).filter(|it| it.replicas.len() > 1)?;
     let mut replicas = raw(&told.replicas);
     replicas.rotate_left(told.replicas.iter().position(|id| *id == told.leader)? + 1);
     assign(run, (partition.topic, partition.index), replicas).await;
-    run.clients.hurry();
-    let wanted = TopicPartitions::default().with_topic(topic_name(partition.topic));
-    let wanted = vec![wanted.with_partitions(vec![partition.index])];
-    let request = ElectLeadersRequest::default().with_topic_partitions(Some(wanted));
-    run.client().call_any(|_| request.with_timeout_ms(TIMEOUT_MS)).await.ok().map(drop)
+    Some(told.leader.0)
 }
 
-/// Takes a replica from its broker, and gives the broker a new one. That keeps two copies.
+/// Asks once for the election of the preferred replica, in one partition or in all. Returns whether the response has no error.
+pub async fn elect(run: &Run, partition: Option<TopicPartition>) -> bool {
+    run.clients.hurry(Duration::ZERO);
+    let wanted = partition.map(|TopicPartition { topic, index }| {
+        vec![TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![index])]
+    });
+    let request = ElectLeadersRequest::default().with_topic_partitions(wanted);
+    let response = run.client().call_any(|_| request.with_timeout_ms(ELECTION_TIMEOUT_MS)).await;
+    response.is_ok_and(|it| {
+        let mut results = it.replica_election_results.iter().flat_map(|it| &it.partition_result);
+        it.error_code == 0 && results.all(|it| it.error_code == 0)
+    })
+}
+
+/// Moves a replica to the spare broker or removes it, and gives its broker a new one. That keeps two copies.
 pub async fn replace_replica(run: &Run, step: Step) -> Option<()> {
     let (partition, broker) = (step.partition(), run.site().find(step)?.id);
     let all = raw(&run.site().partition(partition)?.replicas);
-    let others: Vec<i32> = all.iter().copied().filter(|id| *id != broker).collect();
-    if others.len() == all.len() || others.len() < 2 {
+    let spares = run.site().brokers().map(|it| it.id).filter(|id| !all.contains(id));
+    let others: Vec<i32> = all.iter().copied().filter(|id| *id != broker).chain(spares).collect();
+    if !all.contains(&broker) || others.len() < 2 {
         return None;
     }
     run.tell(format_args!("replace the replica of {partition} on node {broker}"));
+    let must_move = run.is_untouched();
     assign(run, (partition.topic, partition.index), others).await;
+    if must_move {
+        run.until_moved(partition, broker).await;
+    }
     let began = now();
     while run.site().partition(partition)?.replicas.contains(&NodeId(broker)) {
         run.wait_again(began, format!("a reassignment does not end: {partition}")).await;
@@ -145,15 +181,18 @@ pub async fn drain(run: &Run, step: Step) -> Option<()> {
     let set = async |value: Option<&str>| {
         let request = alteration((ResourceKind::Broker, &name), Image::DRAINED, value);
         run.insist("a drain", async |client| {
-            run.moves_leaders.set(true);
-            run.clients.hurry();
+            run.begin_move().await;
             let code = client.call(broker, |_| request.clone()).await?.responses[0].error_code;
             check(|| format!("broker {broker}"), code, None)
         })
         .await;
     };
     run.tell(format_args!("drain node {broker}"));
+    let must_move = run.is_untouched() && run.site().members.len() > 1;
     set(Some("true")).await;
+    if must_move {
+        run.until_moved(step.partition(), broker).await;
+    }
     sleep(step.length.min(run.history.session())).await;
     run.tell(format_args!("undo the drain of node {broker}"));
     set(None).await;
@@ -176,7 +215,7 @@ pub async fn change_disk(run: &Run, step: Step) -> Option<()> {
 pub async fn assign(run: &Run, (topic, index): (&str, i32), replicas: Vec<i32>) {
     let request = reassignment(topic, index, Some(replicas)).with_timeout_ms(TIMEOUT_MS);
     run.insist("a reassignment", async |client| {
-        run.moves_leaders.set(true);
+        run.begin_move().await;
         let it = client.call_any(|_| request.clone()).await?;
         check(|| topic.to_owned(), it.error_code, None)?;
         check(|| topic.to_owned(), it.responses[0].partitions[0].error_code, None)
@@ -219,13 +258,22 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
 
 pub async fn shorten_retention(run: &Run, step: Step) -> Option<()> {
     let topic = Some(step.topic).filter(|it| *it != "compacted")?;
+    expire(run, topic, Offset::ZERO).await;
+    Some(())
+}
+
+/// Shortens the retention of a topic for a while, and at least until its first partition has lost the records below `end`.
+pub async fn expire(run: &Run, topic: &'static str, end: Offset) {
     run.tell(format_args!("shorten the retention of {topic}"));
     configure(run, topic, &[("retention.ms", "2000")]).await;
     // A broker with a fault may still send the first request to the controller.
     run.until_calm().await;
+    let (began, first) = (now(), TopicPartition::first(topic));
+    while run.site().leading_replica(first).is_none_or(|it| it.start < end) {
+        run.wait_again(began, format!("expired records stay: {first}")).await;
+    }
     configure(run, topic, &[("retention.ms", "-1")]).await;
     run.partitions_of(topic).for_each(|it| run.excuse(Excuse::of(it, "retention")));
-    Some(())
 }
 
 /// Deletes a topic, and creates another one with its name.

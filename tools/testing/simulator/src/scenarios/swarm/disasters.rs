@@ -21,6 +21,7 @@ use super::ledger::{Acks, Excuse, Subject};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
+use super::trouble::Trouble;
 use super::{UNDISTURBED, groups, monitor};
 use crate::scenarios::cluster::races::alteration;
 use crate::scenarios::cluster::repair::{back_up, inspect, install, plan_with_answers};
@@ -37,6 +38,7 @@ const BEHIND_STORE: &str = "a restored leader refuses acks=0 until `tiered resto
 pub async fn halt(run: &Run) {
     let site = run.site();
     site.is_supervised.set(false);
+    run.note_trouble(Trouble::Other);
     run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("acks=1 to a broker that fails") });
     for member in &site.members {
         run.crash(member);
@@ -167,7 +169,7 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
     for (member, copy) in site.members.iter().zip(&copies) {
         run.control.insert_disk(member.machine, copy);
         run.control.set_disk_faults(member.machine, site.healthy_disk.clone());
-        run.control.set_capacity(member.machine, None);
+        run.control.set_capacity(member.machine, site.capacity.get());
     }
     site.forget_metadata();
     start_nodes(run).await;
@@ -327,6 +329,7 @@ async fn stop_calmly(run: &Run, step: Step, fits: impl Fn(&Member) -> bool) -> O
     let member = run.site().find(step).filter(|it| fits(it))?;
     run.tell(format_args!("{} of node {}", step.row.name, member.id));
     run.site().is_supervised.set(false);
+    run.note_trouble(Trouble::Other);
     let excuse = Excuse::all("acks=1 to a broker that fails");
     run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::One, ..excuse });
     run.crash(member);

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_metadata::format::METADATA_LOG_DIR;
-use flowstone_runtime::sim::{DiskFaults, DiskOperation, MachineId, World};
+use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
 use flowstone_runtime::{now, random_u64};
 use flowstone_types::Instant;
 
@@ -16,8 +16,9 @@ use super::ledger::{Acks, Excuse};
 use super::report::{Irreversible, reached};
 use super::run::Run;
 use super::site::SECOND_DISK;
+use super::trouble::Trouble;
 use crate::scenarios::cluster::Member;
-use crate::scenarios::cluster::stalls::ROOMS;
+use crate::scenarios::cluster::stalls::{FETCHERS, ROOMS};
 
 /// A part of the `client.id` of those who fetch the metadata log.
 const RAFT_CLIENTS: &str = "raft-client-";
@@ -39,6 +40,8 @@ pub enum Harm {
     BrokenDisk,
     MissingDisk,
     FullDisk,
+    /// No follower gets records. The followers still answer, and so stay in the ISR for a while.
+    SlowFollowers,
     RoomsCut,
     FailingStore,
     StoppedMirror,
@@ -104,6 +107,10 @@ impl Faults {
         self.last_at.get()
     }
 
+    pub fn has(&self, harm: Harm) -> bool {
+        self.all.borrow().iter().any(|it| it.harm == harm)
+    }
+
     /// Whether a node has no fault.
     pub fn spare(&self, node: i32) -> bool {
         self.all.borrow().iter().all(|it| it.node != Some(node))
@@ -159,7 +166,10 @@ impl Faults {
                     site.voters()
                         .for_each(|it| control.release(it.machine, member.machine, RAFT_CLIENTS));
                 }
-                (Harm::FullDisk, Some((member, _))) => control.set_capacity(member.machine, None),
+                (Harm::FullDisk, Some((member, _))) => {
+                    control.set_capacity(member.machine, site.capacity.get());
+                }
+                (Harm::SlowFollowers, _) => set_all_lagging(run, false),
                 (Harm::StoppedMirror, _) => run.copies.start_mirror(run),
                 (Harm::Flood, _) => control.crash(self.flooder),
                 _ => {}
@@ -180,6 +190,7 @@ impl Faults {
                         }
                     }
                 }
+                (Harm::SlowFollowers, _) => set_all_lagging(run, true),
                 // Each operation ends with the fault, as on a frozen file system.
                 (Harm::StalledDisk, Some(id)) => {
                     let stuck_for = fault.until.since(now());
@@ -192,7 +203,7 @@ impl Faults {
         let before = self.cuts.replace(cuts.clone());
         before.difference(&cuts).for_each(|(from, to)| control.heal(*from, *to));
         cuts.difference(&before).for_each(|(from, to)| control.cut(*from, *to));
-        self.store_fails.set(all.iter().any(|it| it.harm == Harm::FailingStore));
+        self.store_fails.set(self.has(Harm::FailingStore));
     }
 
     /// Notes a fault, unless the node has it already.
@@ -202,6 +213,13 @@ impl Faults {
         }
         let is_brief = matches!(harm, Harm::Paused | Harm::Isolated | Harm::StalledDisk)
             && step.length <= run.history.session() / 2;
+        run.note_trouble(match (step.row.name, node) {
+            ("slow-followers", _) => Trouble::SlowFollowers,
+            ("stall-disk", _) if is_brief => Trouble::SlowDisk,
+            ("kill", Some(node)) => Trouble::Kill(node, now()),
+            _ => Trouble::Other,
+        });
+        run.struck.borrow_mut().extend(node.filter(|_| !is_brief || harm == Harm::StalledDisk));
         let whom = node.map(|id| format!(" node {id}")).unwrap_or_default();
         run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
         self.all.borrow_mut().push(Fault { harm, node, is_brief, until: now().after(step.length) });
@@ -274,6 +292,25 @@ pub fn delay_metadata(run: &Run, step: Step) -> Option<()> {
     let machine = strike(run, step, Harm::StaleMetadata)?.machine;
     run.site().voters().for_each(|it| run.control.delay(it.machine, machine, RAFT_CLIENTS));
     Some(())
+}
+
+pub fn slow_followers(run: &Run, step: Step) -> Option<()> {
+    run.faults.begin(run, step, Harm::SlowFollowers, None)
+}
+
+fn set_all_lagging(run: &Run, lags: bool) {
+    let machines: Vec<_> = run.site().brokers().map(|it| it.machine).collect();
+    for follower in &machines {
+        set_lagging(&run.control, &machines, *follower, lags);
+    }
+}
+
+/// Sets whether the records of all `leaders` wait on their way to a follower.
+pub fn set_lagging(control: &Control, leaders: &[MachineId], follower: MachineId, lags: bool) {
+    let set = if lags { Control::delay } else { Control::release };
+    for leader in leaders {
+        set(control, *leader, follower, FETCHERS);
+    }
 }
 
 pub fn fail_disk(run: &Run, step: Step) -> Option<()> {

@@ -5,6 +5,8 @@
 //! ```text
 //! three-nodes plain acks-1; +200 pause follower plain 1400; +3000 kill leader plain 9000
 //! ```
+//!
+//! `x100` after a step repeats that step.
 
 use std::fmt;
 use std::str::FromStr;
@@ -145,18 +147,21 @@ impl FromStr for History {
         let mut parts = text.split(';').map(|part| part.split_whitespace().collect::<Vec<_>>());
         let rows = parts.next().unwrap_or_default().into_iter().map(|name| row(name, false));
         let mut history = Self { rows: rows.collect::<Result<_, _>>()?, steps: Vec::new() };
-        for words in parts {
+        for mut words in parts {
+            let count = words.get(5).and_then(|word| word.strip_prefix('x')?.parse().ok());
+            words.truncate(words.len() - usize::from(count.is_some()));
             let [after, name, target, topic, length] = words[..] else {
                 return Err(format!("{words:?} is not `+DELAY ROW NODE TOPIC LENGTH`"));
             };
             let found = TARGETS.iter().find(|it| it.0 == target);
-            history.steps.push(Step {
+            let step = Step {
                 after: time(after)?,
                 row: row(name, true)?,
                 target: found.ok_or_else(|| format!("{target} is no role of a node"))?.1,
                 topic: row(topic, false)?.name,
                 length: time(length)?,
-            });
+            };
+            history.steps.extend(std::iter::repeat_n(step, count.unwrap_or(1)));
         }
         history.check().map(|()| history)
     }

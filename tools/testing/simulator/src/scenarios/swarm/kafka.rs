@@ -67,7 +67,7 @@ impl Kafka {
         let is_trusted = |node: &i32| {
             self.harmed_at.get(node).is_none_or(|at| now().since(*at) > run.history.session())
         };
-        let is_cut = are_rooms_cut(run);
+        let (is_cut, lags) = (are_rooms_cut(run), run.faults.has(Harm::SlowFollowers));
         for partition in run.partitions() {
             let (it, Some(told)) =
                 (self.partitions.entry(partition).or_default(), site.partition(partition))
@@ -79,8 +79,9 @@ impl Kafka {
             }
             it.isr.retain(is_trusted);
             it.unnoticed.extend(&it.isr);
-            it.unnoticed
-                .retain(|id| is_trusted(id) && !is_cut && told.replicas.contains(&NodeId(*id)));
+            it.unnoticed.retain(|id| {
+                is_trusted(id) && !is_cut && !lags && told.replicas.contains(&NodeId(*id))
+            });
             if run.moves_leaders.get() {
                 it.unnoticed.clone_from(&it.isr);
             }
@@ -114,7 +115,9 @@ impl Kafka {
         if acks < Acks::All && it.leader.is_some_and(|id| run.faults.spare(id)) {
             return true;
         }
-        if self.controller_lost_at.is_some_and(|at| now().since(at) < 2 * TICK) {
+        if self.controller_lost_at.is_some_and(|at| now().since(at) < 2 * TICK)
+            || run.faults.has(Harm::SlowFollowers)
+        {
             return false;
         }
         let spared = it.isr.union(&it.caught_up).filter(|id| run.faults.spare(**id)).count();
@@ -145,7 +148,7 @@ impl Kafka {
             let is_beside = image.rack(*id).is_some() && image.rack(*id) == image.rack(told.leader);
             // A broker that has started without the quorum has no replicas yet.
             let fetches = run.faults.spare(id.0) && run.site().replica(partition, id.0).is_some();
-            *id != told.leader && fetches && !is_beside
+            *id != told.leader && fetches && !is_beside && !run.faults.has(Harm::SlowFollowers)
         };
         let is_alone = told.isr.len() > 1 && !told.isr.iter().any(is_heard);
         (is_alone && !has_majority(run)).then_some(leader)
@@ -174,5 +177,5 @@ fn has_majority(run: &Run) -> bool {
 }
 
 fn are_rooms_cut(run: &Run) -> bool {
-    run.faults.all().iter().any(|it| it.harm == Harm::RoomsCut)
+    run.faults.has(Harm::RoomsCut)
 }

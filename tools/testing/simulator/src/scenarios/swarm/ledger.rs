@@ -1,7 +1,7 @@
 //! Judges a run by what its clients and its operator were told. It knows no feature, and reads no clock.
 //!
 //! - **Kept:** a record that was acknowledged or read stays at its offset, once and unchanged. A committed offset stays.
-//! - **Gone:** an aborted or removed record, a deleted key and a refused reader do not come back.
+//! - **Gone:** an aborted, refused or removed record, a deleted key and a refused reader do not come back.
 //! - **Live:** while Apache Kafka would give a service, the cluster gives it within a bound.
 //! - **Honest:** while the cluster reports that it gives a service, it does so within that bound.
 //!
@@ -246,6 +246,12 @@ impl Ledger {
     /// A record is acknowledged.
     pub fn acknowledged(&mut self, id: RecordId, receipt: Receipt) {
         self.records[id.number as usize].receipt = Some(receipt);
+    }
+
+    /// The producer of a record has got an error that must be definite, because it would send the record again.
+    pub fn turned_down(&mut self, id: RecordId, now: Instant) {
+        let ban = Ban { why: "an error for its producer", since: now, excuse: None };
+        self.records[id.number as usize].removal = Some(ban);
     }
 
     /// Compares a record of a partition or of its copy with what was sent, and returns its id.

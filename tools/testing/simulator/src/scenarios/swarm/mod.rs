@@ -6,12 +6,13 @@
 //! | `draw.rs`, `history.rs` | how a seed chooses, and what it has chosen, also as text |
 //! | `ledger.rs` | the rules Kept, Gone, Live and Honest. It knows no feature |
 //! | `kafka.rs` | when Apache Kafka would serve a partition |
+//! | `trouble.rs` | the tighter bounds that hold while a cluster has one small trouble at most |
 //! | `run.rs`, `site.rs` | the state of a run, and its clusters, each with a witness of all its steps |
 //! | `watch.rs` | restarts nodes, and tells the ledger what happens to the cluster |
-//! | `clients.rs`, `consumers.rs`, `groups.rs`, `guests.rs` | the work |
+//! | `clients.rs`, `consumers.rs`, `groups.rs`, `guests.rs`, `large.rs` | the work |
 //! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
 //! | `faults.rs` | faults, which overlap |
-//! | `commands.rs`, `nodes.rs`, `disasters.rs`, `copies.rs` | the operator: changes of topics and nodes, lost and restored disks, the mirror and the backup |
+//! | `commands.rs`, `nodes.rs`, `damage.rs`, `disasters.rs`, `copies.rs` | the operator: changes of topics and nodes, damaged records, lost and restored disks, the mirror and the backup |
 //! | `shrink.rs`, `report.rs` | the shortest history that still fails, and what the seeds have not reached |
 
 mod audit;
@@ -19,6 +20,7 @@ mod clients;
 mod commands;
 mod consumers;
 mod copies;
+mod damage;
 mod disasters;
 mod draw;
 mod faults;
@@ -26,6 +28,7 @@ mod groups;
 mod guests;
 mod history;
 mod kafka;
+mod large;
 pub mod ledger;
 mod monitor;
 mod nodes;
@@ -34,6 +37,7 @@ mod run;
 mod shrink;
 mod site;
 mod table;
+mod trouble;
 mod watch;
 
 use std::rc::Rc;
@@ -91,7 +95,7 @@ fn play_history(world: &World, given: Option<&History>) -> Stats {
         for step in &run.history.steps {
             run.control.set_time_limit(now().after(STEP_MAX));
             sleep(step.after).await;
-            run.clients.hurry();
+            run.clients.hurry(Duration::ZERO);
             let has_acted = match step.row.kind {
                 Kind::Fault(begin) => begin(&run, *step),
                 Kind::Command(command) => command(&run, *step).await,

@@ -96,6 +96,12 @@ async fn keep_changing(run: &Run) {
     }
 }
 
+/// Whether `flowstone cluster health` ends with 0.
+pub async fn is_healthy(run: &Run) -> bool {
+    let facts = run.insist("the status of the brokers", ask).await;
+    health(&facts).iter().all(|it| it.state == State::Good)
+}
+
 /// What `flowstone tiered restore` waits for before it returns.
 pub async fn brokers_hold_store(run: &Run) -> bool {
     let facts = run.insist("the status of the brokers", ask).await;

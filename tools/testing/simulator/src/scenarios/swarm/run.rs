@@ -21,6 +21,7 @@ use super::kafka::Kafka;
 use super::ledger::{Excuse, Ledger, TopicPartition};
 use super::report;
 use super::site::Site;
+use super::trouble::Trouble;
 use crate::network::Simulated;
 use crate::scenarios::cluster::Member;
 use crate::seeds::Stats;
@@ -28,7 +29,7 @@ use crate::seeds::Stats;
 /// How often conditions are looked at.
 pub const TICK: Duration = Duration::from_millis(100);
 /// How long a client waits for a response.
-const TIMEOUT: Duration = Duration::from_millis(1_500);
+pub const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long a cluster without faults may take to settle, or to obey a command. A replica whose disk was slow waits a minute.
 const SETTLES_WITHIN: Duration = Duration::from_secs(100);
 /// A calm cluster has replicated what it acknowledged this long ago.
@@ -62,6 +63,11 @@ pub struct Run {
     pub replica_replaced_at: Cell<Instant>,
     /// Whether the operator has asked for other leaders since the cluster was calm.
     pub moves_leaders: Cell<bool>,
+    pub trouble: Cell<Trouble>,
+    /// The nodes that have had a fault or a stop that may end a client's connection.
+    pub struck: RefCell<BTreeSet<i32>>,
+    /// What the network is like without a fault.
+    pub healthy_network: NetFaults,
     /// The brokers that have led a partition of the tiered topic since its tiering was turned off.
     pub untiered_leaders: RefCell<BTreeSet<(TopicPartition, i32)>>,
     /// The crashes and the power losses of nodes.
@@ -73,10 +79,11 @@ impl Run {
         let (bucket, server) = (Bucket::new(), world.machine("store"));
         let store = SocketAddr::new(world.address(server), 9000);
         world.spawn_on(server, Rc::clone(&bucket).serve(store));
+        let mut healthy_network = NetFaults::default();
         if history.has("slow-network") {
-            let latency = (Duration::from_millis(2), Duration::from_millis(10));
-            world.set_net_faults(NetFaults { latency, ..NetFaults::default() });
+            healthy_network.latency = (Duration::from_millis(2), Duration::from_millis(10));
         }
+        world.set_net_faults(healthy_network.clone());
         let sites = 0..=usize::from(history.has("second-site"));
         Rc::new(Self {
             control: world.control(),
@@ -94,6 +101,9 @@ impl Run {
             disturbed_at: Cell::new(Instant(0)),
             replica_replaced_at: Cell::new(Instant(0)),
             moves_leaders: Cell::new(false),
+            trouble: Cell::default(),
+            struck: RefCell::default(),
+            healthy_network,
             untiered_leaders: RefCell::default(),
             partition_counts: RefCell::default(),
             stats: Cell::default(),
@@ -122,6 +132,7 @@ impl Run {
     pub fn crash(&self, member: &Member) {
         let crashes = u64::from(self.control.is_running(member.machine));
         self.stats.update(|it| Stats { crashes: it.crashes + crashes, ..it });
+        self.struck.borrow_mut().insert(member.id);
         self.control.crash(member.machine);
     }
 

@@ -60,6 +60,8 @@ pub struct Site {
     has_two_disks: bool,
     /// What its disks are like without a fault.
     pub healthy_disk: DiskFaults,
+    /// The size of each disk without a fault.
+    pub capacity: Cell<Option<u64>>,
     /// Whether nodes that do not run are started.
     pub is_supervised: Cell<bool>,
     seen: Rc<Seen>,
@@ -108,7 +110,8 @@ impl Site {
         }
         let ((controllers, combined), has_rooms) = (shape, history.has("two-rooms"));
         let dynamic = history.has("dynamic-quorum") && !is_second;
-        let layout = Layout { controllers, combined, dynamic, has_spares: has_rooms };
+        let has_spares = has_rooms || history.has("spare-broker");
+        let layout = Layout { controllers, combined, dynamic, has_spares };
         let has_two_disks = history.has("two-disks");
         let two_disks = format!("log.dirs={SECOND_DISK},{DATA}\nmetadata.log.dir={DATA}\n");
         let members = layout.members(world, &properties, || 1).into_iter().map(|member| {
@@ -141,6 +144,7 @@ impl Site {
             healthy_disk,
             memory_bytes: if history.has("little-memory") { 4 << 20 } else { mib << 20 },
             has_two_disks,
+            capacity: Cell::new(None),
             is_supervised: Cell::new(false),
             seen: Rc::default(),
         }

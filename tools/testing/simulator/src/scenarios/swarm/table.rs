@@ -5,7 +5,7 @@ use std::pin::Pin;
 use super::clients::Style;
 use super::history::Step;
 use super::run::Run;
-use super::{commands, copies, disasters, faults, groups, guests, monitor, nodes};
+use super::{commands, copies, damage, disasters, faults, groups, guests, large, monitor, nodes};
 
 /// The future of a row.
 pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -104,6 +104,8 @@ pub static ROWS: &[Row] = &[
     row("second-site", 35, &["!two-rooms", "!six-nodes", "!unclean-elections"], work!(Preparation, copies::start_mirror)),
     row("two-disks", 30, &["!second-site"], Kind::Choice),
     row("dynamic-quorum", 30, &["!one-node", "!one-controller", "!two-rooms", "!second-site"], Kind::Choice),
+    row("spare-broker", 20, &["!one-node", "!two-rooms", "!second-site", "!dynamic-quorum"], Kind::Choice),
+    row("lagging-followers", 40, SEVERAL, Kind::Choice),
     row("old-records", 60, &["second-site"], Kind::Choice),
     row("early-clients", 60, &[], Kind::Choice),
 
@@ -127,6 +129,8 @@ pub static ROWS: &[Row] = &[
     row("monitoring", 55, &[], work!(Work, monitor::monitor)),
     row("guests", 65, &[], work!(Preparation, guests::grant)),
     row("backup", 35, &["!second-site"], work!(Preparation, copies::back_up)),
+    row("small-disks", 20, &["!second-site", "!little-memory", "!soft-deletes"], work!(Preparation, large::fill_small_disks)),
+    row("slow-links", 8, &["!second-site", "!small-disks"], work!(Work, large::use_slow_links)),
 
     row("kill", 20, &[], Kind::Fault(faults::kill)),
     row("cut-power", 10, &[], Kind::Fault(faults::cut_power)),
@@ -138,6 +142,7 @@ pub static ROWS: &[Row] = &[
     row("hang-metadata-log", 18, &[], Kind::Fault(faults::hang_metadata_log)),
     row("hang-disk", 20, &["two-disks"], Kind::Fault(faults::hang_disk)),
     row("delay-metadata", 18, SEVERAL, Kind::Fault(faults::delay_metadata)),
+    row("slow-followers", 20, SEVERAL, Kind::Fault(faults::slow_followers)),
     row("fail-disk", 5, &[], Kind::Fault(faults::fail_disk)),
     row("fill-disk", 16, &[], Kind::Fault(faults::fill_disk)),
     row("fail-store", 15, &["tiered"], Kind::Fault(faults::fail_store)),
@@ -145,12 +150,14 @@ pub static ROWS: &[Row] = &[
     row("flood", 40, &["little-memory", "!second-site"], Kind::Fault(faults::flood)),
 
     row("move-leader", 24, SEVERAL, command!(commands::move_leader)),
+    row("balance", 12, &["!one-node", "!many-partitions"], command!(nodes::balance)),
+    row("reset-connections", 8, &["!one-node", "!three-nodes", "!second-site"], command!(nodes::reset_connections)),
     row("roll", 8, &[], command!(nodes::roll)),
     row("replace-broker", 10, &["!one-node", "!three-nodes", "!two-disks", "!many-partitions"], command!(nodes::replace_broker)),
     row("replace-voter", 40, &["dynamic-quorum"], command!(nodes::replace_voter)),
     row("add-partition", 6, &[], command!(commands::add_partition)),
     row("reset-offsets", 10, &["groups"], command!(groups::reset_offsets)),
-    row("undelete", 40, &["soft-deletes", "!second-site"], command!(commands::undelete)),
+    row("undelete", 40, &["soft-deletes", "!second-site", "!spare-broker"], command!(commands::undelete)),
     row("drain", 6, SEVERAL, command!(commands::drain)),
     row("replace-replica", 8, SEVERAL, command!(commands::replace_replica)),
     row("change-disk", 25, &["two-disks"], command!(commands::change_disk)),
@@ -162,6 +169,8 @@ pub static ROWS: &[Row] = &[
     row("wipe-broker", 6, &["!one-node", "!dynamic-quorum"], command!(disasters::wipe_broker)),
     row("unmount-disk", 80, &["two-disks"], command!(disasters::unmount_disk)),
     row("damage-object", 20, &["tiered"], command!(disasters::damage_object)),
+    row("lose-object", 25, &["tiered", "!backup", "!unclean-elections"], command!(damage::lose_object)),
+    row("damage-batch", 15, &["plain"], command!(damage::damage_batch)),
     row("remove-directory", 6, &["!second-site", "!two-disks", "!share-group"], command!(disasters::remove_directory)),
     row("restore-disks", 16, &["!second-site"], command!(disasters::restore_disks)),
     row("restore-snapshots", 5, &["!second-site"], command!(disasters::restore_snapshots)),

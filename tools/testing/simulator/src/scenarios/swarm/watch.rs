@@ -50,6 +50,7 @@ pub async fn watch(run: Rc<Run>) {
         } else if now().since(run.disturbed_at.get()) > CALM_AFTER {
             run.calm_at.set(now());
             run.moves_leaders.set(false);
+            run.forget_trouble();
             run.ledger.borrow_mut().close_excuses(now());
             note_deletions(&run);
             for partition in run.partitions().into_iter().filter(|it| has_clients.insert(*it)) {
@@ -57,6 +58,7 @@ pub async fn watch(run: Rc<Run>) {
                 consumers::start(&run, partition);
             }
         }
+        run.judge_kill();
         run.kafka.borrow_mut().follow(&run);
         let (expected, bound) = (expected(&run), run.history.session() + FAILOVER);
         run.judge(|ledger| ledger.expect(&expected, now(), run.clients.claims.get().until, bound));
@@ -69,6 +71,7 @@ fn follow(run: &Run, change: &Change) {
     let weak = |name| Excuse { acks: Acks::One, ..Excuse::all(name) };
     for id in run.site().brokers().map(|it| NodeId(it.id)).filter(|id| change.fences(*id)) {
         reached(Irreversible::Fencing);
+        assert!(!run.is_unharmed(id.0), "Live: a broker without a fault is fenced: {id}");
         if run.had_fault() {
             run.excuse_recent(Excuse { broker: Some(id.0), ..weak("acks=1 to a fenced broker") });
         }
@@ -99,7 +102,12 @@ fn follow(run: &Run, change: &Change) {
         }
         let is_asked = run.moves_leaders.get() || run.has("eager-balance");
         // Kafka elects the preferred replica every five minutes.
-        if is_asked || run.had_fault() || new.leader == new.replicas[0] {
+        let is_planned = is_asked || new.leader == new.replicas[0];
+        assert!(
+            is_planned || !run.is_unharmed(old.leader.0),
+            "Live: a leader without a fault is replaced: {partition}"
+        );
+        if is_planned || run.had_fault() {
             run.excuse_recent(Excuse {
                 acks: Acks::Zero,
                 ..Excuse::of(partition, "acks=0 to a former leader")
@@ -174,14 +182,16 @@ fn expected(run: &Run) -> Vec<(Service, Expected)> {
                 is_due = false;
             }
             all.extend(is_due.then_some((service, Expected::Live)));
-            all.extend(claims.takes_records.then_some((service, Expected::Honest)));
+            // A follower that answers may lag for `replica.lag.time.max.ms`.
+            let may_wait = acks == Acks::All && run.faults.has(Harm::SlowFollowers);
+            all.extend((claims.takes_records && !may_wait).then_some((service, Expected::Honest)));
         }
     }
     if let [Fault { harm: Harm::FullDisk, node: Some(node), .. }] = run.faults.all()[..] {
         let is_due = run.partitions_of("tiered").any(|it| may_delete(run, it, node));
         all.extend(is_due.then_some((Service::Space(node), Expected::Live)));
     }
-    let store_fails = run.faults.all().iter().any(|it| it.harm == Harm::FailingStore);
+    let store_fails = run.faults.has(Harm::FailingStore);
     for &partition in &partitions {
         let kafka = run.kafka.borrow();
         let missed = kafka.missed_in_isr(run, partition);

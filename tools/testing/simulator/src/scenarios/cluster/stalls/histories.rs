@@ -5,16 +5,18 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_metadata::{Image, ResourceKind};
 use flowstone_runtime::sim::{MachineId, World};
 use flowstone_runtime::{now, sleep};
 use flowstone_types::NodeId;
 
 use super::faults::FETCHERS;
-use super::moves::{set_drained, until};
 use super::writer::Writer;
 use super::{Cluster, DEFAULTS, LOOK};
+use crate::client::Client;
 use crate::scenarios::cluster::member::{Layout, Member};
 use crate::scenarios::cluster::operator::Operator;
+use crate::scenarios::cluster::races::alteration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -54,7 +56,12 @@ impl Scene {
     }
 
     async fn drain_leader(&self) {
-        set_drained(&self.cluster, self.cluster.member(self.replicas[0]), Some("true")).await;
+        let leader = self.cluster.member(self.replicas[0]);
+        let resource = (ResourceKind::Broker, &*leader.id.to_string());
+        let request = alteration(resource, Image::DRAINED, Some("true"));
+        let client = Client::connect(leader.address(&self.cluster.control), 30 * SECOND).await;
+        let response = client.expect("it runs").ask(0, &request).await.expect("it answers");
+        assert_eq!(response.responses[0].error_code, 0);
     }
 
     async fn assert_acks_1_was_served(&self) {
@@ -116,7 +123,11 @@ pub fn drain_without_a_successor(world: &World) {
         assert_eq!(scene.leader(), scene.replicas[0]);
         scene.assert_acks_1_was_served().await;
         (1..3).for_each(|it| scene.set_lagging(it, false));
-        until(&scene.cluster, "other leader", |it| it.leader != scene.replicas[0]).await;
+        let limit = now().after(30 * SECOND);
+        while scene.leader() == scene.replicas[0] {
+            assert!(now() < limit, "a planned move does not end");
+            sleep(LOOK).await;
+        }
     });
 }
 

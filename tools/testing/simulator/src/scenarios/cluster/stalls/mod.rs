@@ -10,7 +10,6 @@
 
 mod faults;
 pub mod histories;
-pub mod moves;
 pub mod redirects;
 mod without_acks;
 mod writer;
@@ -31,6 +30,7 @@ use super::witness::Witness;
 use super::{FINISHES_WITHIN, settle, table};
 use crate::seeds::Stats;
 use crate::workload::{TOPIC, pause};
+pub(crate) use faults::FETCHERS;
 use faults::Fault;
 pub(super) use faults::slow_down;
 use without_acks::WithoutAcks;

@@ -28,7 +28,6 @@ const BACKOFF: Duration = Duration::from_millis(50);
 pub struct Writer {
     acks: i16,
     brokers: Vec<SocketAddr>,
-    pause: Duration,
     sent: Cell<u64>,
     /// The offset of each acknowledged batch, which has one record.
     acknowledged: RefCell<Vec<(i64, Bytes)>>,
@@ -43,12 +42,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(acks: i16, brokers: Vec<SocketAddr>) -> Self {
-        Self { acks, brokers, pause: PAUSE, ..Self::default() }
-    }
-
-    /// The same with another pause between two records.
-    pub fn with_pause(self, pause: Duration) -> Self {
-        Self { pause, ..self }
+        Self { acks, brokers, ..Self::default() }
     }
 
     /// Writes until it is stopped. Its first request for metadata creates the topic.
@@ -78,7 +72,7 @@ impl Writer {
 
     /// Whether it is in the middle of a pause: its last record has had time to be replicated, and the next one is not sent yet.
     pub fn rests(&self) -> bool {
-        let middle = self.pause / 8..self.pause * 7 / 8;
+        let middle = PAUSE / 8..PAUSE * 7 / 8;
         self.last_at.get().is_some_and(|at| middle.contains(&now().since(at)))
     }
 
@@ -119,7 +113,7 @@ impl Writer {
     async fn write_to(&self, broker: SocketAddr) -> Option<SocketAddr> {
         let mut client = Client::connect(broker, TIMEOUT).await.ok()?;
         while !self.stops.get() && self.produce(&mut client).await? {
-            sleep(self.pause).await;
+            sleep(PAUSE).await;
         }
         let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
         let response =
