@@ -115,7 +115,7 @@ impl Consumer {
                 }
                 _ => {}
             }
-            pause(self.all.plan.pause_max.as_millis() as u64).await;
+            self.all.rest().await;
         }
     }
 

@@ -41,6 +41,10 @@ const LOOKUPS: usize = 10;
 const PLAIN_ATTEMPTS: u32 = 3;
 /// Records of a batch, at most.
 const BATCH_RECORDS_MAX: u64 = 5;
+/// A round of faults ends within this time after a node's start, unless the node is slow to stop.
+const HURRIES_FOR: Duration = Duration::from_millis(2_500);
+/// After that time, the pauses of clients are so many times longer.
+const SLOWDOWN: u64 = 10;
 
 /// How much there is to do, and with what.
 #[derive(Clone, Debug)]
@@ -76,6 +80,8 @@ pub struct Workload {
     /// Since when the broker and its network are well; and who was served since.
     well_since: Cell<Instant>,
     served: RefCell<BTreeSet<Client>>,
+    /// Until when the clients work at the pace of the plan.
+    hurries_until: Cell<Instant>,
     /// Tells the newest leader epoch of a partition.
     epochs: OnceCell<Box<dyn Fn(i32) -> i32>>,
 }
@@ -104,6 +110,7 @@ impl Workload {
             running: Cell::new(0),
             well_since: Cell::new(Instant::NEVER),
             served: RefCell::default(),
+            hurries_until: Cell::new(Instant::NEVER),
             epochs: OnceCell::new(),
         })
     }
@@ -112,6 +119,18 @@ impl Workload {
     /// successor then refuses them.
     pub fn know_epochs(&self, epoch_of: impl Fn(i32) -> i32 + 'static) {
         assert!(self.epochs.set(Box::new(epoch_of)).is_ok(), "they are told once");
+    }
+
+    /// Faults come during `time`, and in the round after it. The clients then slow down until the next call, because a long wait
+    /// under the full load takes most of a run's CPU time, and shows nothing new.
+    pub fn hurry(&self, time: Duration) {
+        self.hurries_until.set(now().after(time + HURRIES_FOR));
+    }
+
+    /// The pause of a client between two requests.
+    pub(crate) async fn rest(&self) {
+        let factor = if now() < self.hurries_until.get() { 1 } else { SLOWDOWN };
+        pause(factor * self.plan.pause_max.as_millis() as u64).await;
     }
 
     /// The leader epoch for a request; -1 for none.
@@ -256,7 +275,7 @@ impl Workload {
             let ids = (first..first + count).map(|n| RecordId { producer: number, number: n });
             self.send(&mut link, number, partition, ids.collect(), identity).await;
             next[partition as usize] += count;
-            pause(self.plan.pause_max.as_millis() as u64).await;
+            self.rest().await;
         }
     }
 

@@ -78,7 +78,10 @@ pub fn play(world: &World) -> Stats {
         clients.iter().map(|(machine, _)| *machine).chain([other]).chain(members.clone()).collect();
     world.run(async move {
         let commits = Commits::default();
-        let boot = || start_watched(&control, machine, shards, &commits);
+        let boot = || {
+            workload.hurry(Duration::ZERO);
+            start_watched(&control, machine, shards, &commits);
+        };
         boot();
         workload.create_topic().await;
         for (machine, client) in clients {
@@ -96,6 +99,7 @@ pub fn play(world: &World) -> Stats {
         let mut stats = victim.torment(ROUNDS, kinds).await;
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
         workload.all_are_served().await;
+        workload.hurry(Duration::ZERO);
         sleep(HEALTHY_FOR).await;
         workload.stop().await;
         if topics_pass {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use flowstone_audit::{Check, Found};
 use flowstone_broker::Served;
 use flowstone_config::Config;
-use flowstone_runtime::sim::{Control, DiskOperation, MachineId, World};
+use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
 use flowstone_runtime::sleep;
 use flowstone_simulator::client::Client;
 use flowstone_simulator::scenarios::broker::run;
@@ -75,12 +75,7 @@ fn ends(files: &BTreeMap<PathBuf, Vec<u8>>) -> String {
 #[test]
 fn the_log_is_whole_after_each_power_cut() {
     let mut torn = 0;
-    // At least 20 seeds, and further ones until a power cut has hit a write.
-    for seed in 0.. {
-        if seed >= 20 && torn > 0 {
-            break;
-        }
-        assert!(seed < 200, "no power cut has hit a write");
+    for seed in 0..8 {
         let world = World::new(seed);
         let (control, machine) = (world.control(), world.machine("broker"));
         let address = SocketAddr::new(world.address(machine), 9092);
@@ -96,10 +91,14 @@ fn the_log_is_whole_after_each_power_cut() {
                 assert!(delete(address, std::iter::once(format!("second-{round}"))).await);
                 kept.extend([format!("first-{round}"), format!("second-{round}")]);
                 sleep(WRITTEN_AFTER).await;
-                // The power is cut while these are written.
+                // The power is cut while these are written. A quick disk would leave almost no time for that.
+                let latency = (Duration::from_millis(100), Duration::from_millis(200));
+                let slow = DiskFaults { sync_latency: latency, ..DiskFaults::default() };
+                control.set_disk_faults(machine, slow);
                 delete(address, (0..200).map(|number| format!("{round}-{number}"))).await;
-                sleep(Duration::from_micros(control.random() % 110_000)).await;
+                sleep(Duration::from_micros(control.random() % 220_000)).await;
                 control.power_loss(machine);
+                control.set_disk_faults(machine, DiskFaults::default());
             }
             start(&control, machine, "100");
             sleep(WRITTEN_AFTER).await;
@@ -114,6 +113,7 @@ fn the_log_is_whole_after_each_power_cut() {
             found.torn
         });
     }
+    assert!(torn > 0, "no power cut has hit a write");
 }
 
 #[test]

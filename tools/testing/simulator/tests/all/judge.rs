@@ -246,7 +246,12 @@ fn play(world: &World, lie: Lie) -> Stats {
     let plan = Plan {
         partitions: vec![style; 2],
         producers: 3,
-        pause_max: Duration::from_millis(10),
+        // These two take many seeds.
+        pause_max: Duration::from_millis(if matches!(lie, Lie::None | Lie::Repeats) {
+            50
+        } else {
+            10
+        }),
         replicas: 1,
         configs: Vec::new(),
     };

@@ -132,6 +132,11 @@ fn play(world: &World, targets: Vec<Target>, format: impl Future<Output = ()> + 
             let (machine, boot) = &targets[control.random() as usize % targets.len()];
             let others = targets.iter().map(|(other, _)| *other).filter(|other| other != machine);
             let others: Vec<_> = others.chain([clients]).collect();
+            workload.hurry(Duration::ZERO);
+            let boot = &|| {
+                workload.hurry(Duration::ZERO);
+                boot();
+            };
             let victim =
                 Victim { control: &control, machine: *machine, others: &others, boot, stops: true };
             stats += victim.torment(2, kinds).await;

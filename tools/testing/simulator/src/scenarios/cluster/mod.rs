@@ -150,8 +150,13 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
                 control.power_loss(absent.machine);
                 stats.power_losses += 1;
             }
+            workload.hurry(Duration::from_millis(APART_MS_MAX));
             apart.befalls(&control, member.machine, &nodes).await;
-            let boot = || operator.boot(member);
+            workload.hurry(Duration::ZERO);
+            let boot = || {
+                workload.hurry(Duration::ZERO);
+                operator.boot(member);
+            };
             let victim = Victim {
                 control: &control,
                 machine: member.machine,

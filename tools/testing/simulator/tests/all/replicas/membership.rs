@@ -14,8 +14,9 @@ use flowstone_wire::topic_name;
 /// Writes more to the metadata log than the 4 MiB that it has set aside.
 async fn fill_metadata_log(cluster: &Cluster) {
     for broker in 100..260 {
-        let replicas: Vec<_> = (1_000..4_300).map(|index| format!("{index}:{broker}")).collect();
-        let (key, value) = ("leader.replication.throttled.replicas", replicas.join(","));
+        // One long entry costs each node much less to parse than a long list.
+        let value = format!("{}:{broker}", "0".repeat(30_000));
+        let key = "leader.replication.throttled.replicas";
         cluster.until("it changes", async |it| it.configure(2, key, &value).await).await;
     }
 }

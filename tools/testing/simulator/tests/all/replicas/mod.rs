@@ -92,16 +92,13 @@ fn deleted_records_free_a_follower_whose_disk_is_full() {
 #[test]
 fn a_controller_whose_disk_is_full_goes_on_once_it_has_space() {
     Cluster::with(|cluster, _| async move {
-        let (control, mut value) = (&cluster.control, 1_000_000_000);
+        let (control, key) = (&cluster.control, "leader.replication.throttled.replicas");
         for full in &cluster.members[..3] {
             control.set_capacity(full.machine, Some(control.disk_used(full.machine)));
             control.set_thin(full.machine, true);
-            for _ in 0..300 {
-                value += 1;
-                let value = value.to_string();
-                cluster
-                    .until("it changes", async |it| it.configure(2, "retention.ms", &value).await)
-                    .await;
+            for broker in 0..30 {
+                let value = format!("{}:{broker}", "0".repeat(2_000));
+                cluster.until("it changes", async |it| it.configure(2, key, &value).await).await;
             }
             control.set_capacity(full.machine, None);
             assert!(control.is_running(full.machine));
