@@ -266,6 +266,8 @@ histories! {
         "three-nodes lagging-followers plain acks-1 acks-all pipelining; +1500 move-leader leader plain 1 x2; +1500 drain leader plain 1 x2",
     a_roll_loses_and_doubles_nothing_and_fences_no_other_broker:
         "three-nodes lagging-followers plain acks-1 acks-all; +0 roll leader plain 1",
+    a_controller_that_restarts_fences_nobody:
+        "one-controller plain acks-1; +0 roll leader plain 1",
     a_reassignment_loses_and_doubles_nothing:
         "one-controller spare-broker lagging-followers plain acks-1 acks-all; +2000 replace-replica leader plain 1 x3; +0 balance leader plain 1",
     a_slow_disk_loses_and_doubles_nothing:
