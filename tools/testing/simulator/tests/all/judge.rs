@@ -242,16 +242,14 @@ fn play(world: &World, lie: Lie) -> Stats {
     let (machine, control) = (world.machine("toy"), world.control());
     let address = SocketAddr::new(world.address(machine), 9092);
     let kept = Rc::new(RefCell::new(Kept::default()));
-    let style = Style { times: Times::Now, codec: Codec::None, value_bytes_max: 2_000 };
+    // These two take many seeds, so they get a lighter load.
+    let (pause_ms, value_bytes_max) =
+        if matches!(lie, Lie::None | Lie::Repeats) { (50, 200) } else { (10, 2_000) };
+    let style = Style { times: Times::Now, codec: Codec::None, value_bytes_max };
     let plan = Plan {
         partitions: vec![style; 2],
         producers: 3,
-        // These two take many seeds.
-        pause_max: Duration::from_millis(if matches!(lie, Lie::None | Lie::Repeats) {
-            50
-        } else {
-            10
-        }),
+        pause_max: Duration::from_millis(pause_ms),
         replicas: 1,
         configs: Vec::new(),
     };
