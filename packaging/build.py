@@ -26,6 +26,8 @@ import profile_guided
 
 HERE = Path(__file__).resolve().parent
 REPO = HERE.parent
+# Ansible finds the collection there.
+COLLECTION, INSTALLED_COLLECTION = HERE / "ansible", "usr/share/ansible/collections/ansible_collections/flowstone/cluster"
 PROGRAMS = ("flowstone", "flowstoned")
 REVISION = "1"
 # Of xz; tests do not wait for small packages.
@@ -204,6 +206,12 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
         tree.add(f"usr/share/{path}", output(binaries / "flowstone", "completions", shell))
 
     tree.add("usr/share/flowstone/seccomp.json", HERE / "seccomp.json")
+    for file in sorted(COLLECTION.rglob("[!.]*")):
+        if file.is_file():
+            tree.add(f"{INSTALLED_COLLECTION}/{file.relative_to(COLLECTION)}", file, EXECUTABLE if os.access(file, os.X_OK) else PLAIN)
+    # An installation by hand uses the same two files. server.properties stays as it is, so that an upgrade never replaces it.
+    tree.add("usr/share/flowstone/secured.properties", COLLECTION / "playbooks/roles/flowstone/files/secured.properties")
+    tree.add("usr/share/flowstone/create-secrets", COLLECTION / "playbooks/roles/flowstone/files/create-secrets", EXECUTABLE)
     monitoring = "usr/share/flowstone/monitoring"
     for rules in ("alerts.yml", "mirror-alerts.yml", "kafka-names.yml", "confluent-names.yml"):
         tree.add(f"{monitoring}/{rules}", HERE / "monitoring" / rules)
@@ -315,7 +323,8 @@ def rpms(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> lis
         "usr/share/doc/": "%doc ",
         "usr/share/licenses/": "%license ",
     }
-    own = ["etc/flowstone", "usr/share/flowstone", "usr/share/flowstone/monitoring", f"usr/share/doc/{package}", f"usr/share/licenses/{package}"]
+    shared = (str(path.relative_to(tree.root)) for name in ("ansible", "flowstone") for path in sorted(tree.root.glob(f"usr/share/{name}/**")) if path.is_dir())
+    own = ["etc/flowstone", *shared, f"usr/share/doc/{package}", f"usr/share/licenses/{package}"]
     listed = [f"%dir /{directory}" for directory in [*own, *([PRIVATE] if product.module else [])]]
     for path in tree.files():
         name = str(path.relative_to(tree.root))

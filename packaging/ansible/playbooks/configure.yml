@@ -1,0 +1,3 @@
+---
+- name: Apply the changed inventory
+  ansible.builtin.import_playbook: install.yml

@@ -1,0 +1,14 @@
+---
+- name: Remove the host that flowstone_remove names
+  hosts: flowstone
+  become: true
+  gather_facts: false
+  strategy: linear
+  any_errors_fatal: true
+  vars:
+    ansible_pipelining: true
+  tasks:
+    - name: Run remove.yml
+      ansible.builtin.import_role:
+        name: flowstone
+        tasks_from: remove.yml

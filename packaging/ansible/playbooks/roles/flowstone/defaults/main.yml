@@ -1,0 +1,38 @@
+---
+# The variables of the inventory. Relative paths begin at the inventory's directory.
+
+# Required for each host: its node.id.
+flowstone_node_id:
+# Required: a deb or an rpm on this computer. Or a name in the hosts' repositories: flowstone, flowstone-fips, flowstone=0.4.0-1.
+flowstone_package:
+# Required: the directory on this computer for the CA, the passwords and the recovery keys. Each cluster needs its own.
+flowstone_secrets_dir:
+
+# The name or the IPv4 address by which clients and other nodes reach the host.
+flowstone_host: "{{ inventory_hostname }}"
+# [broker], [controller] or both.
+flowstone_roles: [broker, controller]
+flowstone_rack:
+
+# The empty disks to encrypt, such as {disk1: /dev/nvme1n1}. The first one holds the metadata.
+flowstone_disks: {}
+# Without the TPM, a person types the recovery key after each boot.
+flowstone_tpm: true
+# Directories outside /var/lib/flowstone need ReadWritePaths= in a drop-in of the service.
+flowstone_log_dirs: "{{ flowstone_disks | map('regex_replace', '^(.+)$', '/var/lib/flowstone/\\1/data') | list or ['/var/lib/flowstone/data'] }}"
+# Runs `flowstone host tune`, and installs chrony if no time service runs.
+flowstone_tune: true
+
+# Keys for server.properties. They override the secured configuration, and null removes a key.
+flowstone_config: {}
+# SCRAM users, each with a list of options for `flowstone acls add`. The playbooks delete no user and no ACL.
+flowstone_users: {}
+
+# The longest wait for can-stop, and for a node to be in sync.
+flowstone_wait: 30m
+# renew_certificates renews those that expire within this many days.
+flowstone_renew_days: 36500
+# For one run, with -e: the hosts that have lost their data, separated by commas. They join as empty nodes.
+flowstone_lost: ""
+# For remove_node, with -e: the host to remove.
+flowstone_remove: ""
