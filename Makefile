@@ -46,7 +46,7 @@ repository: ## Turns the packages into an apt and dnf repository, signed with th
 	@$(SETUP) repository
 	@python3 packaging/repository.py --key="$(or $(KEY),$(error KEY= must name a secret key of gpg))" --out="$(or $(OUT),$(BUILD)/repository)" --url="$(URL)" $(or $(PACKAGES),$(BUILD)/packages)
 
-packages-test: cargo ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the alerts. Needs root. 30 minutes.
+packages-test: cargo ## Lints the packages, then installs, runs, upgrades and removes each under a systemd of its own, the deb on a virtual machine too; plays the playbooks and the alerts. Needs root. 45 minutes.
 	@$(SETUP) base
 	@$(TESTS) packages
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-PACKAGES = "systemd-sysv,udev,dbus,kmod,initramfs-tools,linux-image-cloud-amd64,cryptsetup,xfsprogs,tpm2-tools,tar"
+PACKAGES = "systemd-sysv,udev,dbus,kmod,initramfs-tools,linux-image-cloud-amd64,cryptsetup,xfsprogs,tpm2-tools,tar,openssh-server,openssl,python3-apt"
 # Runs each line that comes from outside as a script, and answers with its exit status and what it printed.
 AGENT = """\
 #!/bin/bash
@@ -39,7 +39,15 @@ FILES = {
     "usr/local/sbin/agent": AGENT,
 }
 # Nobody logs in, and nothing may take time from the tests.
-MASKED = ("getty.target", "serial-getty@ttyS0.service", "apt-daily.timer", "apt-daily-upgrade.timer", "e2scrub_all.timer", "e2scrub_reap.service")
+MASKED = (
+    "getty.target",
+    "serial-getty@ttyS0.service",
+    "ssh.service",
+    "apt-daily.timer",
+    "apt-daily-upgrade.timer",
+    "e2scrub_all.timer",
+    "e2scrub_reap.service",
+)
 IMAGE_MIB = 3000
 DISK_BYTES = 8 << 30
 # More than a busy machine takes to boot, or for one script.

@@ -12,7 +12,7 @@ HERE = Path(__file__).resolve().parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent / "target").resolve()
 FOLDER = BUILD / "test-packages"
 # The commit of each release.
-RELEASED = {"0.1.0": "743f2ae5", "0.2.0": "250488b8"}
+RELEASED = {"0.1.0": "743f2ae5", "0.2.0": "250488b8", "0.3.0": "ec4fdcb6"}
 
 
 @cache

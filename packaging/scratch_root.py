@@ -3,8 +3,11 @@
 Needs root and systemd-nspawn. It boots in a second. What runs in it ends with it.
 """
 
+import os
 import subprocess
 import time
+import uuid
+from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -13,29 +16,42 @@ SET_UP = r"""
 set -e
 mount -t tmpfs none "$1"
 cd "$1"
+shift
 mkdir upper work root
 mount -t overlay overlay -o "lowerdir=/,upperdir=upper,workdir=work" root
 # Installing a package would index all manual pages of this machine, and images of containers forbid packages to start services.
 rm -f root/var/lib/man-db/auto-update root/usr/sbin/policy-rc.d
-exec systemd-nspawn --quiet --directory root --register=no --keep-unit --link-journal=no --private-network --boot --console=pipe systemd.unit=basic.target
+for cgroup in $CGROUPS; do mkdir "$cgroup"; echo $$ >"$cgroup/cgroup.procs"; done
+# nspawn keeps files there, and a kill would leave them behind.
+mount -t tmpfs none /run
+exec systemd-nspawn --quiet --directory root --register=no --keep-unit --link-journal=no --private-network --boot --console=pipe "$@" systemd.unit=basic.target
 """
 # More than a busy machine takes.
-PATIENCE = 300
+PATIENCE = int(os.environ.get("PATIENCE", "900"))
+
+
+def new_cgroups() -> list[Path]:
+    """A path below this process's cgroup, in each hierarchy that systemd manages. In one cgroup, two systems would stop each other's services."""
+    name, base = f"scratch-{uuid.uuid4().hex}", Path("/sys/fs/cgroup")
+    mounts = {"name=systemd": base / "systemd", "": base if (base / "cgroup.procs").exists() else base / "unified"}
+    own = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+    return [mounts[kind] / path[1:] / name for _, kind, path in own if kind in mounts and mounts[kind].exists()]
 
 
 class ScratchRoot:
     """The system, as long as the `with` block lasts."""
 
-    def __init__(self, folder: Path) -> None:
-        """`folder` is where its files are mounted; nobody else sees them."""
-        self.folder = folder
+    def __init__(self, folder: Path, options: Sequence[str] = ()) -> None:
+        """`folder` is where its files are mounted; nobody else sees them. `options` are for systemd-nspawn."""
+        self.folder, self.options, self.cgroups = folder, options, new_cgroups()
         self.init = ""
 
     def __enter__(self) -> Self:
         """Boots it."""
         self.folder.mkdir(parents=True, exist_ok=True)
-        command = ["unshare", "--mount", "bash", "-c", SET_UP, "bash", str(self.folder)]
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        command = ["unshare", "--mount", "bash", "-c", SET_UP, "bash", str(self.folder), *self.options]
+        env = os.environ | {"CGROUPS": " ".join(map(str, self.cgroups))}
+        self.process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         until = time.monotonic() + PATIENCE
         while time.monotonic() < until and self.process.poll() is None:
             time.sleep(0.1)
@@ -53,6 +69,9 @@ class ScratchRoot:
         else:
             self.process.kill()
         self.process.wait()
+        for cgroup in self.cgroups:
+            for path, _, _ in os.walk(cgroup, topdown=False):
+                os.rmdir(path)
 
     def enter(self, script: str) -> list[str]:
         """The command that runs a shell script in it."""

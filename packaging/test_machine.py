@@ -1,16 +1,19 @@
 """A deb on a whole server: an encrypted disk that the TPM opens, a restart, a kill, an upgrade under load, and the end."""
 
+import json
 import os
 import platform
 import shutil
 import socket
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from machine import PATIENCE, Machine, image
-from quick_build import BUILD, packages
+from quick_build import BUILD, HERE, packages
+from ssh_hosts import ANSIBLE, killed_at
 
 CONFIG = "/etc/flowstone/server.properties"
 FORMAT = f"runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c {CONFIG}"
@@ -125,3 +128,48 @@ def test_a_server_from_an_empty_disk_to_the_purge(machine):
     said = run("apt-get purge -qq flowstone")
     assert "/var/lib/flowstone" in said
     run(f"if pidof flowstoned; then exit 1; fi; test -e {DISK}/data/meta.properties; test -s {DISK}/data/orders-0/00000000000000000000.log")
+
+
+@pytest.mark.skipif(not ANSIBLE.exists(), reason="needs Ansible")
+def test_ansible_encrypts_only_an_empty_disk_and_hands_over_its_key(machine, tmp_path):
+    run, key = machine.run, tmp_path / "key"
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    run(f"mkdir -p .ssh /run/sshd; echo '{key.with_suffix('.pub').read_text()}' >.ssh/authorized_keys; /usr/sbin/sshd -p {machine.port}")
+    # The machine reaches no time server, and no repository that has chrony.
+    run("cp /usr/bin/sleep /usr/local/sbin/chronyd; systemd-run /usr/local/sbin/chronyd infinity")
+    host = {
+        "ansible_host": "127.0.0.1",
+        "ansible_user": "root",
+        "ansible_port": machine.port,
+        "ansible_timeout": PATIENCE,
+        "ansible_ssh_common_args": f"-F /dev/null -i {key} -o UserKnownHostsFile={tmp_path}/known -o StrictHostKeyChecking=accept-new",
+        "flowstone_node_id": 1,
+        "flowstone_package": str(packages("0.1.0")["flowstone.deb"]),
+        "flowstone_secrets_dir": "secrets",
+        "flowstone_disks": {"disk1": "/dev/nvme0n1"},
+        "flowstone_config": {"flowstone.memory.percent": 10},
+    }
+    (inventory := tmp_path / "inventory.json").write_text(json.dumps({"flowstone": {"hosts": {"server": host}}}))
+
+    def play(*before):
+        command = [*before, ANSIBLE / "ansible-playbook", "-vvv", "--diff", "-i", inventory, HERE / "ansible/playbooks/install.yml"]
+        env = os.environ | {"ANSIBLE_HOME": str(tmp_path / "home"), "ANSIBLE_SSH_CONTROL_PATH_DIR": str(machine.sockets), "LC_ALL": "C.UTF-8"}
+        return subprocess.run(command, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
+
+    run("mkfs.ext4 -q /dev/nvme0n1")
+    assert "/dev/nvme0n1 is not an empty disk" in play()
+    run("blkid /dev/nvme0n1 | grep ext4; wipefs --all /dev/nvme0n1")
+
+    said = play(*killed_at("Encrypt the new disks"))
+    run("test -e /run/flowstone-disk1.key")
+    said += play()
+    assert " failed=0 " in said, said
+    recovery_key = (tmp_path / "secrets/server-disk1.recovery-key").read_text()
+    assert recovery_key not in said
+    run(f"test ! -e /run/flowstone-disk1.key; printf %s {recovery_key} | cryptsetup open --test-passphrase --key-file - /dev/nvme0n1")
+    run(f"grep -x flowstone.data.encryption=required {CONFIG}; test -e {DISK}/data/meta.properties; flowstone cluster health")
+    run("test -e /etc/sysctl.d/zz-flowstone-host.conf; systemctl is-enabled fstrim.timer")
+    assert " changed=0    unreachable=0    failed=0 " in play()
+
+    run(f"systemctl stop flowstone; umount {DISK}")
+    assert "disk1 is not mounted" in play()

@@ -1,50 +1,44 @@
-"""The commands of docs/install.md, as they stand there, under a systemd of its own. It has no kernel and no disk of its own to prepare."""
+"""The path by hand of docs/install.md. test_ansible.py has the path with Ansible."""
 
-import os
 import re
-import shlex
-import shutil
-from pathlib import Path
 
+import manual
 import pytest
-from observed import PROMETHEUS, until
-from quick_build import packages
-from scratch_root import ScratchRoot
+from manual import block, of_host, over_ssh
+from ssh_hosts import Hosts
 
-MANUAL = Path(__file__).resolve().parent.parent / "docs" / "install.md"
-CONFIG = "/etc/flowstone/server.properties"
-# This machine may have no sudo.
-SUDO = 'sudo() { if [ "$1" = -u ]; then user=$2; shift 2; runuser -u "$user" -- "$@"; else "$@"; fi; }\n'
+COMMANDS_MAX = 12
 
-pytestmark = [
-    pytest.mark.whole,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("systemd-nspawn") or not PROMETHEUS.exists(), reason="needs root, systemd-nspawn and Prometheus"),
-]
+pytestmark = [pytest.mark.whole, pytest.mark.timeout(900), manual.needs_hosts]
 
 
-def block(word):
-    """The one block of code that has this word."""
-    (found,) = (text for text in re.findall(r"^```\w*\n(.*?)^```", MANUAL.read_text(), re.M | re.S) if word in text)
-    return found
+def test_a_host_takes_few_commands():
+    steps = [block(words) for words in ("scp ", "host tune", "disk prepare", "quorum add", "--readiness")]
+    script = re.sub(r"<<END.*?^END", "", "".join(steps), flags=re.M | re.S)
+    assert len(re.findall(r"\n|;|&&", script)) <= COMMANDS_MAX
 
 
-def test_the_manual_leads_to_a_monitored_node(tmp_path):
-    with ScratchRoot(tmp_path / "scratch") as root:
-        root.run(f"dpkg -i {root.copy_in(packages('0.1.0')['flowstone.deb'])}")
-        root.run(SUDO + block("log.dirs="))
-        root.run("test -e /var/lib/flowstone/disk1/data/meta.properties")
+def test_the_manual_leads_to_a_secured_and_monitored_cluster(tmp_path):
+    with Hosts(tmp_path, 3) as hosts:
+        manual.install_the_command(hosts)
+        hosts.run(block("create-secrets"))
+        for number in hosts.servers:
+            hosts.run(of_host(number, block("scp ")))
+            hosts.run(over_ssh(number, of_host(number, block("host tune") + block("--scram-users" if number == 1 else "quorum add"))))
+        manual.connect(hosts)
+        assert hosts.servers[2].run("flowstone cluster quorum").count("voter") == 2
+        manual.monitor(hosts, 3)
+        # These depend on the applications, or on further hosts.
+        assert manual.warnings(hosts, 3) == {"ACLs", "retention", "roles"}
 
-        root.run(SUDO + block("metrics.listener="))
-        # The node serves this address only if it serves all.
-        config = block("scrape_configs").replace("broker1.example.com", "127.0.0.2")
-        prometheus, promtool = (root.copy_in(file) for file in (PROMETHEUS, PROMETHEUS.with_name("promtool")))
-        root.run(f"chmod +x {prometheus} {promtool}; printf %s {shlex.quote(config)} >/root/prometheus.yml; {promtool} check config /root/prometheus.yml")
-        root.run(f"systemd-run {prometheus} --config.file=/root/prometheus.yml --storage.tsdb.path=/root/series")
-        until(lambda: 'job="flowstone"' in root.run(f"{promtool} query instant http://127.0.0.1:9090 flowstone_cluster_info || true"))
+        passwords = re.findall("=(.+)", hosts.run("cat secrets/users.properties secrets/hosts/n1*/secrets.properties"))
+        journal = hosts.servers[1].run("journalctl")
+        assert "--scram-users" in journal
+        assert [it for it in passwords if it in journal] == []
 
-        # Its exit status depends on this machine.
-        assert "broker 1: PLAINTEXT is PLAINTEXT" in root.run(SUDO + block("--readiness").strip() + " || true")
 
-        root.run(SUDO + block("data.encryption="))
-        root.run(f"grep -x flowstone.data.encryption=required {CONFIG}; ! systemctl restart flowstone")
+def test_the_manual_leads_to_a_single_node(tmp_path):
+    with Hosts(tmp_path, 1) as hosts:
+        hosts.run(f"scp {manual.packages(manual.VERSION)['flowstone.deb']} n1:")
+        assert "false" in hosts.run(over_ssh(1, "sudo apt install ./flowstone_*.deb\n" + block("random-uuid")))
+        hosts.servers[1].run("echo flowstone.data.encryption=required >>/etc/flowstone/server.properties; ! systemctl restart flowstone")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages repository package-tests release-tests machine arm promtool fips released seaweedfs
+#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages repository package-tests release-tests ansible machine arm promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -107,6 +107,11 @@ declare_packages() {
         want systemd-container "boots a system to install in" systemd-nspawn --version
         want lintian "checks the deb" lintian --version
         want rpmlint "checks the rpm" rpmlint --version ;;
+      ansible)
+        want python3-venv "Ansible, in a virtual environment" python3 -c 'import venv, ensurepip'
+        want openssh-client "reaches the tests' hosts" ssh -V
+        want python3-apt "Ansible installs the deb with it" /usr/bin/python3 -c 'import apt'
+        want iproute2 "connects the tests' hosts" ip -V ;;
       machine)
         want qemu-system-x86 "a virtual machine to install in" qemu-system-x86_64 --version
         want swtpm "its TPM" swtpm --version
@@ -297,6 +302,24 @@ bring_promtool() { unpack prometheus promtool "plays alert rules"; }
 
 bring_release-tests() { unpack docker-registry docker-registry "receives the image of a release"; }
 
+# sshd and sudo are unpacked, not installed: only the tests' hosts run them.
+bring_ansible() {
+  local requirements=$repo/packaging/requirements-ansible.txt
+  local stamp=ansible-$(sum_of "$requirements")
+  done_before "$stamp" && return
+  say "Ansible into $clients/ansible, and sshd and sudo into $build/tools/login"
+  rm -rf "$clients/ansible" "$build/tools/login"
+  python3 -m venv "$clients/ansible"
+  "$clients/ansible/bin/pip" -q --disable-pip-version-check install -r "$requirements"
+  mkdir -p "$build/tools/login"
+  (
+    cd "$build/tools/login"
+    apt-get -qq download openssh-server openssh-sftp-server libwrap0 sudo
+    for package in *.deb; do dpkg-deb -x "$package" . && rm "$package"; done
+  )
+  mark_done "$stamp"
+}
+
 # Docker is unpacked, not installed: the tests start a daemon of their own. Needs `jars` and `python`.
 bring_containers() {
   hash micromamba go npm 2>/dev/null || { say "no micromamba, go or npm on this machine: the container tests are left out"; return; }
@@ -355,7 +378,7 @@ bring_fips() {
 # The released builds that run clusters, unoptimised, for the tests of upgrades. They share their compiled dependencies.
 bring_released() {
   local commit work=$build/released/work
-  for commit in 6ee4abb 743f2ae5 250488b8; do
+  for commit in 6ee4abb 743f2ae5 250488b8 ec4fdcb6; do
     [ -d "$build/released/$commit" ] && continue
     say "the programs of commit $commit into $build/released (5 minutes, once)"
     rm -rf "$work/source"

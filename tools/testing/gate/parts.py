@@ -258,7 +258,7 @@ def fips(run: Run) -> None:
 def packages(run: Run) -> None:
     packaging = REPO / "packaging"
     whole = [] if IS_QUICK else ["package-tests", "machine", "fips", "released"]
-    run.step(setup("kcat", "packages", "repository", "release-tests", "python", "promtool", *whole))
+    run.step(setup("kcat", "packages", "repository", "release-tests", "ansible", "python", "promtool", *whole))
     run.step(PROGRAMS)
     if not IS_QUICK:
         run.step(FIPS_PROGRAMS)
@@ -343,7 +343,7 @@ ALL = {
     "applications": Part(applications, 7),
     "librdkafka": Part(librdkafka, 20),
     "fips": Part(fips, 15),
-    "packages": Part(packages, 30),
+    "packages": Part(packages, 45),
     "containers": Part(containers, 35),
     "faults": Part(faults, 50),
     "epoll": Part(epoll, 15),

@@ -5,7 +5,7 @@ import time
 
 import pytest
 from harness.broker import Kafka
-from harness.certificates import PASSWORD, Authority
+from harness.certificates import Authority
 from harness.places import FLOWSTONE, REPO
 from harness.until import until
 
@@ -101,10 +101,15 @@ def test_bitnamis_init_scripts_run_once_and_a_failure_stops_the_start(docker, tm
 
 
 def test_three_nodes_run_with_the_secured_file_of_the_manual(docker, tmp_path):
-    text = (REPO / "docs/configuration.md").read_text().split("<!-- secured -->\n```properties\n")[1].split("```")[0]
+    secured = (REPO / "packaging/ansible/playbooks/roles/flowstone/files/secured.properties").read_text()
+    own = (REPO / "docs/install.md").read_text().split("server.properties\nnode.id=1\n")[1].split("END\n")[0]
+    # The containers share this machine's memory, and Docker forbids io_uring.
+    text = secured.split("flowstone.memory")[0] + "node.id=1\n" + own
     ca = Authority(tmp_path / "etc")
-    ca.sign("n1", "/CN=nodes", "DNS:*.example.com").keystore.chmod(0o644)
-    (ca.folder / "secrets.properties").write_text(f"keystore={PASSWORD}\nnodes=secret\n")
+    nodes = ca.sign("n1", "/CN=nodes", "DNS:*.example.com")
+    (ca.folder / "node.pem").write_text(nodes.key.read_text() + nodes.certificate.read_text())
+    (ca.folder / "users.properties").write_text("nodes=secret\n")
+    (ca.folder / "secrets.properties").write_text("metrics=secret\n")
     voters = ",".join(f"{at}@n{at}.example.com:9093:{at}EXY6aqzQY-32P5TStzaFg" for at in (1, 2, 3))
     docker("network create nodes")
     for at in (1, 2, 3):

@@ -1,0 +1,291 @@
+"""The Ansible collection, as the package ships it, with the inventory of docs/install.md. test_machine.py has its steps for disks."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import manual
+import pytest
+from manual import VERSION, block, needs_hosts, over_ssh
+from quick_build import HERE, packages, released_packages
+from ssh_hosts import ANSIBLE, SHELL, Hosts, killed_at, name
+
+CREATE_SECRETS = HERE / "ansible/playbooks/roles/flowstone/files/create-secrets"
+PROCESS = "systemctl show --value -p InvocationID flowstone"
+
+pytestmark = pytest.mark.timeout(1800)
+
+
+class Fleet:
+    """The administrator's directory, with everything that Ansible has printed."""
+
+    def __init__(self, hosts):
+        self.hosts, self.run, self.said = hosts, hosts.run, ""
+        self.install, self.options = block("ansible-playbook").strip(), "-vvv --diff"
+        manual.install_the_command(hosts)
+        self.write(re.sub(".*flowstone_disks.*\n", "", block("flowstone_node_id")))
+
+    def write(self, inventory):
+        self.inventory = inventory
+        self.run(f"printf %s {shlex.quote(inventory)} >inventory.yml")
+
+    def add_host(self, number, more=""):
+        self.write(self.inventory.replace("  vars:", f"    {name(number)}: {{flowstone_node_id: {number}, flowstone_rack: a{more}}}\n  vars:"))
+
+    def command(self, playbook):
+        return f"{self.install.removesuffix('install')}{playbook} {self.options}"
+
+    def play(self, playbook):
+        """The names of the tasks that have changed something."""
+        said = self.run(self.command(playbook))
+        self.said += said
+        return {task.split("]")[0] for task in said.split("TASK [flowstone : ")[1:] if "\nchanged: " in task}
+
+    def kill(self, playbook, task):
+        self.said += self.run(f"{shlex.join(killed_at(task))} {self.command(playbook)}")
+
+    def refusal(self, playbook):
+        said = self.run(f"if {self.command(playbook)}; then exit 1; fi")
+        self.said += said
+        assert "\nchanged: " not in said
+        return said
+
+    def each(self, script, numbers=(1, 2, 3)):
+        return [self.hosts.servers[number].run(script) for number in numbers]
+
+    def ask(self, command):
+        return json.loads(self.run(f"flowstone --command-config secrets/clients/admin.properties {command} --json 2>said || {{ cat said; exit 1; }}"))
+
+    def voters(self):
+        return {it["node"]: it["directory"] for it in self.ask("cluster quorum")["replicas"] if it["role"] != "observer"}
+
+    def secrets(self):
+        return re.findall(r"\b[0-9a-f]{48}\b", self.run("grep -r . secrets")) + self.run("sed -s -n 2p secrets/ca.key secrets/hosts/*/node.pem").split()
+
+    @contextmanager
+    def load(self, step):
+        """An application writes meanwhile, and loses nothing. `pytest -s` shows its longest wait."""
+        command = self.hosts.computer.enter(f"{SHELL} '{sys.executable} {HERE}/steady_client.py'")
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+            print(file=client.stdin, flush=True)
+            client.stdout.readline()
+            yield
+            wait, records = client.communicate("\n")[0].split("\n", 1)
+        assert client.returncode == 0
+        print(f"\n{step}: the longest wait of {records.strip()} was {wait} s")
+
+
+@pytest.mark.skipif(not ANSIBLE.exists(), reason="needs Ansible")
+def test_ansible_lint_is_content(tmp_path):
+    env = os.environ | {"PATH": f"{ANSIBLE}:{os.environ['PATH']}", "ANSIBLE_HOME": str(tmp_path / "home")}
+    done = subprocess.run(["ansible-lint", "--strict"], cwd=shutil.copytree(HERE / "ansible", tmp_path / "ansible"), env=env, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_secrets_are_created_once_and_certificates_are_checked(tmp_path):
+    def create(*words):
+        done = subprocess.run([CREATE_SECRETS, *words], cwd=tmp_path, capture_output=True, text=True, check=False)
+        return done.stdout.split() if done.returncode == 0 else done.stderr
+
+    planned = create("--dry-run", "one", "a.example.com", "10.0.0.1")
+    assert list(tmp_path.iterdir()) == []
+    assert create("one", "a.example.com", "10.0.0.1") == planned
+    assert {path.stat().st_mode & 0o77 for path in tmp_path.rglob("*")} == {0}
+    assert create("--renew", "30", "one", "a.example.com", "10.0.0.1") == []
+    assert create("--renew", "400", "one", "a.example.com", "10.0.0.1") == ["one/hosts/a.example.com/node.pem", "one/hosts/10.0.0.1/node.pem"]
+
+    # Another cluster gets its certificates from that CA, without the CA's key.
+    keystore = tmp_path / "two/hosts/a.example.com/node.pem"
+    keystore.parent.mkdir(parents=True)
+    shutil.copy(tmp_path / "one/ca.pem", tmp_path / "two")
+    assert "there is no ca.key" in create("two", "a.example.com")
+    shutil.copy(tmp_path / "one/hosts/10.0.0.1/node.pem", keystore)
+    assert "is not valid for a.example.com" in create("two", "a.example.com")
+    right = (tmp_path / "one/hosts/a.example.com/node.pem").read_text()
+    keystore.write_text(right[right.index("-----BEGIN CERT") :])
+    assert "lacks the unencrypted key" in create("two", "a.example.com")
+    keystore.write_text(right)
+    assert "two/hosts/a.example.com/ca.pem" in create("two", "a.example.com")
+
+    (tmp_path / "two/users.properties").unlink()
+    assert "two/users.properties is missing" in create("two", "a.example.com")
+
+
+@pytest.mark.whole
+@needs_hosts
+class TestTheLifeOfACluster:
+    """Each test continues with the cluster of the one before."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def fleet(cls, tmp_path_factory):
+        with Hosts(tmp_path_factory.mktemp("hosts"), 4) as hosts:
+            yield Fleet(hosts)
+
+    def test_a_check_of_empty_hosts_changes_nothing(self, fleet):
+        assert {"Copy the package", "Found the cluster"} <= fleet.play("install --check")
+        fleet.run("test ! -e secrets")
+        fleet.each("test ! -e /etc/flowstone")
+
+    def test_an_installation_that_is_killed_again_and_again_founds_one_cluster(self, fleet):
+        fleet.kill("install", "Create the missing secrets on this computer")
+        cluster = fleet.run("cat secrets/cluster-id").strip()
+        for task in ("Install the deb", "Write the configuration", "Found the cluster", "Format the new log directories", "Start or restart the service"):
+            fleet.kill("install", task)
+        fleet.kill("install", "Add the voter")
+        fleet.play("install")
+        manual.connect(fleet.hosts)
+        assert fleet.ask("cluster id") == {"cluster_id": cluster}
+        assert list(fleet.voters().values()) == [it.strip() for it in fleet.each("sed -n s/directory.id=//p /var/lib/flowstone/data/meta.properties")]
+        assert fleet.each("cat /proc/sys/vm/zone_reclaim_mode; apt-mark showhold | grep flowstone") == 3 * ["0flowstone\n"]
+        fleet.each("grep -q User:nodes /var/lib/flowstone/audit/*")
+
+    def test_the_cluster_is_monitored_and_ready(self, fleet):
+        manual.monitor(fleet.hosts, 3)
+        # The inventory has combined nodes, and no retention.bytes.
+        assert manual.warnings(fleet.hosts, 2) == {"retention", "roles"}
+        assert "not authorized" in fleet.run("! flowstone --command-config secrets/clients/shop.properties topics create other").lower()
+
+    def test_a_second_run_changes_nothing(self, fleet):
+        assert fleet.play("install") == fleet.play("install --check") == set()
+
+    def test_mistakes_are_refused_before_any_change(self, fleet):
+        assert "whose id is not in" in fleet.refusal("install -e flowstone_secrets_dir=elsewhere")
+        assert "leave --limit out" in fleet.refusal(f"install --limit {name(1)}")
+        assert "Keep these directories" in fleet.refusal("""install -e '{"flowstone_log_dirs": ["/var/lib/flowstone/other"]}'""")
+        assert "cannot resolve n1.invalid" in fleet.refusal("install -e 'flowstone_host={{inventory_hostname_short}}.invalid'")
+        assert "did you mean log.retention.ms" in fleet.refusal("""configure -e '{"flowstone_config": {"log.retenton.ms": 1}}'""")
+
+    def test_a_changed_key_restarts_each_node_once(self, fleet):
+        fleet.write(fleet.inventory + "      log.retention.bytes: 1000000\n      flowstone.metrics.password: hunter2\n      min.insync.replicas: 2\n")
+        before = fleet.each(PROCESS)
+        assert fleet.play("configure --check") == {"Write the configuration", "Start or restart the service"}
+        assert fleet.each(PROCESS) == before
+        with fleet.load("configure"):
+            fleet.kill("configure", "Write the configuration")
+            fleet.kill("configure", "Start or restart the service")
+            fleet.play("configure")
+        assert fleet.each("journalctl -u flowstone | grep -c 'Stopped flowstone'") == 3 * ["1\n"]
+        assert {fleet.ask(f"configs describe --all --broker {number} log.retention.bytes")[0]["value"] for number in (1, 2, 3)} == {"1000000"}
+
+    def test_no_node_restarts_while_another_is_unresponsive(self, fleet):
+        before = fleet.each(PROCESS)
+        fleet.each("systemctl service-watchdogs no; systemctl kill --signal=STOP flowstone", [3])
+        try:
+            said = fleet.refusal("""configure -e '{"flowstone_config": {}, "flowstone_wait": "1s"}'""")
+        finally:
+            fleet.each("systemctl kill --signal=CONT flowstone", [3])
+        assert "node 1 cannot stop safely" in said
+        assert fleet.each(PROCESS, [1, 2]) == before[:2]
+        fleet.ask("cluster health --wait 2m")
+
+    def test_certificates_and_their_ca_are_renewed_without_a_restart(self, fleet):
+        old_secrets, before = fleet.secrets(), fleet.each(PROCESS)
+        with fleet.load("renew_certificates"):
+            fleet.kill("renew_certificates", "Copy the certificate")
+            fleet.play("renew_certificates")
+        fleet.run("/usr/share/flowstone/create-secrets next any; cp next/ca.key secrets; cat next/ca.pem secrets/ca.pem >both; mv both secrets/ca.pem")
+        fleet.play("renew_certificates")
+        fleet.run("for n in 1 2 3; do openssl s_client -connect n$n.example.com:9092 -CAfile next/ca.pem -verify_return_error </dev/null; done")
+        assert fleet.each(PROCESS) == before
+        assert [it for it in old_secrets if it in fleet.said] == []
+
+    def test_a_node_is_added_from_a_repository_and_another_is_removed(self, fleet):
+        deb = fleet.hosts.servers[4].copy_in(packages(VERSION)["flowstone.deb"])
+        fleet.each(f"mkdir /srv/debs; cd /srv/debs; mv {deb} .; dpkg-scanpackages . >Packages", [4])
+        fleet.each("echo 'deb [trusted=yes] file:/srv/debs ./' >/etc/apt/sources.list", [4])
+        fleet.add_host(4)
+        with fleet.load("add_node"):
+            fleet.play("add_node -e flowstone_package=flowstone")
+        assert list(fleet.voters()) == [1, 2, 3, 4]
+        fleet.each("ls -d /var/lib/flowstone/data/orders-*", [4])
+
+        with fleet.load("remove_node"):
+            fleet.kill(f"remove_node -e flowstone_remove={name(1)}", "Move the replicas to other brokers")
+            fleet.play(f"remove_node -e flowstone_remove={name(1)}")
+        assert list(fleet.voters()) == [it["broker"] for it in fleet.ask("cluster brokers")] == [2, 3, 4]
+        assert name(1) not in fleet.run("cat secrets/prometheus/targets.yml")
+        assert fleet.play(f"remove_node -e flowstone_remove={name(1)}") == set()
+        fleet.write(re.sub(f".*{name(1)}.*\n", "", fleet.inventory))
+
+    def test_a_node_without_its_data_joins_only_on_request(self, fleet):
+        before = fleet.voters()
+        fleet.each("systemctl stop flowstone; rm -r /var/lib/flowstone/data", [2])
+        assert "had data, and is empty" in fleet.refusal("install")
+        assert "The quorum is lost" in fleet.refusal(f"install -e flowstone_lost={name(2)},{name(3)}")
+        fleet.play(f"install -e flowstone_lost={name(2)}")
+        assert [number for number, directory in fleet.voters().items() if directory != before[number]] == [2]
+
+    def test_no_second_cluster_is_founded_with_the_same_secrets(self, fleet):
+        fleet.each("rm -r /var/lib/flowstone/data", [1])
+        fleet.write(re.sub(".*flowstone_node_id.*\n", "", fleet.inventory))
+        fleet.add_host(1)
+        assert "was founded before" in fleet.refusal("install")
+
+    def test_no_secret_was_printed_or_logged(self, fleet):
+        said = fleet.said + "".join(fleet.each("journalctl", [1, 2, 3, 4]))
+        assert [it for it in [*fleet.secrets(), "hunter2"] if it in said] == []
+
+
+@pytest.mark.whole
+@needs_hosts
+def test_a_cluster_of_the_last_release_is_upgraded_under_load(tmp_path):
+    with Hosts(tmp_path, 3) as hosts:
+        fleet = Fleet(hosts)
+        hosts.run(block("create-secrets").replace("create-secrets", "create-secrets --user shop") + f"cp {released_packages('0.3.0')['flowstone.deb']} old.deb")
+        # That release takes passwords only on the command line, and cannot connect with the node's credentials.
+        users = " ".join(f"-S 'SCRAM-SHA-512=[name={line.replace('=', ',password=')}]'" for line in hosts.run("cat secrets/users.properties").split())
+        voters = ",".join(f"{number}@{name(number)}:9093:{number}EXY6aqzQY-32P5TStzaFg" for number in hosts.servers)
+        for number in hosts.servers:
+            hosts.run(f"scp -r old.deb /usr/share/flowstone/secured.properties secrets/hosts/{name(number)} {name(number)}:")
+            steps = manual.of_host(number, block("host tune")).replace("flowstone_*_amd64.deb", "old.deb").replace("/usr/share/flowstone/", "")
+            steps += f"cd /etc/flowstone; sudo -u flowstone flowstone format -c server.properties -t $(sudo cat cluster-id) -I {voters} {users}"
+            hosts.run(over_ssh(number, f"{steps}; sudo systemctl start --no-block flowstone"))
+        manual.connect(hosts)
+        fleet.ask("users set shop --password-file secrets/clients/shop.password")
+        fleet.ask("acls add --principal User:shop --operation All --topic orders --group shop")
+        before = fleet.each(PROCESS + "; cat /etc/flowstone/*")
+        assert fleet.play("upgrade --check") == {"Copy the package", "Hold the deb"}
+        assert fleet.each(PROCESS + "; cat /etc/flowstone/*") == before
+
+        with fleet.load("upgrade"):
+            fleet.kill("upgrade", "Install the deb")
+            fleet.play("upgrade")
+        assert fleet.each("cksum </proc/$(pidof flowstoned)/exe") == 3 * [hosts.run("cksum </usr/bin/flowstoned")]
+        assert fleet.each("cat /etc/flowstone/*") == [it.split("\n", 1)[1] for it in before]
+        assert fleet.play("upgrade") == set()
+
+
+@pytest.mark.whole
+@needs_hosts
+@pytest.mark.skipif(not shutil.which("dnf"), reason="needs dnf")
+def test_a_dedicated_controller_and_a_broker_are_installed_from_the_rpm(tmp_path):
+    """With Debian's dnf. A package without files tells it that the libraries are there."""
+    rpm = packages(VERSION)["flowstone.rpm"]
+    needs = subprocess.check_output(["rpm", "-qp", "--requires", rpm], text=True).splitlines()
+    provides = "".join(f"Provides: {it}\n" for it in needs if not it.startswith(("rpmlib", "config")))
+    (spec := tmp_path / "system.spec").write_text(f"Name: system\nVersion: 1\nRelease: 1\nSummary: -\nLicense: -\n{provides}%description\n%files\n")
+    subprocess.run(["rpmbuild", "--quiet", "-bb", f"--define=_topdir {tmp_path}", f"--define=_dbpath {tmp_path}/db", spec], check=True)
+    with Hosts(tmp_path, 2) as hosts:
+        for server in hosts.servers.values():
+            server.run(f"rpm --force-debian -i {server.copy_in(next(tmp_path.glob('RPMS/*/*.rpm')))}")
+        fleet = Fleet(hosts)
+        fleet.write(re.sub(".*flowstone_node_id.*\n", "", fleet.inventory).replace(packages(VERSION)["flowstone.deb"].name, str(rpm)))
+        fleet.options += """ -e '{"ansible_facts": {"pkg_mgr": "dnf"}, "ansible_python_interpreter": "/usr/bin/python3"}'"""
+        fleet.add_host(1, ", flowstone_roles: [controller]")
+        fleet.add_host(2, ", flowstone_roles: [broker]")
+        assert "Install the rpm" in fleet.play("install")
+        manual.connect(hosts)
+
+        before = fleet.each(PROCESS, [1, 2])
+        fleet.write(fleet.inventory.replace(str(rpm), str(packages("0.4.1")["flowstone.rpm"])).replace("hours: 72", "hours: 48"))
+        assert "Install the rpm" in fleet.play("upgrade")
+        assert "Start or restart the service" in fleet.play("configure")
+        assert "Wait until the node serves the certificate" in fleet.play("renew_certificates")
+        assert set(fleet.each(PROCESS, [1, 2])).isdisjoint(before)
+        assert fleet.play("upgrade") == set()
