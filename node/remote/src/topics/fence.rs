@@ -31,7 +31,8 @@ struct FenceTask {
     /// The last token that this process has made.
     made: Uuid,
     has_news: bool,
-    has_written: bool,
+    /// Whether the objects that Flowstone 0.3.0 has kept for this broker are gone.
+    has_deleted_claims: bool,
 }
 
 pub(super) async fn run(
@@ -49,7 +50,7 @@ pub(super) async fn run(
         tokens: Tokens(tokens),
         made: Uuid(u128::from(random_u64()) << 64),
         has_news: true,
-        has_written: false,
+        has_deleted_claims: false,
     };
     let mut problem_since = None;
     while is_registered() && !tier.is_stopping() {
@@ -88,7 +89,6 @@ impl FenceTask {
         let tier = Rc::clone(&self.tier);
         let node = &tier.base.node;
         let Some(registration) = image.brokers.get(&node.id) else { return Ok(false) };
-        let found = tier.watch(self.read()).await.inspect_err(|_| self.fence.interrupt())?;
         let me = FenceReader {
             id: node.id,
             incarnation: node.incarnation,
@@ -97,6 +97,7 @@ impl FenceTask {
             tokens: &self.tokens,
             has_news: self.has_news,
         };
+        let found = tier.watch(read(&tier, &me)).await.inspect_err(|_| self.fence.interrupt())?;
         let Some(write) = self.fence.observe(found.as_ref(), &me, now()) else { return Ok(false) };
         let mut fence = found.unwrap_or_default();
         if write == FenceWrite::Outdated {
@@ -118,30 +119,12 @@ impl FenceTask {
         };
         tier.put(names::FENCE, fence.encode().into()).await?;
         self.has_news = false;
-        if !std::mem::replace(&mut self.has_written, true) {
-            // After a rollback, Flowstone 0.3.0 would take their old token for that of a copy.
-            drop(tier.store.delete(&names::released_claims(node.id)).await);
+        if !self.has_deleted_claims {
+            // Their old token would count instead of the new one.
+            let claims = names::released_claims(node.id);
+            self.has_deleted_claims = tier.store.delete(&claims).await.is_ok();
         }
         Ok(true)
-    }
-
-    /// Without a fence, the object that Flowstone 0.3.0 has kept for this broker counts. A damaged object counts as missing.
-    async fn read(&self) -> Result<Option<FenceObject>, RemoteError> {
-        let (tier, node) = (&self.tier, &self.tier.base.node);
-        let read = async |key: &str| -> Result<_, RemoteError> {
-            Ok(tier.get_if_present(key).await?.and_then(|it| FenceObject::decode(&it)))
-        };
-        let found = read(names::FENCE).await?;
-        let own = found.as_ref().and_then(|it| it.brokers.get(&node.id));
-        if own.is_none_or(|it| it.0 != node.incarnation) {
-            tier.check_cluster().await?;
-        }
-        if found.is_some() {
-            return Ok(found);
-        }
-        let released = read(&names::released_claims(node.id)[0]).await?;
-        Ok(released
-            .map(|it| FenceObject { brokers: [(node.id, (it.writer, it.token))].into(), ..it }))
     }
 
     /// Makes a token, and writes it to the disk. The fence may keep the `last` one.
@@ -191,4 +174,21 @@ impl FenceTask {
             self.tier.settings.location
         )
     }
+}
+
+/// Unless the fence names this process, the objects of Flowstone 0.3.0 count too. A damaged object counts as missing.
+async fn read(tier: &Tier, me: &FenceReader<'_>) -> Result<Option<FenceObject>, RemoteError> {
+    let found = tier.get_if_present(names::FENCE).await?.and_then(|it| FenceObject::decode(&it));
+    let own = found.as_ref().and_then(|it| it.brokers.get(&me.id));
+    if own.is_some_and(|it| it.0 == me.incarnation) {
+        return Ok(found);
+    }
+    tier.check_cluster().await?;
+    let (listed, mut claims) =
+        (tier.call(tier.store.list_all(names::BROKERS, None)).await?, vec![]);
+    for key in listed.into_iter().map(|it| it.key).filter(|key| key != names::FENCE) {
+        let bytes = tier.get_if_present(&key).await?;
+        claims.extend(bytes.map(|it| (key, it)));
+    }
+    Ok(FenceObject::with_claims(found, &claims, me))
 }
