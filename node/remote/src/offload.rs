@@ -24,8 +24,8 @@ const WAITING_PAUSE: Duration = Duration::from_millis(250);
 /// While a copy is missing, the pause between two attempts is half of the wait so far, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
-/// Local retention waits this long for a store that hangs.
-const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How often a check that waits asks whether the store hangs.
+const HANG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An upload that no listing shows after this time is lost.
 const LISTED_WITHIN: Duration = Duration::from_secs(15);
 /// The segments that one round checks, and that it deletes.
@@ -110,11 +110,12 @@ impl Offload {
         sealed_end: Offset,
     ) -> Result<(), RemoteError> {
         let hangs = async {
-            sleep(STORE_WAIT_MAX).await;
-            while due_end(remote, config).await?.is_none() {
-                sleep(STORE_WAIT_MAX).await;
+            loop {
+                sleep(HANG_POLL_INTERVAL).await;
+                if remote.tier.is_unresponsive() && due_end(remote, config).await?.is_some() {
+                    return Ok(None);
+                }
             }
-            Ok(None)
         };
         let check = async { self.check(remote, term, config, sealed_end).await.map(Some) };
         let result = or(check, hangs).await;

@@ -46,6 +46,8 @@ const REFUSAL_SHOWN: Duration = Duration::from_secs(45);
 const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(3);
 /// The same for the read of the fence, in a store that counts as up. It may wait behind other calls.
 const LATER_SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
+/// Local retention waits this long for any answer of the store, and again for that to a probe.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Availability {
@@ -83,6 +85,8 @@ pub struct Tier {
     problem: RefCell<Option<RemoteError>>,
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
+    /// When the store has last answered a call.
+    answered: Cell<Instant>,
     probed: Notify,
     /// When the read of the fence began, while it waits for the store.
     checking_since: Cell<Option<Instant>>,
@@ -119,6 +123,7 @@ impl Tier {
             availability: Cell::new(Availability::Unknown),
             problem: RefCell::default(),
             shown_until: Cell::default(),
+            answered: Cell::default(),
             probed: Notify::new(),
             checking_since: Cell::default(),
             reports: RefCell::default(),
@@ -213,12 +218,21 @@ impl Tier {
     /// Notes the result of a call.
     pub fn note<T>(&self, result: &Result<T, ObjectError>) {
         match result {
-            Ok(_) | Err(ObjectError::NotFound(_) | ObjectError::Damaged(_)) => {}
-            Err(error) => {
-                self.problem.replace(Some(error.clone().into()));
-                self.probe();
+            Ok(_) | Err(ObjectError::NotFound(_) | ObjectError::Damaged(_)) => {
+                self.answered.set(now());
             }
+            Err(error) => self.fail(error.clone().into()),
         }
+    }
+
+    /// Whether the store hangs. A caller's own wait does not show that, because it may be in a queue of this shard. So a store
+    /// that has answered no call lately is probed, and a later question has the result.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        let is_long_ago = |time| now().since(time) >= UNRESPONSIVE_AFTER;
+        if is_long_ago(self.answered.get()) {
+            self.probe();
+        }
+        matches!(self.availability.get(), Availability::Probing(since) if is_long_ago(since))
     }
 
     /// Makes a call, unless the store counts as down.
@@ -286,6 +300,14 @@ impl Tier {
         self.base.life.stage() >= Stage::Stopping
     }
 
+    fn fail(&self, error: RemoteError) {
+        // A store may allow the probe and refuse writes.
+        let is_refusal = matches!(error, RemoteError::Store(ObjectError::Refused(_)));
+        self.shown_until.set(if is_refusal { now().after(REFUSAL_SHOWN) } else { now() });
+        self.problem.replace(Some(error));
+        self.probe();
+    }
+
     fn probe(&self) {
         if matches!(self.availability.get(), Availability::Unknown | Availability::Up) {
             self.availability.set(Availability::Probing(now()));
@@ -317,14 +339,10 @@ impl Tier {
         if failures >= LOGGED_FROM {
             info!(shard, "tiered storage is available again");
         }
-        // A store may allow this read and refuse writes.
-        let is_refusal =
-            matches!(*self.problem.borrow(), Some(RemoteError::Store(ObjectError::Refused(_))));
-        self.shown_until.set(if is_refusal && failures == 0 {
-            now().after(REFUSAL_SHOWN)
-        } else {
-            now()
-        });
+        if failures > 0 {
+            self.shown_until.set(now());
+        }
+        self.answered.set(now());
         self.availability.set(Availability::Up);
         self.probed.notify_all();
     }
@@ -339,10 +357,7 @@ impl Tier {
 
     /// Checks that a store which counts as up is still this cluster's. Somebody may have emptied it.
     pub(crate) async fn check_cluster(&self) -> Result<(), RemoteError> {
-        self.read_cluster().await.inspect_err(|error| {
-            self.problem.replace(Some(error.clone()));
-            self.probe();
-        })
+        self.read_cluster().await.inspect_err(|error| self.fail(error.clone()))
     }
 
     /// Checks that the store is this cluster's.

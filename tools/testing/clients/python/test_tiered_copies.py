@@ -1,13 +1,17 @@
 """Which remote segments count as copies of local ones, and what happens if the store lacks one."""
 
 from contextlib import closing
+from functools import partial
+from itertools import product
 
 import pytest
-from harness import transactions
+from harness import transactions, wire
+from harness.batch import batch
 from harness.broker import Kafka, chosen
 from harness.cluster import Cluster
 from harness.command import PATIENT, Command
 from harness.remote_reads import CORRUPT_MESSAGE, RangeStore, Reader, bucket_at
+from harness.requests import produce
 from harness.tiered import Bucket, Directory, History, encrypted, properties_of
 from harness.tiered_topic import Topic, local
 from harness.until import HANG_SECONDS, until
@@ -146,6 +150,31 @@ def test_checked_segments_leave_the_disk_while_the_store_hangs(new_broker, reque
     topic.write(broker, 2)
     topic.set("local.retention.bytes=1")
     until(lambda: local(broker) == [3, 4, 5], what="local retention")
+
+
+@pytest.mark.whole
+def test_a_check_that_waits_for_other_partitions_does_not_take_the_store_for_unresponsive(new_broker, request):
+    server, count = RangeStore(), 32
+    request.addfinalizer(server.shutdown)
+    broker = new_broker(settings=bucket_at(server.port) | {"flowstone.shards": "1"}).start()
+    topic, homes = Topic(broker, None, f"-p {count}", local_bytes=-2), [broker.data / f"t-{index}" for index in range(count)]
+
+    def is_written(index, timestamp):
+        with wire.Connection(broker.port) as connection:
+            return produce(connection, "t", batch([b"a"], timestamp=timestamp), partition=index)[0] == 0
+
+    for index, later in product(range(count), (0, 10)):
+        until(partial(is_written, index, topic.timestamp + later), what="a produce")
+    files = [home / "flowstone-remote-time" for home in homes]
+    until(lambda: all(it.exists() and it.read_text().split()[4] == "1" for it in files), what="the checks")
+    server.objects = {key: content for key, content in server.objects.copy().items() if not key.startswith("t-")}
+    # Eight partitions list at a time, so the last ones wait for six seconds.
+    server.delay, before = 2, len(server.listings)
+    topic.set("local.retention.bytes=1")
+    until(lambda: len(server.listings) >= before + count or not all((home / f"{0:020}.log").exists() for home in homes), what="the listings")
+    server.delay = 0
+    until(lambda: not any((home / f"{0:020}.log").exists() for home in homes), what="local retention")
+    assert len({key.split("/")[1] for _, key in server.segments("t")}) == count
 
 
 def test_a_check_does_not_outlive_the_end_of_tiering(new_broker, store):
