@@ -2,7 +2,6 @@
 
 use crate::disk_encryption::is_encrypted;
 use flowstone_config::Backend;
-use flowstone_replicas::partition::Partition;
 use flowstone_shard::shard::Shard;
 use flowstone_wire::tiered::{TieredPartition, TieredStatus};
 use std::rc::Rc;
@@ -62,30 +61,5 @@ fn of_shard(shard: &Shard) -> (Option<(Rank, String)>, Vec<TieredPartition>) {
         .or_else(|| Some((Rank::Broker, tier.reported_problem()?)))
         .or_else(|| Some((Rank::Store, tier.problem()?.to_string())))
         .or_else(|| Some((Rank::Replica, remotes().find_map(|it| it.problem())?)));
-    (problem, replicas.iter().filter_map(|it| of_leader(it)).collect())
-}
-
-fn of_leader(partition: &Partition) -> Option<TieredPartition> {
-    let (log, remote) = (&partition.log, partition.remote()?);
-    let status = remote.status();
-    let is_tiered = log.config().is_tiered || log.has_remote_part();
-    (is_tiered && partition.is_led()).then(|| TieredPartition {
-        topic: partition.topic.to_string(),
-        index: partition.id.index,
-        start: log.log_start().0,
-        local_start: log.local_start().0,
-        tiered_end: status.tiered_end.map_or(-1, |end| end.0),
-        local_bytes: log.size() as i64,
-        remote_bytes: status.bytes as i64,
-        remote_segments: status.segments as i64,
-        is_complete: status.is_complete,
-        copy_lag_bytes: status.copy_lag_bytes as i64,
-        copy_lag_segments: status.copy_lag_segments as i64,
-        delete_lag_bytes: status.delete_lag_bytes as i64,
-        delete_lag_segments: status.delete_lag_segments as i64,
-        conflict: remote.conflict().unwrap_or_default(),
-        different: remote.different(),
-        has_diverged: remote.has_diverged(),
-        ..TieredPartition::default()
-    })
+    (problem, remotes().filter_map(|it| it.status()).collect())
 }

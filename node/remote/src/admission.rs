@@ -64,11 +64,6 @@ impl RemoteLog {
         })
     }
 
-    /// Whether the leader refuses records because the store has other records than the log.
-    pub fn has_diverged(&self) -> bool {
-        matches!(self.admission.borrow().stage(), Stage::Refused(Conflict::Diverged(_)))
-    }
-
     /// Whether the log may end before the store does. Another shard would not know that.
     pub fn is_in_doubt(&self) -> bool {
         let (Ok(log), Ok(term)) = (self.log(), self.term()) else { return false };
@@ -132,7 +127,7 @@ impl RemoteLog {
 
     #[cold]
     fn admit_in_doubt(&self, retries: bool) -> Result<(), Refusal> {
-        let (end, store) = (self.log()?.log_end(), self.tier.health());
+        let (end, store) = (self.log()?.log_end(), self.tier.health.get());
         if !self.observe()? || self.change(|it| it.admit(end, retries, store, now())) {
             return Ok(());
         }

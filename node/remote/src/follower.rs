@@ -12,7 +12,6 @@ use flowstone_tiering::{RemoteSegment, Summary, Wanted};
 use flowstone_types::{LeaderEpoch, Offset};
 use std::fmt::Display;
 use std::ops::Range;
-use std::rc::Rc;
 
 impl RemoteLog {
     /// The state behind a segment that reaches at least to the end of `skipped`, which begins at the leader's log start.
@@ -50,7 +49,7 @@ impl RemoteLog {
         &self,
         end: Offset,
         leader_end_of: &impl AsyncFn(LeaderEpoch) -> Result<Option<Offset>, String>,
-    ) -> Result<(RemoteSegment, Rc<Manifest>), RemoteError> {
+    ) -> Result<(RemoteSegment, Manifest), RemoteError> {
         let mut denied = Vec::new();
         loop {
             let segment = self.search(end.plus(-1), Wanted::AnyExcept(&denied)).await?;

@@ -34,7 +34,7 @@ mod topics;
 mod upload;
 
 pub use error::RemoteError;
-pub use log::{Leadership, RemoteLog, Status};
+pub use log::{Leadership, RemoteLog};
 pub use peers::{Answers, Peers, Question};
 pub use read::{Aborts, ConsumerId, Reads, RemoteFetch, RemoteRecords};
 pub use tier::Tier;

@@ -13,10 +13,11 @@ use flowstone_runtime::{guarded_clock, now};
 use flowstone_segments::{Part, SegmentId, names};
 use flowstone_store::Log;
 use flowstone_tiering::{
-    Admission, Catalogue, History, LeaderView, LocalSegments, Reconciliation, RemoteSegment,
-    Undated, Verdict,
+    Admission, Catalogue, Conflict, History, LeaderView, LocalSegments, Reconciliation,
+    RemoteSegment, Stage, Undated, Verdict,
 };
-use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
+use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp};
+use flowstone_wire::tiered::TieredPartition;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -40,27 +41,6 @@ pub trait Leadership {
     fn continue_behind(&self, part: RemotePart, producers: ProducerState);
     /// Aborts the open transactions, and has all replicas forget the producers.
     fn forget_producers(&self) -> Result<(), Refusal>;
-}
-
-/// What a leader knows of its remote segments.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Status {
-    /// The offset after the last tiered record.
-    pub tiered_end: Option<Offset>,
-    /// Bytes of batches from the log start on. Each offset counts once.
-    pub bytes: u64,
-    /// Their segments.
-    pub segments: u64,
-    /// Whether all segments are counted.
-    pub is_complete: bool,
-    /// Bytes that wait for their upload.
-    pub copy_lag_bytes: u64,
-    /// Their segments.
-    pub copy_lag_segments: u64,
-    /// Bytes that wait for their deletion.
-    pub delete_lag_bytes: u64,
-    /// Their segments.
-    pub delete_lag_segments: u64,
 }
 
 /// What a replica has found out in one role and under one setting. A change of either begins anew.
@@ -185,37 +165,39 @@ impl RemoteLog {
         segment.segment_id().key(&self.prefix, part)
     }
 
-    /// What is known without a call. All zero for a follower.
-    pub fn status(&self) -> Status {
-        let (Ok(log), Ok(settings), Ok(Term { led_epoch: Some(_), .. })) =
-            (self.log(), self.settings(), self.term())
-        else {
-            return Status::default();
-        };
-        let (progress, start) = (self.progress.get(), log.log_start());
-        let tiered_end = progress.tiered_end.unwrap_or(start).max(log.local_start());
+    /// What is known without a call, if this replica leads a partition that is tiered or has remote records.
+    pub fn status(&self) -> Option<TieredPartition> {
+        let (log, settings) = (self.log().ok()?, self.settings().ok()?);
+        let is_tiered = log.config().is_tiered || log.has_remote_part();
+        self.term().ok()?.led_epoch.filter(|_| is_tiered)?;
+        let (catalogue, start) = (self.catalogue.borrow(), log.log_start());
+        let tiered_end = self.progress.get().tiered_end.unwrap_or(start).max(log.local_start());
         let copy_lag =
             |config| local_segments(&log, |it| it.copy_lag(tiered_end, &config, guarded_clock()));
         let (copy_lag_segments, copy_lag_bytes) = settings.tiering.map_or((0, 0), copy_lag);
-        let (delete_lag_segments, delete_lag_bytes) = self.catalogue.borrow().size_below(start);
+        let (delete_lag_segments, delete_lag_bytes) = catalogue.size_below(start);
         let (bytes, segments) = self.size.get().unwrap_or_default();
-        Status {
-            tiered_end: (tiered_end > start).then_some(tiered_end),
-            bytes,
-            segments,
+        let different_max = if self.is_open() { 0 } else { DIFFERENT_MAX };
+        let stage = self.admission.borrow().stage().clone();
+        Some(TieredPartition {
+            topic: self.topic.to_string(),
+            index: self.id.index,
+            start: start.0,
+            local_start: log.local_start().0,
+            tiered_end: if tiered_end > start { tiered_end.0 } else { -1 },
+            local_bytes: log.size() as i64,
+            remote_bytes: bytes as i64,
+            remote_segments: segments as i64,
             is_complete: self.size.get().is_some() || !log.has_remote_part(),
-            copy_lag_bytes,
-            copy_lag_segments,
-            delete_lag_bytes,
-            delete_lag_segments,
-        }
-    }
-
-    /// The uploads that have other batches than this leader's log.
-    pub fn different(&self) -> Vec<Uuid> {
-        let catalogue = self.catalogue.borrow();
-        let most = if self.is_open() { 0 } else { DIFFERENT_MAX };
-        catalogue.different().take(most).map(|it| it.id).collect()
+            copy_lag_bytes: copy_lag_bytes as i64,
+            copy_lag_segments: copy_lag_segments as i64,
+            delete_lag_bytes: delete_lag_bytes as i64,
+            delete_lag_segments: delete_lag_segments as i64,
+            conflict: self.conflict().unwrap_or_default(),
+            different: catalogue.different().take(different_max).map(|it| it.id).collect(),
+            has_diverged: matches!(stage, Stage::Refused(Conflict::Diverged(_))),
+            ..TieredPartition::default()
+        })
     }
 
     /// A segment is damaged, or cannot be decrypted. Readers prefer another copy, and it replaces no local segment.

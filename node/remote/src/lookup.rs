@@ -19,8 +19,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// The most segments of one [`RemoteLog::segments_from`].
-const SEGMENTS_AT_ONCE: usize = 1024;
 /// After a search that finds nothing, the next one waits ten times as long as it took, within these bounds.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -28,11 +26,6 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(30);
 const LEFTOVERS_MAX: usize = 16;
 
 impl RemoteLog {
-    /// The segment with this offset, if that needs no call.
-    pub fn known_at(&self, offset: Offset) -> Option<RemoteSegment> {
-        self.ask(|it, history| it.known_at(offset, Wanted::Records, history)).ok()?
-    }
-
     /// The segment with this offset.
     pub async fn segment_at(&self, offset: Offset) -> Result<RemoteSegment, RemoteError> {
         if offset < self.log()?.log_start() {
@@ -41,21 +34,8 @@ impl RemoteLog {
         self.search(offset, Wanted::Records).await
     }
 
-    /// The segment with this offset and some that follow it, up to the local start. Empty from the local start on.
-    pub async fn segments_from(&self, offset: Offset) -> Result<Vec<RemoteSegment>, RemoteError> {
-        let local_start = self.log()?.local_start();
-        if offset >= local_start {
-            return Ok(Vec::new());
-        }
-        let first = self.segment_at(offset).await?;
-        let next = |last: &RemoteSegment| {
-            (last.end < local_start).then(|| self.known_at(last.end)).flatten()
-        };
-        Ok(std::iter::successors(Some(first), next).take(SEGMENTS_AT_ONCE).collect())
-    }
-
     /// The whole manifest of a segment.
-    pub async fn manifest(&self, segment: &RemoteSegment) -> Result<Rc<Manifest>, RemoteError> {
+    pub async fn manifest(&self, segment: &RemoteSegment) -> Result<Manifest, RemoteError> {
         let key = self.key(segment, Part::Manifest);
         let manifest =
             read_manifest(Rc::clone(&self.tier), self.id, segment.segment_id(), key).await;
@@ -286,24 +266,9 @@ async fn read_manifest(
     partition: PartitionId,
     id: SegmentId,
     key: String,
-) -> Result<Rc<Manifest>, RemoteError> {
-    if let Some(known) = tier.manifests.borrow_mut().get((partition, id)) {
-        return Ok(Rc::clone(known));
-    }
+) -> Result<Manifest, RemoteError> {
     let json = tier.call(tier.store.get(&key, None)).await?;
-    let manifest = Manifest::parse_of(&json, partition, id);
-    let manifest = Rc::new(manifest.map_err(|what| RemoteError::damaged(&key, what))?);
-    let chunks = &manifest.chunks;
-    let listed_chunks =
-        if chunks.is_compressed() { chunks.segment_bytes() / chunks.alignment() } else { 0 };
-    let mut known = tier.manifests.borrow_mut();
-    known.put(
-        (partition, id),
-        Rc::clone(&manifest),
-        json.len() + listed_chunks as usize * size_of::<u32>(),
-    );
-    while known.excess().is_some() {}
-    Ok(manifest)
+    Manifest::parse_of(&json, partition, id).map_err(|what| RemoteError::damaged(&key, what))
 }
 
 /// Whether an upload has used this name for a temporary object.

@@ -8,6 +8,7 @@
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, dated, first_base, local_segments};
 use crate::peers::{Peers, Question};
+use crate::read::Source;
 use crate::upload::{until_decided, upload};
 use flowstone_config::TopicTiering;
 use flowstone_runtime::{guarded_clock, now, sleep, wall_clock};
@@ -287,12 +288,10 @@ async fn check_copies(
         at = remote.resolve(|it, _| it.known_from(at)).await?;
     }
     for copy in remote.ask(|it, history| it.overlapping(&(from..end), history))? {
-        let manifest = remote.manifest(&copy).await?;
         // Before this start, a copy of the cluster may have uploaded other records in the same epoch.
-        if is_first_check && manifest.metadata.uploaded < remote.tier.base.node.started {
+        let uploaded = Source::open(remote, copy).await?.manifest.metadata.uploaded;
+        if is_first_check && uploaded < remote.tier.base.node.started {
             remote.compare_last_batch(copy).await?;
-        } else {
-            remote.decoder(&manifest).await?;
         }
     }
     // The log may have been truncated and filled again meanwhile.

@@ -171,7 +171,7 @@ impl Pass<'_> {
         let (log_start, log_end) = remote.log().map(|log| (log.log_start(), log.log_end()))?;
         let read = async {
             let Some(last) = &ahead.segment else { return Ok(Default::default()) };
-            let state = remote.read_state(log_start, last, &*remote.manifest(last).await?).await?;
+            let state = remote.read_state(log_start, last, &remote.manifest(last).await?).await?;
             Ok::<(Epochs, ProducerState), RemoteError>((state.0.epochs, state.1))
         };
         let state = read.await;

@@ -17,10 +17,9 @@ use flowstone_objects::{ObjectError, ObjectStore};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::local::{Notify, Semaphore};
 use flowstone_runtime::{deadline, now, sleep, spawn};
-use flowstone_segments::{Manifest, SegmentId, names};
-use flowstone_store::Lru;
+use flowstone_segments::names;
 use flowstone_tiering::{Access, StoreHealth};
-use flowstone_types::{Instant, NodeId, PartitionId};
+use flowstone_types::{Instant, NodeId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -32,8 +31,6 @@ use tracing::{info, warn};
 const UPLOADS_AT_ONCE: usize = 4;
 /// Replicas of a shard that list or delete at once, other than for a reader.
 const CHORES_AT_ONCE: usize = 8;
-/// The manifests that a shard keeps whole: about a thousand.
-const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// The chunks that a shard's memory should hold. Remote reads get an eighth of them.
 const SHARD_CHUNKS_MIN: u64 = 64;
 /// The pause between two checks of a store that is down.
@@ -48,16 +45,6 @@ const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(3);
 const LATER_SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
 /// Local retention waits this long for any answer of the store, and again for that to a probe.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Availability {
-    Unknown,
-    /// Since then.
-    Probing(Instant),
-    /// The probes since then have failed.
-    Down(Instant),
-    Up,
-}
 
 /// The tiered storage of one shard.
 pub struct Tier {
@@ -75,13 +62,12 @@ pub struct Tier {
     pub(crate) unguarded: ObjectStore,
     pub(crate) uploads: Semaphore,
     pub(crate) chores: Semaphore,
-    pub(crate) manifests: RefCell<Lru<(PartitionId, SegmentId), Rc<Manifest>>>,
     /// Counts the catalogues of all replicas. Nothing waits for it: the cache of local records makes room.
     pub(crate) catalogues: Rc<Budget>,
     pub(crate) lines: PeerLog,
     pub(crate) next_number: Cell<u64>,
     this: Weak<Self>,
-    availability: Cell<Availability>,
+    pub(crate) health: Cell<StoreHealth>,
     problem: RefCell<Option<RemoteError>>,
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
@@ -115,12 +101,11 @@ impl Tier {
             unguarded,
             uploads: Semaphore::new(UPLOADS_AT_ONCE),
             chores: Semaphore::new(CHORES_AT_ONCE),
-            manifests: RefCell::new(Lru::new(MANIFEST_BYTES_MAX)),
             catalogues: Budget::new(base.node.memory.shard_bytes),
             lines: PeerLog::default(),
             next_number: Cell::new(0),
             this: Weak::clone(this),
-            availability: Cell::new(Availability::Unknown),
+            health: Cell::new(StoreHealth::Unknown),
             problem: RefCell::default(),
             shown_until: Cell::default(),
             answered: Cell::default(),
@@ -130,29 +115,29 @@ impl Tier {
         }))
     }
 
-    /// The memory of the catalogues, and of the manifests that are kept whole.
+    /// The memory of the catalogues.
     pub fn catalogue_bytes(&self) -> u64 {
-        self.catalogues.used() + self.manifests.borrow().weight() as u64
+        self.catalogues.used()
     }
 
     /// Why the store counts as down, or what it has refused lately.
     pub fn problem(&self) -> Option<RemoteError> {
-        let (since, limit) = match self.availability.get() {
-            Availability::Probing(since) => (Some(since), SILENCE_SHOWN_AFTER),
-            Availability::Up => (self.checking_since.get(), LATER_SILENCE_SHOWN_AFTER),
-            Availability::Unknown | Availability::Down(_) => (None, Duration::MAX),
+        let (since, limit) = match self.health.get() {
+            StoreHealth::Probing(since) => (Some(since), SILENCE_SHOWN_AFTER),
+            StoreHealth::Up => (self.checking_since.get(), LATER_SILENCE_SHOWN_AFTER),
+            StoreHealth::Unknown | StoreHealth::Down(_) => (None, Duration::MAX),
         };
         if let Some(silence) = since.map(|it| now().since(it)).filter(|it| *it >= limit) {
             let (store, seconds) = (&self.settings.location, silence.as_secs());
             return Some(RemoteError::Local(format!("{store} has not answered for {seconds} s")));
         }
-        let is_up = self.availability.get() == Availability::Up;
+        let is_up = self.health.get() == StoreHealth::Up;
         self.problem.borrow().clone().filter(|_| !is_up || now() < self.shown_until.get())
     }
 
     /// Waits until a check that is under way has ended, or has become a [`Self::problem`].
     pub async fn until_known(&self) {
-        if let Availability::Probing(since) = self.availability.get() {
+        if let StoreHealth::Probing(since) = self.health.get() {
             deadline(since.after(SILENCE_SHOWN_AFTER), self.probed.notified()).await;
         }
     }
@@ -232,7 +217,7 @@ impl Tier {
         if is_long_ago(self.answered.get()) {
             self.probe();
         }
-        matches!(self.availability.get(), Availability::Probing(since) if is_long_ago(since))
+        matches!(self.health.get(), StoreHealth::Probing(since) if is_long_ago(since))
     }
 
     /// Makes a call, unless the store counts as down.
@@ -247,10 +232,7 @@ impl Tier {
     }
 
     pub(crate) async fn get_if_present(&self, key: &str) -> Result<Option<Bytes>, RemoteError> {
-        match self.call(self.store.get(key, None)).await {
-            Err(RemoteError::Store(ObjectError::NotFound(_))) => Ok(None),
-            other => other.map(Some),
-        }
+        self.call(self.store.get_if_present(key)).await
     }
 
     pub(crate) async fn put(&self, key: &str, body: Bytes) -> Result<(), RemoteError> {
@@ -264,25 +246,17 @@ impl Tier {
     /// An error if the store counts as down.
     pub(crate) async fn check(&self) -> Result<(), RemoteError> {
         loop {
-            match self.availability.get() {
-                Availability::Unknown => self.probe(),
-                Availability::Probing(_) => self.probed.notified().await,
-                Availability::Down(_) => return Err(self.problem().expect("a probe has failed")),
-                Availability::Up => return Ok(()),
+            match self.health.get() {
+                StoreHealth::Unknown => self.probe(),
+                StoreHealth::Probing(_) => self.probed.notified().await,
+                StoreHealth::Down(_) => return Err(self.problem().expect("a probe has failed")),
+                StoreHealth::Up => return Ok(()),
             }
         }
     }
 
     pub(crate) fn is_down(&self) -> bool {
-        matches!(self.availability.get(), Availability::Down(_))
-    }
-
-    pub(crate) fn health(&self) -> StoreHealth {
-        match self.availability.get() {
-            Availability::Probing(since) => StoreHealth::Probing(since),
-            Availability::Down(since) => StoreHealth::Down(since),
-            Availability::Unknown | Availability::Up => StoreHealth::Up,
-        }
+        matches!(self.health.get(), StoreHealth::Down(_))
     }
 
     /// Whether an error says nothing about the objects. A directory without the cluster's object may be unmounted, but such a
@@ -309,8 +283,8 @@ impl Tier {
     }
 
     fn probe(&self) {
-        if matches!(self.availability.get(), Availability::Unknown | Availability::Up) {
-            self.availability.set(Availability::Probing(now()));
+        if matches!(self.health.get(), StoreHealth::Unknown | StoreHealth::Up) {
+            self.health.set(StoreHealth::Probing(now()));
             let this = self.this.upgrade().expect("it is in use");
             spawn(async move { this.probe_until_up().await });
         }
@@ -329,7 +303,7 @@ impl Tier {
                 );
             }
             self.problem.replace(Some(error));
-            self.availability.set(Availability::Down(since));
+            self.health.set(StoreHealth::Down(since));
             self.probed.notify_all();
             if self.is_stopping() {
                 return;
@@ -343,7 +317,7 @@ impl Tier {
             self.shown_until.set(now());
         }
         self.answered.set(now());
-        self.availability.set(Availability::Up);
+        self.health.set(StoreHealth::Up);
         self.probed.notify_all();
     }
 

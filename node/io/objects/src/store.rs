@@ -54,6 +54,14 @@ impl ObjectStore {
         }
     }
 
+    /// Reads a whole object. `None` if it does not exist.
+    pub async fn get_if_present(&self, key: &str) -> Result<Option<Bytes>, ObjectError> {
+        match Box::pin(self.get(key, None)).await {
+            Err(ObjectError::NotFound(_)) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
     /// Reads ranges that are not empty and follow each other. A bucket gets one request for all. Each range has its own memory.
     pub async fn get_ranges(
         &self,

@@ -15,12 +15,6 @@ pub struct Encoding {
     pub compress: bool,
 }
 
-impl Default for Encoding {
-    fn default() -> Self {
-        Self { chunk_bytes: 256 << 10, compress: false }
-    }
-}
-
 /// One upload. It takes the segment in pieces, in their order. Each piece but the last is a multiple of
 /// [`Self::alignment`].
 ///

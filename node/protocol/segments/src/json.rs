@@ -24,8 +24,8 @@ impl Manifest {
         let manifest = Self::parse(bytes)?;
         let described = (manifest.metadata.partition, manifest.metadata.segment);
         require(described == (partition, segment), "it describes another segment")?;
-        let has_aborted = manifest.indexes.transaction.as_ref().is_some_and(|it| !it.is_empty());
-        require(has_aborted || segment.admits_transactions(&[]), "it lacks the transaction index")?;
+        let has_index = manifest.has_aborted() || segment.admits_transactions(&[]);
+        require(has_index, "it lacks the transaction index")?;
         Ok(manifest)
     }
 

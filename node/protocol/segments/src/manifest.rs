@@ -24,6 +24,11 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// Whether the segment has a transaction index with entries.
+    pub fn has_aborted(&self) -> bool {
+        self.indexes.transaction.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
     /// The sizes of the other two objects.
     pub fn object_bytes(&self) -> [(Part, u64); 2] {
         let indexes = self.indexes.all().map(|range| range.end).max().unwrap_or(0);

@@ -10,12 +10,16 @@ use flowstone_log::windows::{header_at, within};
 use flowstone_tiering::{Found, Walk};
 use flowstone_types::Offset;
 
+use super::ahead;
 use super::cache::Lease;
 use super::source::{BLOCK_BYTES_MAX, Content, Item, SegmentKey, Source};
 use crate::RemoteError;
 
 /// A longer batch gets its memory only if another header follows it. Its length may be damaged.
 const UNCONFIRMED_BYTES_MAX: usize = 4 * BLOCK_BYTES_MAX as usize;
+/// How many bytes of batches a scan looks at together, and how many it reads ahead after its first step.
+const SCAN_STEP_BYTES: usize = BLOCK_BYTES_MAX as usize / 4;
+const SCAN_AHEAD_BYTES: u64 = 8 * BLOCK_BYTES_MAX;
 
 /// Where a read has ended. The next one needs no index.
 #[derive(Clone, Copy)]
@@ -91,6 +95,33 @@ impl Source {
                 }
             }
         }
+    }
+
+    /// Gives `take` the batches with these offsets and their position, step by step, until it has a result.
+    pub async fn scan<T>(
+        &self,
+        mut offsets: Range<Offset>,
+        share: &Rc<Budget>,
+        mut take: impl AsyncFnMut(Vec<Bytes>, u64) -> Result<Option<T>, RemoteError>,
+    ) -> Result<Option<T>, RemoteError> {
+        let mut bookmark = None;
+        while !offsets.is_empty()
+            && let Some(batches) =
+                self.batches(offsets.clone(), SCAN_STEP_BYTES, bookmark, share).await?
+        {
+            let (position, end) = (batches.position, batches.end);
+            if let Some(result) = take(batches.parts.clone(), position).await? {
+                return Ok(Some(result));
+            }
+            for item in self.blocks(position..end.position - end.position % self.block_bytes) {
+                self.log.tier.reads.cache.passed((self.key, item));
+            }
+            if end.next < offsets.end {
+                ahead::begin(self, end.position..end.position + SCAN_AHEAD_BYTES, 0, false);
+            }
+            (offsets.start, bookmark) = (end.next, Some(end));
+        }
+        Ok(None)
     }
 
     /// Lets `look` see one index.

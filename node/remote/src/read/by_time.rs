@@ -9,21 +9,18 @@ use flowstone_base::refusal::Refusal;
 use flowstone_log::windows::headers;
 use flowstone_runtime::offload;
 use flowstone_store::record_at;
-use flowstone_tiering::RemoteSegment;
+use flowstone_tiering::{RemoteSegment, Wanted};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
-use super::batches::Bookmark;
-use super::source::{BLOCK_BYTES_MAX, Content, Item, Source};
-use super::{ConsumerId, ahead};
+use super::ConsumerId;
+use super::source::{Content, Item, Source};
 use crate::{RemoteError, RemoteLog};
 
 /// The offset and the timestamp of a record, and the epoch of its batch.
 type Hit = (Offset, Timestamp, LeaderEpoch);
 
-/// How many bytes of batches are looked at together.
-const STEP_BYTES: usize = BLOCK_BYTES_MAX as usize / 4;
-/// How much a search reads ahead once its first step has found nothing.
-const SCAN_AHEAD_BYTES: u64 = 8 * BLOCK_BYTES_MAX;
+/// The most segments that a search takes from the catalogue at once.
+const SEGMENTS_AT_ONCE: usize = 1024;
 
 impl RemoteLog {
     /// The first record at or after `timestamp`, below the offset `below`.
@@ -115,18 +112,16 @@ impl RemoteLog {
 
     /// Segments for the first of `offsets`, each with the offsets for which it counts.
     async fn next_segments(
-        self: &Rc<Self>,
-        mut offsets: Range<Offset>,
+        &self,
+        offsets: Range<Offset>,
     ) -> Result<Vec<(RemoteSegment, Range<Offset>)>, RemoteError> {
-        let segments =
-            Box::pin(self.segments_from(offsets.start)).await?.into_iter().map(|segment| {
-                (
-                    segment,
-                    std::mem::replace(&mut offsets.start, segment.end)
-                        ..segment.end.min(offsets.end),
-                )
-            });
-        Ok(segments.filter(|it| !it.1.is_empty()).collect())
+        let from = |at: Offset, segment: RemoteSegment| (segment, at..segment.end.min(offsets.end));
+        let first = from(offsets.start, Box::pin(self.segment_at(offsets.start)).await?);
+        let next = |(last, _): &(RemoteSegment, _)| {
+            let known = self.ask(|it, history| it.known_at(last.end, Wanted::Records, history));
+            known.ok()?.filter(|_| last.end < offsets.end).map(|it| from(last.end, it))
+        };
+        Ok(std::iter::successors(Some(first), next).take(SEGMENTS_AT_ONCE).collect())
     }
 
     /// `None` if the log start offset has passed `at` during the search, which must then be repeated.
@@ -153,34 +148,21 @@ impl Source {
             Content::Times(index) => Some(index.floor(timestamp)),
             _ => None,
         };
-        let (start, mut bookmark) = (offsets.start, None);
-        let mut from = start.max(self.with_index(Item::Times, share, floor).await?);
-        while from < offsets.end
-            && let Some(batches) =
-                self.batches(from..offsets.end, STEP_BYTES, bookmark, share).await?
-        {
-            let parts = batches.parts.clone();
+        let start = offsets.start;
+        let from = start.max(self.with_index(Item::Times, share, floor).await?);
+        let find = async |parts: Vec<Bytes>, position| {
             // Beside the shard: a batch may inflate to gigabytes.
             let found =
                 offload(move || record_at(&Bytes::from(parts.concat()), timestamp, start)).await;
-            if let Ok(hit) = found.ok_or_else(|| self.damage_at(batches.position))? {
-                return Ok(Some(hit));
-            }
-            (from, bookmark) = self.scan_on(batches.end);
-        }
-        Ok(None)
-    }
-
-    /// Where the next step begins.
-    fn scan_on(&self, end: Bookmark) -> (Offset, Option<Bookmark>) {
-        ahead::begin(self, end.position..end.position + SCAN_AHEAD_BYTES, 0, false);
-        (end.next, Some(end))
+            Ok(found.ok_or_else(|| self.damage_at(position))?.ok())
+        };
+        self.scan(from..offsets.end, share, find).await
     }
 
     /// The manifest's timestamp may be that of a deleted record, of a lost history, or of a batch without records.
     async fn largest_in(
         &self,
-        mut offsets: Range<Offset>,
+        offsets: Range<Offset>,
         share: &Rc<Budget>,
     ) -> Result<Option<Timestamp>, RemoteError> {
         if let Some(hit) =
@@ -188,15 +170,13 @@ impl Source {
         {
             return Ok(Some(hit.1).filter(|it| *it > Timestamp::NONE));
         }
-        let (mut largest, mut bookmark) = (None, None);
-        while !offsets.is_empty()
-            && let Some(batches) =
-                self.batches(offsets.clone(), STEP_BYTES, bookmark, share).await?
-        {
-            let with_records = headers(&batches.parts).filter(|it| it.1.count > 0);
+        let mut largest = None;
+        let note = async |parts: Vec<Bytes>, _| {
+            let with_records = headers(&parts).filter(|it| it.1.count > 0);
             largest = largest.max(with_records.map(|it| it.1.max_timestamp).max());
-            (offsets.start, bookmark) = self.scan_on(batches.end);
-        }
+            Ok(None::<()>)
+        };
+        self.scan(offsets, share, note).await?;
         Ok(largest.filter(|it| *it > Timestamp::NONE))
     }
 }

@@ -24,6 +24,7 @@ use flowstone_store::Lru;
 use flowstone_types::Instant;
 
 pub use aborts::Aborts;
+pub(crate) use source::Source;
 pub use waiting::{RemoteFetch, RemoteRecords};
 
 /// The consumers that a shard remembers.

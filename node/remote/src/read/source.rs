@@ -133,7 +133,7 @@ impl Source {
                     (segment.bytes / manifest.chunks.alignment()) as usize,
                 );
             }
-            slot.layout.get_or_init(|| (manifest, Arc::new(decoder)));
+            slot.layout.get_or_init(|| (Rc::new(manifest), Arc::new(decoder)));
         }
         let (manifest, decoder) = slot.layout.get().cloned().expect("it was just set");
         let size = (reads.cache.limit() / GETS_AHEAD_MAX as u64).next_power_of_two();

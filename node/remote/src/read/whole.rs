@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use flowstone_base::budget::Budget;
 use flowstone_log::TransactionIndex;
 use flowstone_log::windows::headers;
 use flowstone_segments::Part;
@@ -11,14 +12,10 @@ use flowstone_store::{Download, ReadError};
 use flowstone_tiering::{Admission, RemoteSegment, Verdict, contradict};
 use flowstone_types::Offset;
 
-use super::source::{BLOCK_BYTES_MAX, Content, Item, Source};
-use super::{ConsumerId, ahead};
+use super::ConsumerId;
+use super::source::{Content, Item, Source};
 use crate::log::Term;
 use crate::{RemoteError, RemoteLog};
-
-/// How many bytes of batches are handled together, and how many are read ahead of them.
-const STEP_BYTES: usize = BLOCK_BYTES_MAX as usize;
-const AHEAD_BYTES: u64 = 4 * BLOCK_BYTES_MAX;
 
 impl RemoteLog {
     /// Reads the segment's last batch from both tiers. A segment that fails gets its verdict.
@@ -26,16 +23,17 @@ impl RemoteLog {
         self: &Rc<Self>,
         segment: RemoteSegment,
     ) -> Result<(), RemoteError> {
-        let compare = async |parts: Vec<Bytes>| {
+        let compare = async |parts: Vec<Bytes>, _| {
             if !self.contradicts(&parts).await? {
-                return Ok(());
+                return Ok(Some(()));
             }
             self.catalogue.borrow_mut().judge(segment.segment_id(), Verdict::Different);
             self.change(Admission::suspect);
             Err(RemoteError::Different(self.key(&segment, Part::Log)))
         };
         let source = Source::open(self, segment).await?;
-        source.each_step(segment.end.plus(-1)..segment.end, compare).await
+        let share = &self.tier.reads.consumer(ConsumerId::Broker).memory;
+        source.scan(segment.end.plus(-1)..segment.end, share, compare).await.map(drop)
     }
 
     /// Writes all records of a download to its temporary files.
@@ -45,14 +43,16 @@ impl RemoteLog {
         download: &mut Download,
     ) -> Result<(), RemoteError> {
         let Range { start: mut from, end } = download.offsets;
+        let share = &self.tier.reads.consumer(ConsumerId::Broker).memory;
         while from < end {
             let source = Source::open(self, Box::pin(self.segment_at(from)).await?).await?;
             let offsets = from..source.segment.end.min(end);
-            let append = async |parts: Vec<Bytes>| {
-                Ok(download.append(&*self.log_in(term)?, from, parts).await?)
+            let append = async |parts: Vec<Bytes>, _| {
+                download.append(&*self.log_in(term)?, from, parts).await?;
+                Ok(None::<()>)
             };
-            source.each_step(offsets.clone(), append).await?;
-            let aborted = source.aborted_at(&offsets).await?;
+            source.scan(offsets.clone(), share, append).await?;
+            let aborted = source.aborted_at(&offsets, share).await?;
             download.end_segment(&*self.log_in(term)?, aborted).await?;
             from = offsets.end;
         }
@@ -73,34 +73,12 @@ impl RemoteLog {
 }
 
 impl Source {
-    /// Gives `take` the checked batches with these offsets, step by step.
-    async fn each_step(
-        &self,
-        mut offsets: Range<Offset>,
-        mut take: impl AsyncFnMut(Vec<Bytes>) -> Result<(), RemoteError>,
-    ) -> Result<(), RemoteError> {
-        let reads = &self.log.tier.reads;
-        let (consumer, mut bookmark) = (reads.consumer(ConsumerId::Broker), None);
-        while !offsets.is_empty()
-            && let Some(batches) =
-                self.batches(offsets.clone(), STEP_BYTES, bookmark, &consumer.memory).await?
-        {
-            let (position, end) = (batches.position, batches.end);
-            if end.next < offsets.end {
-                ahead::begin(self, end.position..end.position + AHEAD_BYTES, 0, false);
-            }
-            take(batches.parts.clone()).await?;
-            for item in self.blocks(position..end.position - end.position % self.block_bytes) {
-                reads.cache.passed((self.key, item));
-            }
-            (offsets.start, bookmark) = (end.next, Some(end));
-        }
-        Ok(())
-    }
-
     /// The aborted transactions whose markers have these offsets.
-    async fn aborted_at(&self, offsets: &Range<Offset>) -> Result<TransactionIndex, RemoteError> {
-        let consumer = self.log.tier.reads.consumer(ConsumerId::Broker);
+    async fn aborted_at(
+        &self,
+        offsets: &Range<Offset>,
+        share: &Rc<Budget>,
+    ) -> Result<TransactionIndex, RemoteError> {
         let select = |content: &Content| {
             let Content::Aborted(index) = content else { return None };
             let mut selected = TransactionIndex::new();
@@ -109,6 +87,6 @@ impl Source {
             }
             Some(selected)
         };
-        self.with_index(Item::Aborted, &consumer.memory, select).await
+        self.with_index(Item::Aborted, share, select).await
     }
 }

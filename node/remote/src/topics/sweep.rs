@@ -264,10 +264,7 @@ impl Sweeper {
             }
         }
         // Not every store can create an object only if it is missing.
-        if matches!(
-            store.get(names::CLUSTER, None).await,
-            Err(flowstone_objects::ObjectError::NotFound(_))
-        ) {
+        if store.get_if_present(names::CLUSTER).await?.is_none() {
             store
                 .create(names::CLUSTER, format!("{}\n", self.tier.base.node.cluster_id).into())
                 .await?;

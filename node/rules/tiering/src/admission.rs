@@ -66,9 +66,11 @@ pub enum Decision<T> {
 }
 
 /// What is known about the store without a call.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreHealth {
-    /// No call has failed.
+    /// No call was made yet.
+    Unknown,
+    /// No call has failed since the last probe.
     Up,
     /// No call was answered since this time.
     Probing(Instant),
@@ -178,7 +180,7 @@ impl Admission {
         };
         // All partitions share the time of an outage, because requests with acks=0 wait one after the other.
         let (since, is_down) = match store {
-            StoreHealth::Up => (now, false),
+            StoreHealth::Unknown | StoreHealth::Up => (now, false),
             StoreHealth::Probing(since) => (since, false),
             StoreHealth::Down(since) => (since, true),
         };

@@ -31,7 +31,7 @@ impl Summary {
             bytes: manifest.chunks.segment_bytes(),
             stored_bytes: manifest.object_bytes().iter().map(|(_, bytes)| bytes).sum(),
             largest_timestamp: metadata.max_timestamp,
-            has_aborted: manifest.indexes.transaction.as_ref().is_some_and(|it| !it.is_empty()),
+            has_aborted: manifest.has_aborted(),
             epochs: metadata.epochs.iter().copied().filter(|it| it.1 < metadata.end).collect(),
         }
     }

@@ -35,11 +35,8 @@ pub struct Discard {
 
 impl Discard {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
-        let (option, shown) = (self.store.clone(), common.clone());
-        option.open(common.clone(), async move |store: Store, mut cluster: Cluster| {
-            let table = Box::pin(self.discard(&store, &mut cluster)).await?;
-            report(&shown, self.confirm.dry_run, &table, ("Segments and markers", "deleted"))
-        })
+        let table = self.store.open(common, async |store, it| self.discard(store, it).await)?;
+        report(common, self.confirm.dry_run, &table, ("Segments and markers", "deleted"))
     }
 
     async fn discard(&self, store: &Store, cluster: &mut Cluster) -> anyhow::Result<Table> {
@@ -80,8 +77,7 @@ impl Discard {
                 );
             }
             inventory.delete(store, &foreign).await?;
-            let keys: Vec<_> = markers.iter().map(|it| it.key(&inventory.prefix)).collect();
-            store.objects.delete(&keys).await?;
+            inventory.delete_markers(store, &markers).await?;
         }
         Ok(table)
     }

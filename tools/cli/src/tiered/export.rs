@@ -50,11 +50,9 @@ pub struct Export {
 type States = BTreeMap<Uuid, i8>;
 
 impl Export {
-    pub fn run(self, common: Common) -> anyhow::Result<()> {
-        let (json, option) = (common.json, self.store.clone());
-        option.open(common, async move |store: Store, mut cluster: Cluster| {
-            Ok(Box::pin(self.export(&store, &mut cluster)).await?.print(json)?)
-        })
+    pub fn run(self, common: &Common) -> anyhow::Result<()> {
+        let table = self.store.open(common, async |store, it| self.export(store, it).await)?;
+        Ok(table.print(common.json)?)
     }
 
     async fn export(&self, store: &Store, cluster: &mut Cluster) -> anyhow::Result<Table> {
@@ -187,7 +185,7 @@ impl Difference {
         let changed = |id, state| records::changed(topic, partition, id, state, clock());
         let stored: BTreeSet<Uuid> = inventory.segments.iter().map(|it| it.id.id).collect();
         inventory.segments.retain(|it| known.get(&it.id.id) != Some(&DELETE_STARTED));
-        inventory.uploaded_end = inventory.local_start;
+        inventory.told.tiered_end = inventory.local_start.0;
         let found = inventory.reconcile();
         if let Some(hole) = found.holes.first() {
             return Err(Failure::Damaged(format!(

@@ -11,7 +11,8 @@ use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, StartMarker, names};
 use flowstone_tiering::{Condition, LeaderView, Reconciliation, Stored, Summary, reconcile};
-use flowstone_types::{Offset, PartitionId, Uuid};
+use flowstone_types::{Offset, PartitionId};
+use flowstone_wire::tiered::TieredPartition;
 
 use super::contents::{Contents, Fault};
 use super::leader::{self, LeaderLog};
@@ -46,14 +47,8 @@ pub struct Inventory {
     pub markers: Vec<StartMarker>,
     pub log: LeaderLog,
     pub local_start: Offset,
-    /// How far the leader counts the log as uploaded.
-    pub uploaded_end: Offset,
-    /// Why the leader refuses records. Empty if it does not.
-    pub conflict: String,
-    /// Whether that is because the store has other records than the log.
-    pub has_diverged: bool,
-    /// The uploads in which the leader has found other batches than in its log.
-    different: Vec<Uuid>,
+    /// What the leader has told before the listing.
+    pub told: TieredPartition,
 }
 
 /// The listed size of each object, in the order of [`Part::ALL`].
@@ -73,25 +68,10 @@ impl Inventory {
         // Apache Kafka does not tell this, and the user may lack Describe on the cluster.
         let told =
             survey::tiered_partitions(cluster, &[leader]).remove(&(topic.name.clone(), index));
-        let told = told.unwrap_or_default();
         let id = PartitionId { topic: topic.id, index };
-        let prefix = names::partition_prefix(&topic.name, id);
-        let (segments, markers) = objects(store, &prefix, id, depth).await?;
+        let stored = Self::without_log(store, &topic.name, id, depth).await?;
         let log = LeaderLog::ask(cluster, &topic.name, index)?;
-        let (uploaded_end, conflict, different) =
-            (Offset(told.tiered_end), told.conflict, told.different);
-        Ok(Self {
-            id,
-            prefix,
-            segments,
-            markers,
-            log,
-            local_start,
-            uploaded_end,
-            conflict,
-            has_diverged: told.has_diverged,
-            different,
-        })
+        Ok(Self { log, local_start, told: told.unwrap_or_default(), ..stored })
     }
 
     /// The same for a partition that the cluster lacks.
@@ -99,21 +79,12 @@ impl Inventory {
         store: &Store,
         topic: &str,
         id: PartitionId,
+        depth: Depth,
     ) -> Result<Self, ObjectError> {
         let prefix = names::partition_prefix(topic, id);
-        let (segments, markers) = objects(store, &prefix, id, Depth::Manifests).await?;
-        Ok(Self {
-            id,
-            prefix,
-            segments,
-            markers,
-            log: LeaderLog::EMPTY,
-            local_start: Offset::ZERO,
-            uploaded_end: Offset::ZERO,
-            conflict: String::new(),
-            has_diverged: false,
-            different: Vec::new(),
-        })
+        let (segments, markers) = objects(store, &prefix, id, depth).await?;
+        let (log, local_start, told) = (LeaderLog::EMPTY, Offset::ZERO, TieredPartition::default());
+        Ok(Self { id, prefix, segments, markers, log, local_start, told })
     }
 
     /// What the leader decides by, too.
@@ -186,15 +157,15 @@ impl Inventory {
     pub async fn delete_markers(
         &self,
         store: &Store,
-        found: &Reconciliation,
+        markers: &[StartMarker],
     ) -> Result<(), ObjectError> {
-        let keys: Vec<_> = found.foreign_markers.iter().map(|it| it.key(&self.prefix)).collect();
+        let keys: Vec<_> = markers.iter().map(|it| it.key(&self.prefix)).collect();
         Box::pin(store.objects.delete(&keys)).await
     }
 
     fn condition(&self, segment: &Segment) -> Condition {
         match segment.fault {
-            _ if self.different.contains(&segment.id.id) => Condition::Different,
+            _ if self.told.different.contains(&segment.id.id) => Condition::Different,
             None => Condition::Sound,
             Some(Fault::Incomplete(_) | Fault::Store(_)) => Condition::Incomplete,
             Some(Fault::Damaged(..) | Fault::Key(_)) => Condition::Unusable,
@@ -215,7 +186,7 @@ impl Inventory {
         let view = LeaderView {
             start: self.log.start,
             local_start: self.local_start,
-            uploaded_end: self.uploaded_end,
+            uploaded_end: Offset(self.told.tiered_end),
             history: self.log.history(),
             epoch: self.log.epoch,
             expired_before: None,
@@ -225,7 +196,7 @@ impl Inventory {
 }
 
 /// Reads the segments below a partition's prefix, in the order of their ids, and lists its start markers.
-pub async fn objects(
+async fn objects(
     store: &Store,
     prefix: &str,
     partition: PartitionId,

@@ -47,10 +47,10 @@ impl Tiered {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
         match self {
             Self::Status(status) => status.run(common),
-            Self::Verify(verify) => verify.run(common.clone()),
+            Self::Verify(verify) => verify.run(common),
             Self::Restore(restore) => restore.run(common),
             Self::Discard(discard) => discard.run(common),
-            Self::Export(export) => export.run(common.clone()),
+            Self::Export(export) => export.run(common),
         }
     }
 }

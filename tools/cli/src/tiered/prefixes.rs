@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_objects::ObjectError;
+use flowstone_objects::{Object, ObjectError};
 use flowstone_segments::names;
 use flowstone_types::PartitionId;
 use flowstone_wire::ErrorCode;
@@ -19,8 +19,8 @@ const PREFIXES_MAX: usize = 1_000;
 /// What no tiered topic uses now.
 pub struct Unused {
     pub findings: Vec<Finding>,
-    /// The partitions among it, by their prefixes.
-    pub partitions: BTreeMap<String, PartitionId>,
+    /// The partitions among it, with the topics in their keys.
+    pub partitions: BTreeSet<(PartitionId, String)>,
 }
 
 /// Lists the whole store. A prefix has the state `Unknown` if its topic may exist.
@@ -31,35 +31,28 @@ pub async fn unknown(
 ) -> Result<Unused, ObjectError> {
     let used: BTreeSet<_> =
         topics.iter().map(|it| names::topic_prefix(&it.layout.name, it.layout.id)).collect();
-    let (mut unknown, mut token) = (BTreeMap::<String, Unknown>::new(), None::<String>);
-    let mut partitions = BTreeMap::new();
-    loop {
-        let page = Box::pin(store.objects.list("", None, token.as_deref())).await?;
-        for object in &page.objects {
-            let prefix = object.key.split_inclusive('/').next().unwrap_or_default();
-            if used.contains(prefix)
-                || [names::CLUSTER, names::BROKERS, names::TOPICS, names::DELETED].contains(&prefix)
-            {
-                continue;
-            }
-            let parsed = names::parse_key(&object.key).map(|(topic, id, _)| (topic, id));
-            partitions.extend(parsed.map(|(topic, id)| (names::partition_prefix(topic, id), id)));
-            let topic = parsed.map(|(topic, ..)| topic.to_owned());
-            let is_named =
-                topic.is_some() || unknown.len() < PREFIXES_MAX || unknown.contains_key(prefix);
-            let entry = unknown
-                .entry(if is_named { prefix } else { "further prefixes" }.to_owned())
-                .or_default();
-            entry.objects += 1;
-            entry.bytes = entry.bytes.saturating_add(object.bytes);
-            entry.topic = topic.or(entry.topic.take());
+    let (mut unknown, mut partitions) = (BTreeMap::<String, Unknown>::new(), BTreeSet::new());
+    let count = |object: &Object| {
+        let prefix = object.key.split_inclusive('/').next().unwrap_or_default();
+        if used.contains(prefix)
+            || [names::CLUSTER, names::BROKERS, names::TOPICS, names::DELETED].contains(&prefix)
+        {
+            return;
         }
-        token = page.next;
-        if token.is_none() {
-            let findings = unknown.iter().map(|(prefix, it)| it.finding(prefix, cluster)).collect();
-            return Ok(Unused { findings, partitions });
-        }
-    }
+        let parsed = names::parse_key(&object.key).map(|(topic, id, _)| (id, topic.to_owned()));
+        partitions.extend(parsed.clone());
+        let is_named =
+            parsed.is_some() || unknown.len() < PREFIXES_MAX || unknown.contains_key(prefix);
+        let entry = unknown
+            .entry(if is_named { prefix } else { "further prefixes" }.to_owned())
+            .or_default();
+        entry.objects += 1;
+        entry.bytes = entry.bytes.saturating_add(object.bytes);
+        entry.topic = parsed.map(|it| it.1).or(entry.topic.take());
+    };
+    store.each_object(count).await?;
+    let findings = unknown.iter().map(|(prefix, it)| it.finding(prefix, cluster)).collect();
+    Ok(Unused { findings, partitions })
 }
 
 /// The objects below one prefix that no tiered partition uses.

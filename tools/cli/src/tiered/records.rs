@@ -105,11 +105,7 @@ pub fn added(topic: &str, manifest: &Manifest) -> Vec<u8> {
         size: manifest.chunks.segment_bytes() as i32,
         custom_metadata: None,
         state: COPY_STARTED,
-        txn_index_empty: manifest
-            .indexes
-            .transaction
-            .as_ref()
-            .is_none_or(std::ops::Range::is_empty),
+        txn_index_empty: !manifest.has_aborted(),
         ..Default::default()
     })
 }

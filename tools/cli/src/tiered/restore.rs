@@ -91,11 +91,8 @@ struct Plan {
 
 impl Restore {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
-        let (option, shown) = (self.store.clone(), common.clone());
-        option.open_any(common.clone(), async move |mut store: Store, mut cluster: Cluster| {
-            let table = Box::pin(self.restore(&mut store, &mut cluster)).await?;
-            report(&shown, self.confirm.dry_run, &table, ("Partitions", "restored"))
-        })
+        let table = self.store.open(common, async |store, it| self.restore(store, it).await)?;
+        report(common, self.confirm.dry_run, &table, ("Partitions", "restored"))
     }
 
     async fn restore(&self, store: &mut Store, cluster: &mut Cluster) -> anyhow::Result<Table> {
@@ -125,9 +122,7 @@ impl Restore {
         for plan in plans.iter().filter(|it| !it.lifted.is_empty()) {
             takeover::lift_retention(cluster, &plan.topic.description.name, &plan.lifted)?;
         }
-        if store.other_owner().is_some() {
-            Box::pin(store.replace_owner()).await?;
-        } else if !store.is_adopted() {
+        if !store.is_adopted() {
             Box::pin(store.adopt()).await?;
         }
         for plan in &plans {
@@ -158,7 +153,7 @@ impl Restore {
                 let inventory =
                     Inventory::take(store, cluster, &topic, index, Depth::Manifests).await?;
                 let found = inventory.reconcile();
-                inventory.delete_markers(store, &found).await?;
+                inventory.delete_markers(store, &found.foreign_markers).await?;
                 let hole = found.hole_in(&(Offset::ZERO..inventory.local_start));
                 holes.extend(
                     hole.map(|it| format!("{}-{index} from offset {}", topic.name, it.start)),
@@ -317,13 +312,14 @@ impl Plan {
                     Inventory::take(store, cluster, layout, index, Depth::Manifests).await?
                 }
                 None => {
-                    Inventory::without_log(store, name, PartitionId { topic: topic.id, index })
-                        .await?
+                    let id = PartitionId { topic: topic.id, index };
+                    Inventory::without_log(store, name, id, Depth::Manifests).await?
                 }
             };
             let found = inventory.reconcile();
             let has_diverged = found.has_different
-                || (found.rival.is_some() && (inventory.has_diverged || found.ahead.is_none()));
+                || (found.rival.is_some()
+                    && (inventory.told.has_diverged || found.ahead.is_none()));
             let rival = found.rival.filter(|it| it.end > inventory.log.end);
             if has_diverged && !(prefers_store && rival.is_some()) {
                 let other_choice = if rival.is_some() {

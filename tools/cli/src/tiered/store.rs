@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use flowstone_objects::{Limits, ObjectError, ObjectStore};
+use flowstone_objects::{Limits, Object, ObjectError, ObjectStore};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_segments::{Keyring, MANIFEST_BYTES_MAX, names};
 
@@ -15,7 +15,7 @@ use crate::commands::format::load;
 use crate::failure::Failure;
 
 /// Where the store is configured.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Debug)]
 pub struct StoreOption {
     /// A broker's configuration, which names the store and the keys. Run the command as that broker's user
     #[arg(short, long, value_name = "FILE", default_value = "/etc/flowstone/server.properties")]
@@ -50,33 +50,21 @@ pub fn read_settings(config: &Path, timeout: Duration) -> anyhow::Result<RemoteS
 
 impl StoreOption {
     /// Runs `work` on the store's thread. A call to the cluster blocks that thread, so no call to the store may be under way.
-    /// The store of another cluster is refused.
-    pub fn open(
+    /// The store may be that of another cluster.
+    pub fn open<T>(
         &self,
-        common: Common,
-        work: impl AsyncFnOnce(Store, Cluster) -> anyhow::Result<()> + Send + 'static,
-    ) -> anyhow::Result<()> {
-        self.open_any(common, async move |store: Store, cluster: Cluster| {
-            store.require_no_other_owner()?;
-            Box::pin(work(store, cluster)).await
-        })
-    }
-
-    /// The same for a store of any cluster.
-    pub fn open_any(
-        &self,
-        common: Common,
-        work: impl AsyncFnOnce(Store, Cluster) -> anyhow::Result<()> + Send + 'static,
-    ) -> anyhow::Result<()> {
+        common: &Common,
+        work: impl AsyncFnOnce(&mut Store, &mut Cluster) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let RemoteSettings { location, keyring, .. } = read_settings(&self.config, common.timeout)?;
         let name = location.to_string();
-        flowstone_objects::run(location, async move |objects: ObjectStore| -> anyhow::Result<()> {
+        flowstone_objects::run(location, async move |objects: ObjectStore| -> anyhow::Result<T> {
             let mut cluster = common.connect()?;
             cluster.refresh(None)?;
             let cluster_id = cluster.id.clone().context("the cluster does not tell its id")?;
             let mut store = Store { objects, keyring, name, owner: None, cluster_id };
             Box::pin(store.read_owner()).await?;
-            Box::pin(work(store, cluster)).await
+            Box::pin(work(&mut store, &mut cluster)).await
         })?
     }
 }
@@ -88,6 +76,7 @@ impl Store {
     }
 
     pub fn require_adopted(&self) -> anyhow::Result<()> {
+        self.require_no_other_owner()?;
         if !self.is_adopted() {
             bail!(
                 "{} is not marked as this cluster's store. Check the place, and that it is mounted",
@@ -97,9 +86,14 @@ impl Store {
         Ok(())
     }
 
-    /// Writes the object that names the cluster, unless it exists.
+    /// Writes the object that names the cluster. It replaces only that of the [`Self::other_owner`].
     pub async fn adopt(&mut self) -> anyhow::Result<()> {
-        self.objects.create(names::CLUSTER, format!("{}\n", self.cluster_id).into()).await?;
+        let body = format!("{}\n", self.cluster_id).into();
+        if self.other_owner().is_some() {
+            self.objects.put(names::CLUSTER, body).await?;
+        } else {
+            self.objects.create(names::CLUSTER, body).await?;
+        }
         self.read_owner().await?;
         self.require_no_other_owner()
     }
@@ -109,14 +103,7 @@ impl Store {
         self.owner.as_deref().filter(|_| !self.is_adopted())
     }
 
-    /// Writes the object that names the cluster, also over that of another cluster.
-    pub async fn replace_owner(&mut self) -> anyhow::Result<()> {
-        self.objects.put(names::CLUSTER, format!("{}\n", self.cluster_id).into()).await?;
-        self.read_owner().await?;
-        self.require_no_other_owner()
-    }
-
-    fn require_no_other_owner(&self) -> anyhow::Result<()> {
+    pub fn require_no_other_owner(&self) -> anyhow::Result<()> {
         if self.other_owner().is_some() {
             bail!(
                 "the object {} in {} does not name the cluster {}. Check --bootstrap-server and rsm.config.key.prefix. \
@@ -129,11 +116,21 @@ impl Store {
         Ok(())
     }
 
+    /// Lists the whole store, without keeping the listing.
+    pub async fn each_object(&self, mut take: impl FnMut(&Object)) -> Result<(), ObjectError> {
+        let mut token = None::<String>;
+        loop {
+            let page = Box::pin(self.objects.list("", None, token.as_deref())).await?;
+            page.objects.iter().for_each(&mut take);
+            token = page.next;
+            if token.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
     async fn read_owner(&mut self) -> Result<(), ObjectError> {
-        let owner = match self.objects.get(names::CLUSTER, None).await {
-            Err(ObjectError::NotFound(_)) => return Ok(()),
-            other => other?,
-        };
+        let Some(owner) = self.objects.get_if_present(names::CLUSTER).await? else { return Ok(()) };
         self.owner = Some(String::from_utf8_lossy(owner.trim_ascii()).into_owned());
         self.objects = self.objects.guarded_by(names::CLUSTER);
         Ok(())

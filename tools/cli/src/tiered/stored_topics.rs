@@ -40,35 +40,27 @@ pub async fn stored_topics(store: &Store) -> anyhow::Result<Vec<StoredTopic>> {
     let mut listed = BTreeMap::<Uuid, Listed>::new();
     let (mut described, mut removed, mut other_prefixes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
-    let mut token = None::<String>;
-    loop {
-        let page = Box::pin(store.objects.list("", None, token.as_deref())).await?;
-        for key in page.objects.iter().map(|it| &it.key) {
-            if let Some((name, id, object)) = names::parse_key(key) {
-                let new = || Listed { name: name.to_owned(), ..Listed::default() };
-                let topic = listed.entry(id.topic).or_insert_with(new);
-                topic.partitions = topic.partitions.max(id.index.saturating_add(1));
-                if matches!(object, Object::Segment(_, Part::Manifest))
-                    && topic.manifests.len() < MANIFESTS_MAX
-                {
-                    topic.manifests.push(key.clone());
-                }
+    let note = |flowstone_objects::Object { key, .. }: &_| {
+        if let Some((name, id, object)) = names::parse_key(key) {
+            let new = || Listed { name: name.to_owned(), ..Listed::default() };
+            let topic = listed.entry(id.topic).or_insert_with(new);
+            topic.partitions = topic.partitions.max(id.index.saturating_add(1));
+            if matches!(object, Object::Segment(_, Part::Manifest))
+                && topic.manifests.len() < MANIFESTS_MAX
+            {
+                topic.manifests.push(key.clone());
             }
-            described
-                .extend(key.strip_prefix(names::TOPICS).and_then(|id| id.parse::<Uuid>().ok()));
-            removed.extend(names::parse_deleted_marker(key).map(|(_, id)| id));
-            let prefix = key.strip_suffix(names::CLUSTER).filter(|it| !it.is_empty());
-            other_prefixes.extend(prefix.map(str::to_owned));
         }
-        token = page.next;
-        if token.is_none() {
-            break;
-        }
-    }
+        described.extend(key.strip_prefix(names::TOPICS).and_then(|id| id.parse::<Uuid>().ok()));
+        removed.extend(names::parse_deleted_marker(key).map(|(_, id)| id));
+        let prefix = key.strip_suffix(names::CLUSTER).filter(|it| !it.is_empty());
+        other_prefixes.extend(prefix.map(str::to_owned));
+    };
+    store.each_object(note).await?;
     let mut topics = Vec::new();
     for id in described {
         let key = names::description(id);
-        let Some(bytes) = read(store, &key).await? else { continue };
+        let Some(bytes) = store.objects.get_if_present(&key).await? else { continue };
         let mut description = TopicDescription::parse(&bytes).with_context(|| {
             format!(
                 "the object {key} is damaged. Delete it to restore the topic without its configs"
@@ -100,16 +92,11 @@ pub async fn stored_topics(store: &Store) -> anyhow::Result<Vec<StoredTopic>> {
 /// The topic that the first readable one of these manifests names.
 async fn name_in(store: &Store, manifests: &[String]) -> Result<Option<String>, ObjectError> {
     for key in manifests {
-        if let Some(name) = read(store, key).await?.and_then(|it| Manifest::topic_of(&it)) {
+        if let Some(name) =
+            store.objects.get_if_present(key).await?.and_then(|it| Manifest::topic_of(&it))
+        {
             return Ok(Some(name));
         }
     }
     Ok(None)
-}
-
-async fn read(store: &Store, key: &str) -> Result<Option<bytes::Bytes>, ObjectError> {
-    match Box::pin(store.objects.get(key, None)).await {
-        Err(ObjectError::NotFound(_)) => Ok(None),
-        other => other.map(Some),
-    }
 }

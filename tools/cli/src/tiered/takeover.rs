@@ -8,7 +8,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use flowstone_objects::ObjectError;
 use flowstone_segments::{TopicDescription, names};
 use flowstone_tiering::FenceObject;
 use flowstone_wire::tiered::TieredStatus;
@@ -148,9 +147,8 @@ pub async fn let_brokers_claim(store: &Store, cluster: &mut Cluster) -> anyhow::
 async fn foreign_claims(store: &Store, cluster: &mut Cluster) -> anyhow::Result<Claims> {
     let mut claims = Claims::new();
     for object in Box::pin(store.objects.list_all(names::BROKERS, None)).await? {
-        match Box::pin(store.objects.get(&object.key, None)).await {
-            Err(ObjectError::NotFound(_)) => {}
-            content => _ = claims.insert(object.key, FenceObject::decode(&content?)),
+        if let Some(content) = store.objects.get_if_present(&object.key).await? {
+            claims.insert(object.key, FenceObject::decode(&content));
         }
     }
     cluster.refresh(Some(&[]))?;

@@ -14,7 +14,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressIterator};
 use serde_json::json;
 
 use super::contents::Fault;
-use super::inventory::{self, Depth, Inventory};
+use super::inventory::{Depth, Inventory};
 use super::leader::{self, TieredTopic, tiered_topics};
 use super::store::{Store, StoreOption};
 use super::takeover::is_shut_out;
@@ -71,20 +71,18 @@ struct Report {
 }
 
 impl Verify {
-    pub fn run(self, common: Common) -> anyhow::Result<()> {
-        let (json, option) = (common.json, self.store.clone());
-        option.open(common, async move |store: Store, cluster: Cluster| {
-            let report = Box::pin(self.report(store, cluster)).await?;
-            // A closed pipe must not hide the outcome.
-            let printed = report.print(json);
-            report.outcome()?;
-            printed
-        })
+    pub fn run(self, common: &Common) -> anyhow::Result<()> {
+        let report = self.store.open(common, async |store, it| self.report(store, it).await)?;
+        // A closed pipe must not hide the outcome.
+        let printed = report.print(common.json);
+        report.outcome()?;
+        printed
     }
 
-    async fn report(&self, mut store: Store, mut cluster: Cluster) -> anyhow::Result<Report> {
-        let topics = tiered_topics(&mut cluster, &self.topics)?;
-        if self.repair && store.is_adopted() && is_shut_out(&mut cluster)? {
+    async fn report(&self, store: &mut Store, cluster: &mut Cluster) -> anyhow::Result<Report> {
+        store.require_no_other_owner()?;
+        let topics = tiered_topics(cluster, &self.topics)?;
+        if self.repair && store.is_adopted() && is_shut_out(cluster)? {
             bail!(
                 "this cluster may not change {}. `flowstone tiered status` shows why",
                 store.name
@@ -103,19 +101,19 @@ impl Verify {
             segments: 0,
             findings: Vec::new(),
         };
-        if let Err(error) = Box::pin(self.check(&store, &mut cluster, &topics, &mut report)).await {
+        if let Err(error) = Box::pin(self.check(store, cluster, &topics, &mut report)).await {
             report
                 .findings
                 .push(Finding::unknown("store", format!("the check has stopped: {error}")));
         }
         if self.adopt && !store.is_adopted() && report.outcome().is_ok() {
             if report.segments == 0 && !topics.is_empty() {
-                require_no_other_store(&mut cluster, &store.name)?;
+                require_no_other_store(cluster, &store.name)?;
             }
             Box::pin(store.adopt()).await?;
         }
         if report.findings.iter().all(|it| it.check != "store") {
-            report.findings.extend(Box::pin(lifecycle(&store)).await);
+            report.findings.extend(Box::pin(lifecycle(store)).await);
         }
         report.findings.push(if store.is_adopted() {
             Finding::good("owner", format!("{} belongs to this cluster", store.name))
@@ -164,10 +162,9 @@ impl Verify {
             let unused = prefixes::unknown(store, cluster, topics).await?;
             report.findings.extend(unused.findings);
             // A deleted topic needs its key pairs if it is undeleted.
-            for (prefix, id) in unused.partitions {
-                let (segments, _) =
-                    inventory::objects(store, &prefix, id, Depth::Manifests).await?;
-                for manifest in segments.iter().filter_map(|it| it.manifest.as_ref()) {
+            for (id, topic) in unused.partitions {
+                let stored = Inventory::without_log(store, &topic, id, Depth::Manifests).await?;
+                for manifest in stored.segments.iter().filter_map(|it| it.manifest.as_ref()) {
                     report.count_key(manifest);
                 }
             }
@@ -362,11 +359,11 @@ impl Report {
 /// The finding for the records that are not the log's. Those in a hole are the hole's.
 fn foreign(topic: &str, inventory: &Inventory, found: &Reconciliation) -> Option<Finding> {
     let name = format!("{topic}-{}", inventory.id.index);
-    if !inventory.conflict.is_empty() {
+    if !inventory.told.conflict.is_empty() {
         return Some(Finding::new(
             "conflict",
             State::Wrong,
-            format!("{name} refuses records: {}", inventory.conflict),
+            format!("{name} refuses records: {}", inventory.told.conflict),
             "",
         ));
     }
