@@ -36,9 +36,9 @@ impl RemoteLog {
         if self.is_open() { Ok(()) } else { self.admit_in_doubt(retries) }
     }
 
-    /// Whether a request must wait for the comparison, because its producer would not send it again.
+    /// Whether a request must wait for the comparison. It waits no longer than producers do.
     pub fn is_comparing(&self) -> bool {
-        self.term().is_ok() && self.admit(true).is_err() && self.conflict().is_none()
+        self.admit(true).is_err() && self.term().is_ok() && self.conflict().is_none()
     }
 
     /// Why the leader refuses records.

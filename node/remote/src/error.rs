@@ -13,6 +13,9 @@ pub enum RemoteError {
     /// A call to the store has failed.
     #[error(transparent)]
     Store(#[from] ObjectError),
+    /// The store answers, but refuses even an empty object.
+    #[error("{0}. If the store is full, lower a topic's retention or delete a topic")]
+    Full(ObjectError),
     /// No segment of the log's history has this offset.
     #[error(
         "tiered storage has no segment with offset {0}. If that lasts, run `flowstone tiered verify`, and restore the objects or \
@@ -63,6 +66,7 @@ impl From<RemoteError> for Refusal {
                 ErrorCode::CorruptMessage
             }
             RemoteError::Store(_)
+            | RemoteError::Full(_)
             | RemoteError::Hole(_)
             | RemoteError::Locked(_)
             | RemoteError::Different(_)

@@ -217,7 +217,11 @@ impl Leader<'_> {
             self.term.is_tiered && found.described.first().is_some_and(|it| it.base < start);
         if (is_cut || !ids.is_empty()) && self.marked_start()? < start {
             self.confirm().await?;
-            self.mark(StartMarker { offset: start, epoch: self.epoch }).await?;
+            let marked = self.mark(StartMarker { offset: start, epoch: self.epoch }).await;
+            if matches!(marked, Err(RemoteError::Full(_))) {
+                self.make_room(&ids).await?;
+            }
+            marked?;
         }
         // The segments below the log start go first, because they need no follower's consent.
         if ids.is_empty() && self.term.deletes_all && remote.replica()?.is_fully_replicated() {
@@ -264,11 +268,23 @@ impl Leader<'_> {
     /// Writes a start marker, and deletes those that it replaces.
     async fn mark(self, marker: StartMarker) -> Result<(), RemoteError> {
         let remote = self.remote;
-        remote.tier.put(&marker.key(&remote.prefix), bytes::Bytes::new()).await?;
+        remote.tier.put_marker(&marker.key(&remote.prefix)).await?;
         remote.catalogue.borrow_mut().marked(marker);
         let older = remote.catalogue.borrow_mut().take_markers_before(marker);
         let keys: Vec<_> = older.iter().map(|it| it.key(&remote.prefix)).collect();
         remote.tier.delete(&keys).await
+    }
+
+    /// Only deletions free a full store for the marker. The manifests stay until then, so that any leader sees what is left to do.
+    async fn make_room(self, ids: &[SegmentId]) -> Result<(), RemoteError> {
+        let remote = self.remote;
+        let is_whole = |id: &&SegmentId| !remote.catalogue.borrow().is_condemned(**id);
+        for id in ids.iter().filter(is_whole) {
+            remote.log_in(self.term)?;
+            remote.tier.delete(&[id.key(&remote.prefix, Part::Log)]).await?;
+            remote.catalogue.borrow_mut().condemn(&[*id]);
+        }
+        Ok(())
     }
 
     /// A manifest goes last. Only it tells the next leader that the other two objects may go.

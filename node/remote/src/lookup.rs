@@ -54,7 +54,10 @@ impl RemoteLog {
         let decoder = if manifest.key.is_some() { offload(make).await } else { make() };
         decoder.map_err(|why| {
             let key = manifest.metadata.segment.key(&self.prefix, Part::Manifest);
-            self.distrust(manifest.metadata.segment);
+            // A distrusted copy is uploaded again, and that must not expose its records.
+            if self.tier.settings.keyring.active().is_some() {
+                self.distrust(manifest.metadata.segment);
+            }
             RemoteError::Locked(format!("{key}: {why}"))
         })
     }

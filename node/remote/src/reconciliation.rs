@@ -169,6 +169,7 @@ impl Pass<'_> {
     async fn continue_behind(self, ahead: Ahead, is_preferred: bool) -> Result<(), RemoteError> {
         let remote = self.remote;
         let (log_start, log_end) = remote.log().map(|log| (log.log_start(), log.log_end()))?;
+        let log_start = remote.admission.borrow().kept_start(log_start);
         let read = async {
             let Some(last) = &ahead.segment else { return Ok(Default::default()) };
             let state = remote.read_state(log_start, last, &remote.manifest(last).await?).await?;
@@ -181,7 +182,7 @@ impl Pass<'_> {
         let decision = match &state {
             Ok((epochs, _)) => {
                 let history = History { epochs: epochs.entries(), end: ahead.end };
-                self.judge_continuation(history, is_preferred)?
+                self.judge_continuation(history, log_start, is_preferred)?
             }
             Err(error) if error.is_verdict() => {
                 remote.admission.borrow().judge_unreadable(log_end, error.to_string())
@@ -217,13 +218,14 @@ impl Pass<'_> {
     fn judge_continuation(
         self,
         history: History<'_>,
+        log_start: Offset,
         is_preferred: bool,
     ) -> Result<Decision<Offset>, RemoteError> {
         let remote = self.remote;
         // No segment differs from that history.
         remote.catalogue.borrow_mut().forget_differences();
         remote.with_view(self.term, |catalogue, log| {
-            let start = history.epochs.first().map_or(history.end, |it| it.1).max(log.start);
+            let start = history.epochs.first().map_or(history.end, |it| it.1).max(log_start);
             let stored = catalogue.reconcile(&LeaderView {
                 start,
                 local_start: history.end,

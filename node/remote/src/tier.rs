@@ -239,6 +239,20 @@ impl Tier {
         self.call(self.store.put(key, body)).await
     }
 
+    /// Writes an empty object that records a deletion. Only a refusal before and after a probe shows [`RemoteError::Full`].
+    pub(crate) async fn put_marker(&self, key: &str) -> Result<(), RemoteError> {
+        if self.put(key, Bytes::new()).await.is_ok() {
+            return Ok(());
+        }
+        self.check().await?;
+        match self.put(key, Bytes::new()).await {
+            Err(RemoteError::Store(why @ ObjectError::Refused(_))) => {
+                self.check().await.and(Err(RemoteError::Full(why)))
+            }
+            other => other,
+        }
+    }
+
     pub(crate) async fn delete(&self, keys: &[String]) -> Result<(), RemoteError> {
         self.call(self.store.delete(keys)).await
     }

@@ -120,6 +120,9 @@ fn broken_replicas(shard: &Shard, dirs: &BrokenDirs) -> Vec<(PartitionId, String
             (Some(why), _) => why.as_str(),
             (None, LogState::Full) => "its disk is full",
             (None, LogState::Failed(_)) => OFFLINE,
+            _ if partition.remote().is_some_and(|it| it.conflict().is_some()) => {
+                "its log disagrees with tiered storage, see `flowstone tiered status`"
+            }
             (None, LogState::Online | LogState::Closed) => return,
         };
         broken.push((partition.id, reason.to_owned()));

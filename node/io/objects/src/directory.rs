@@ -150,9 +150,10 @@ impl Directory {
             let text = self.describe(key, &error.to_string());
             match error.kind() {
                 ErrorKind::InvalidData => ObjectError::Damaged(text),
-                ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                    ObjectError::Refused(text)
-                }
+                ErrorKind::PermissionDenied
+                | ErrorKind::ReadOnlyFilesystem
+                | ErrorKind::StorageFull
+                | ErrorKind::QuotaExceeded => ObjectError::Refused(text),
                 _ => ObjectError::Unavailable(text),
             }
         })

@@ -18,22 +18,25 @@ use crate::log::Term;
 use crate::{RemoteError, RemoteLog};
 
 impl RemoteLog {
-    /// Reads the segment's last batch from both tiers. A segment that fails gets its verdict.
+    /// Reads the last batch that the segment has in common with the log, from both tiers. A segment that fails gets its verdict.
     pub(crate) async fn compare_last_batch(
         self: &Rc<Self>,
         segment: RemoteSegment,
     ) -> Result<(), RemoteError> {
+        let last = segment.end.plus(-1);
         let compare = async |parts: Vec<Bytes>, _| {
-            if !self.contradicts(&parts).await? {
+            if !self.contradicts(&parts, last).await? {
                 return Ok(Some(()));
             }
             self.catalogue.borrow_mut().judge(segment.segment_id(), Verdict::Different);
             self.change(Admission::suspect);
             Err(RemoteError::Different(self.key(&segment, Part::Log)))
         };
-        let source = Source::open(self, segment).await?;
+        // A log with other records may end inside of that batch, which is no damage.
+        let mut source = Source::open(self, segment).await?;
+        source.segment.end = source.manifest.metadata.end;
         let share = &self.tier.reads.consumer(ConsumerId::Broker).memory;
-        source.scan(segment.end.plus(-1)..segment.end, share, compare).await.map(drop)
+        source.scan(last..source.segment.end, share, compare).await.map(drop)
     }
 
     /// Writes all records of a download to its temporary files.
@@ -59,11 +62,11 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// Whether the local log has another batch than the first of these.
-    async fn contradicts(&self, parts: &[Bytes]) -> Result<bool, RemoteError> {
+    /// Whether the local log has another batch at this offset than the first of these.
+    async fn contradicts(&self, parts: &[Bytes], at: Offset) -> Result<bool, RemoteError> {
         let Some((_, remote)) = headers(parts).next() else { return Ok(false) };
         let log = self.log()?;
-        match log.read(remote.last_offset().max(log.local_start()), log.log_end(), 1, true).await {
+        match log.read(at.max(log.local_start()), log.log_end(), 1, true).await {
             Ok(local) => Ok(headers(&local.parts).any(|(_, own)| contradict(&remote, &own))),
             // A damaged local batch says nothing against the copy.
             Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => Ok(false),

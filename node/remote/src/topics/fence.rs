@@ -55,7 +55,7 @@ pub(super) async fn run(
     let mut problem_since = None;
     while is_registered() && !tier.is_stopping() {
         if known.borrow().store != StoreUse::Used || tier.is_read_only() {
-            task.fence.interrupt();
+            task.fence.interrupt(now());
             sleep(POLL_INTERVAL).await;
             continue;
         }
@@ -97,7 +97,8 @@ impl FenceTask {
             tokens: &self.tokens,
             has_news: self.has_news,
         };
-        let found = tier.watch(read(&tier, &me)).await.inspect_err(|_| self.fence.interrupt())?;
+        let found =
+            tier.watch(read(&tier, &me)).await.inspect_err(|_| self.fence.interrupt(now()))?;
         let Some(write) = self.fence.observe(found.as_ref(), &me, now()) else { return Ok(false) };
         let mut fence = found.unwrap_or_default();
         if write == FenceWrite::Outdated {

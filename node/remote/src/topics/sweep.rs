@@ -4,7 +4,6 @@
 use super::file::{KnownTopics, StoreUse};
 use crate::error::RemoteError;
 use crate::tier::Tier;
-use bytes::Bytes;
 use flowstone_config::TopicTiering;
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_runtime::{now, sleep};
@@ -72,6 +71,8 @@ impl Sweeper {
     async fn round(&mut self) -> Result<(), RemoteError> {
         let tier = Rc::clone(&self.tier);
         if !self.claim_store().await? || !tier.may_change() {
+            // The store may be emptied meanwhile.
+            (self.described, self.described_for) = Default::default();
             return Ok(());
         }
         let mut result = Ok(());
@@ -87,8 +88,7 @@ impl Sweeper {
         }
         if !self.is_lowest() {
             self.marked.clear();
-            self.described.clear();
-            self.described_for = None;
+            (self.described, self.described_for) = Default::default();
             (self.next_listing, self.listing_pause) = (now(), SWEEP_AGAIN);
             return result;
         }
@@ -113,8 +113,12 @@ impl Sweeper {
 
     async fn mark(&mut self, name: &str, id: Uuid) -> Result<(), RemoteError> {
         if self.can_hold(name) {
-            self.tier.put(&names::deleted_marker(name, id), Bytes::new()).await?;
-            self.marked.insert(id, (name.to_owned(), None));
+            let written = self.tier.put_marker(&names::deleted_marker(name, id)).await;
+            // Only the sweep frees a full store for the marker.
+            if matches!(written, Ok(()) | Err(RemoteError::Full(_))) {
+                self.marked.entry(id).or_insert_with(|| (name.to_owned(), None));
+            }
+            written?;
         }
         self.known.borrow_mut().deleted.remove(&id);
         Ok(())

@@ -344,9 +344,14 @@ impl Partition {
 
     /// Answers a consumer's fetch: where it may read, or where its log diverges from this one.
     pub fn consumer_reads(&self, read: &ConsumerRead<'_>) -> Result<ConsumerAnswer, Refusal> {
-        self.ask(|replica, _| {
+        let answer = self.ask(|replica, _| {
             replica.consumer_reads(read, &EpochsOf(&self.log), self.log.first_undecided())
-        })
+        });
+        // Tiered storage may have the offset, so the consumer must not reset it.
+        if !matches!(answer, Ok(ConsumerAnswer::Next(_))) && read.offset > self.log.log_end() {
+            self.admit(true)?;
+        }
+        answer
     }
 
     /// The replica in a consumer's rack that it should read from, instead of this leader (KIP-392).
@@ -367,6 +372,9 @@ impl Partition {
         current: Option<LeaderEpoch>,
         epoch: LeaderEpoch,
     ) -> Result<Option<EpochEnd>, Refusal> {
+        if self.is_comparing() {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
         self.ask(|replica, _| replica.offset_for_leader_epoch(current, epoch, &EpochsOf(&self.log)))
     }
 
@@ -376,6 +384,9 @@ impl Partition {
         current: Option<LeaderEpoch>,
         isolation: Isolation,
     ) -> Result<Offset, Refusal> {
+        if self.is_comparing() {
+            return Err(ErrorCode::OffsetNotAvailable.into());
+        }
         let undecided = self.log.first_undecided();
         self.ask(|replica, _| replica.latest_offset(current, isolation, undecided))
     }

@@ -33,6 +33,11 @@ impl Partition {
         self.shell.remote.get().map_or(Ok(()), |remote| remote.admit(retries))
     }
 
+    /// Whether this leader's log may be about to continue behind tiered storage, so that its end means nothing yet.
+    pub(super) fn is_comparing(&self) -> bool {
+        self.shell.remote.get().is_some_and(|remote| remote.is_comparing())
+    }
+
     /// Applies the topic's settings for tiered storage. Remote records stay readable if the config is only missing, as it may be
     /// after a repair of the metadata.
     pub fn follow_tiering(self: &Rc<Self>, tier: Option<&Rc<Tier>>, settings: &TopicSettings) {

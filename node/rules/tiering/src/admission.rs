@@ -113,6 +113,13 @@ impl Admission {
             && (self.access == Access::ShutOut || self.unconfirmed_from.is_some())
     }
 
+    /// The lowest offset that a log with this `start` takes from the store. On restored disks, an outdated retention may have
+    /// raised the start before the broker could know that. Only the store's own deletions count then.
+    pub fn kept_start(&self, start: Offset) -> Offset {
+        let is_restored = self.has_reason_to_doubt() && self.access != Access::Holding;
+        if is_restored { Offset::ZERO } else { start }
+    }
+
     /// The log was just opened. It may be from a copy of the disk, or new in the place of a lost one.
     pub fn opened(&mut self, end: Offset) {
         self.stage = Stage::Unchecked { end, until: None };
@@ -234,6 +241,8 @@ impl Admission {
         is_preferred: bool,
     ) -> Decision<Offset> {
         let (end, diverged) = (log.history.end, |it| Decision::Refuse(Conflict::Diverged(it)));
+        // Apache Kafka deletes the oldest segments without a marker.
+        let first = stored.counted.first().map_or(history.end, |it| it.base);
         if end <= stored.start {
             // The store's retention has passed the log. That does not hold for records which the log has taken since.
             if log.local_start < end && !is_preferred {
@@ -243,8 +252,6 @@ impl Admission {
                     return diverged(Some(history.end));
                 }
             }
-            // Apache Kafka deletes the oldest segments without a marker.
-            let first = stored.counted.first().map_or(history.end, |it| it.base);
             return Decision::Continue(stored.start.max(first));
         }
         let last_epoch = log.history.epoch_before(end);
@@ -258,7 +265,7 @@ impl Admission {
         } else if lacks_until(end) {
             diverged(None)
         } else {
-            Decision::Continue(stored.start)
+            Decision::Continue(stored.start.max(first.min(log.start)))
         }
     }
 
@@ -483,6 +490,15 @@ mod tests {
         assert_eq!(continuation(&unclean(), 10, 1, [2, 4]), continues, "an old hole");
         assert_eq!(continuation(&opened, 10, 2, [0, 0]), Decision::Agree, "a lost history");
         assert_eq!(continuation(&leader(10, ShutOut), 10, 2, [0, 0]), Decision::Refuse(DIVERGED));
+    }
+
+    #[test]
+    fn only_restored_disks_give_up_their_log_start() {
+        let turned_on = |access| after(leader(10, access), |it| it.turned_on(false));
+        let healthy = [leader(10, Waiting), unclean(), turned_on(Holding)];
+        assert_eq!(healthy.map(|it| it.kept_start(END)), [END; 3]);
+        let restored = [leader(10, ShutOut), turned_on(Waiting)];
+        assert_eq!(restored.map(|it| it.kept_start(END)), [Offset::ZERO; 2]);
     }
 
     #[test]

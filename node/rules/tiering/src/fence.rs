@@ -181,18 +181,24 @@ pub enum FenceWrite {
 pub struct Fence {
     /// The result.
     pub access: Access,
-    /// When the reads began to succeed.
+    /// When the reads began to fail.
+    failing_since: Option<Instant>,
+    /// Since when the reads succeed, and do not name this process.
     read_since: Option<Instant>,
     /// The last token, and when it was first read.
     token: Option<(Uuid, Instant)>,
-    /// How often the token has changed since the reads began.
+    /// How often the token has changed since then.
     changes: u32,
 }
 
 impl Fence {
-    /// The fence could not be read. A running copy may not have reached the store either.
-    pub const fn interrupt(&mut self) {
+    /// The fence could not be read. A running copy may not have reached the store either, or may take it over meanwhile.
+    pub fn interrupt(&mut self, now: Instant) {
         (self.read_since, self.token, self.changes) = (None, None, 0);
+        let failed_for = now.since(*self.failing_since.get_or_insert(now));
+        if self.access == Access::Holding && failed_for >= FenceObject::ANSWER_TIME_MAX {
+            self.access = Access::Waiting;
+        }
     }
 
     /// Takes what the store has now.
@@ -202,6 +208,7 @@ impl Fence {
         me: &FenceReader<'_>,
         now: Instant,
     ) -> Option<FenceWrite> {
+        self.failing_since = None;
         let Some(found) = found else { return self.hold(true) };
         let has_changed = self.token.take_if(|it| it.0 != found.token).is_some();
         self.changes = self.changes.saturating_add(has_changed.into());
@@ -210,13 +217,18 @@ impl Fence {
         let (process, token) = found.brokers.get(&me.id).copied().unwrap_or_default();
         let wait = found.answer_time();
         if process == me.incarnation {
+            (self.read_since, self.changes) = (None, 0);
             let is_writer = found.writer == me.incarnation;
             return self.hold(is_writer || me.has_news || unchanged_for >= wait);
         }
         // A writer of this cluster has seen the registration by that offset.
         let is_of_copy = found.offset > me.registered_at;
-        if self.access == Access::Holding && !is_of_copy {
-            return self.hold(true);
+        if self.access == Access::Holding {
+            if !is_of_copy && me.cluster.contains(&found.writer) {
+                return self.hold(true);
+            }
+            // A new cluster with the same id has lower offsets.
+            self.access = Access::Waiting;
         }
         let (is_outdated, is_told) =
             (!me.tokens.knows(token), me.cluster.contains(&found.outdated));
@@ -332,9 +344,36 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_yields_only_to_a_writer_that_should_know_it() {
-        let of_copy = FenceObject { offset: Offset(101), ..of_other(12) };
-        assert_eq!(reads([naming_me(10), of_other(11), of_copy].map(Some)), "h hw x");
+    fn a_holder_overwrites_only_a_process_of_its_own_cluster() {
+        let after_holding = |found: &FenceObject, count| {
+            reads(
+                [10, 11, 12, 13, 14, 15, 16]
+                    .map(naming_me)
+                    .map(Some)
+                    .into_iter()
+                    .chain(unchanged(found, count)),
+            )
+        };
+        let of_peer = FenceObject { writer: PEER, ..of_other(20) };
+        let of_copy = FenceObject { offset: Offset(101), ..of_other(20) };
+        for (found, count, end) in [
+            (of_peer, 1, "h hw"),
+            (of_copy, 1, "h x"),
+            (earlier(Uuid(9 << 64)), 1, "h x"), // A new cluster with the same id.
+            (of_other(20), 5, "h - - - - hw"),  // A late write of a process that has ended.
+        ] {
+            assert_eq!(after_holding(&found, count), format!("h h h h h h {end}"));
+        }
+    }
+
+    #[test]
+    fn a_holder_that_cannot_read_the_fence_for_long_waits_until_it_can() {
+        let mut fence = Fence { access: Access::Holding, ..Fence::default() };
+        let accesses = [0, 40, 41].map(|second| {
+            fence.interrupt(Instant(0).after(Duration::from_secs(second)));
+            fence.access
+        });
+        assert_eq!(accesses, [Access::Holding, Access::Holding, Access::Waiting]);
     }
 
     #[test]

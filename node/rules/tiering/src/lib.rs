@@ -5,7 +5,7 @@
 //! 1. Only decided records are uploaded, so a former leader writes only harmless duplicates ([`LocalSegments::to_upload`]).
 //! 2. A segment counts where its epochs agree with those of the log, and it needs all three objects ([`History`]).
 //! 3. A replica deletes a local segment only after a listing has shown its copy ([`Wanted::SeenCopy`]).
-//! 4. A start marker comes before a deletion, and no leader deletes a segment of a later epoch ([`reconcile`]).
+//! 4. A start marker comes before a deletion unless the store is full, and no leader deletes a segment of a later epoch ([`reconcile`]).
 //!    A segment of the log above its start goes only after each replica has said that it has turned tiered storage off.
 //! 5. A hole is an error for its readers, and stops nothing else ([`retained_start`]).
 //! 6. A leader does not reuse the offsets of a store that answers and is ahead of its log ([`Admission`]).

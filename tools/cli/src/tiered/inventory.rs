@@ -135,6 +135,13 @@ impl Inventory {
         first.unwrap_or(Offset::ZERO).max(self.marked_start())
     }
 
+    /// Whether the store has records that the log has deleted, and no marker of that deletion.
+    pub fn has_outlived_log(&self) -> bool {
+        let mut manifests = self.segments.iter().filter_map(|it| it.manifest.as_ref());
+        let first = self.first_offset();
+        first < self.log.start && manifests.any(|it| it.metadata.end > first)
+    }
+
     /// The offset below which a leader has deleted the records.
     pub fn marked_start(&self) -> Offset {
         self.markers.iter().map(|it| it.offset).max().unwrap_or(Offset::ZERO)

@@ -87,6 +87,8 @@ struct Plan {
     ends: BTreeMap<i32, Offset>,
     /// The partitions whose logs lose the records that the store lacks.
     replaced: Vec<i32>,
+    /// The log start of each partition whose retention may be outdated.
+    starts: BTreeMap<i32, Offset>,
 }
 
 impl Restore {
@@ -107,7 +109,9 @@ impl Restore {
         let mut plans = Vec::new();
         for topic in self.choose(stored, cluster, &tiered, is_shut_out, &store.name)? {
             let prefers_store = self.prefer_store && self.asks_for(&topic);
-            let mut plan = Plan::of(store, cluster, topic, prefers_store, &mut table).await?;
+            let is_restored = is_shut_out || !tiered.contains_key(&topic.id);
+            let mut plan =
+                Plan::of(store, cluster, topic, (prefers_store, is_restored), &mut table).await?;
             plan.is_off = plan.present > 0 && !tiered.contains_key(&plan.topic.id);
             if plan.present > 0 && (is_shut_out || plan.is_off || plan.leader_epoch.is_some()) {
                 plan.lifted = takeover::outdated_retention(cluster, &plan.topic.description)?;
@@ -152,6 +156,13 @@ impl Restore {
             for index in topic.indices() {
                 let inventory =
                     Inventory::take(store, cluster, &topic, index, Depth::Manifests).await?;
+                let has_risen = plan.starts.get(&index).is_some_and(|it| *it < inventory.log.start);
+                if has_risen && inventory.has_outlived_log() {
+                    bail!(
+                        "retention has just deleted records of {}-{index} that the store has. Run the command again",
+                        topic.name
+                    );
+                }
                 let found = inventory.reconcile();
                 inventory.delete_markers(store, &found.foreign_markers).await?;
                 let hole = found.hole_in(&(Offset::ZERO..inventory.local_start));
@@ -293,28 +304,27 @@ impl Restore {
 }
 
 impl Plan {
-    /// Reads all manifests of the topic, and adds a row for each partition that changes.
+    /// Reads all manifests of the topic, and adds a row for each partition that changes. The disks may be restored, with
+    /// an outdated retention.
     async fn of(
         store: &Store,
         cluster: &mut Cluster,
         topic: StoredTopic,
-        prefers_store: bool,
+        (prefers_store, is_restored): (bool, bool),
         table: &mut Table,
     ) -> anyhow::Result<Self> {
         let name = &topic.description.name;
         let layout = cluster.topics().get(name).cloned();
         let present = layout.as_ref().map_or(0, |it| it.partitions.len() as i32);
         let (mut ends, mut highest) = (BTreeMap::new(), LeaderEpoch(0));
-        let mut replaced = Vec::new();
+        let (mut replaced, mut starts) = (Vec::new(), BTreeMap::new());
         for index in 0..topic.description.partitions.max(present) {
+            let id = PartitionId { topic: topic.id, index };
             let inventory = match layout.as_ref().filter(|_| index < present) {
                 Some(layout) => {
                     Inventory::take(store, cluster, layout, index, Depth::Manifests).await?
                 }
-                None => {
-                    let id = PartitionId { topic: topic.id, index };
-                    Inventory::without_log(store, name, id, Depth::Manifests).await?
-                }
+                None => Inventory::without_log(store, name, id, Depth::Manifests).await?,
             };
             let found = inventory.reconcile();
             let has_diverged = found.has_different
@@ -336,6 +346,19 @@ impl Plan {
             let end = last.map_or(inventory.log.end, |it| it.end);
             require_usable(&inventory, last, end)?;
             highest = highest.max(found.store_epoch.unwrap_or(highest));
+            let takes_start = is_restored && last.is_some();
+            if (is_restored || last.is_some()) && inventory.has_outlived_log() {
+                let fate = if takes_start {
+                    "come back"
+                } else {
+                    "will be deleted for ever. To save them, first restore a copy of the store in a new cluster"
+                };
+                eprintln!(
+                    "flowstone: the cluster has deleted the records of {name}-{index} below offset {}, perhaps by an outdated retention. Those in the store {fate}.",
+                    inventory.log.start
+                );
+            }
+            starts.extend((is_restored && index < present).then_some((index, inventory.log.start)));
             if index < present && found.is_agreed() && !has_diverged {
                 continue;
             }
@@ -344,7 +367,7 @@ impl Plan {
                 highest = highest.max(inventory.log.epoch);
                 replaced.push(index);
             }
-            let start = if index < present {
+            let start = if index < present && !takes_start {
                 found.start.max(inventory.marked_start().min(end))
             } else {
                 inventory.first_offset().min(end)
@@ -378,6 +401,7 @@ impl Plan {
             leader_epoch,
             ends,
             replaced,
+            starts,
         })
     }
 

@@ -85,6 +85,52 @@ def test_old_metadata_deletes_nothing_and_a_restore_corrects_all_topics(new_brok
     topic.until_no_problem()
 
 
+@pytest.mark.parametrize("is_ahead", [True, pytest.param(False, marks=pytest.mark.whole)])
+def test_a_restore_undoes_or_names_what_an_outdated_retention_has_deleted(new_broker, store, tmp_path, is_ahead):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store, is_tiered=False)
+    topic.write(broker, 3)
+    copy = snapshot(broker, tmp_path / "copy")
+    topic.set("remote.storage.enable=true")
+    if is_ahead:
+        topic.write(broker, 3)
+    topic.until_offloaded(broker)
+    put_back(broker, store, copy)
+    broker.start()
+    topic.set("retention.ms=1")
+    until(lambda: local(broker) == [3], what="the outdated retention")
+    question = topic.flowstone.fails(f"tiered restore -c {properties_of(broker)}", 1)
+    assert f"below offset 3, perhaps by an outdated retention. Those in the store {'come back' if is_ahead else 'will be deleted'}" in question
+    if is_ahead:
+        assert [(it["start"], it["end"]) for it in topic.flowstone.changes(restore(broker))] == [(0, 5)]
+        topic.values.pop()
+        topic.write(broker, 2)
+        topic.until_offloaded(broker)
+        broker.kill()
+        broker.start()
+        topic.check(0)
+
+
+@pytest.mark.whole
+def test_a_log_that_ends_inside_a_batch_of_the_store_takes_the_stores_records(new_broker, store, tmp_path):
+    broker = new_broker(settings=store.settings).start()
+    topic = offloaded(broker, store, 2)
+    broker.stop()
+    copy = copy_of(broker.data, tmp_path / "copy")
+    topic.timestamp += 10
+    topic.send(broker.start(), batch([b"a", b"b"], timestamp=topic.timestamp))
+    topic.values += ["a", "b"]
+    topic.write(broker, 2)
+    topic.until_offloaded(broker)
+    put_back(broker, store, copy)
+    with store.outage():
+        topic.send(broker.start(), batch([b"stray"], timestamp=topic.timestamp))
+    topic.until_problem("--prefer-store")
+    topic.flowstone(restore(broker, "--prefer-store"))
+    topic.values.pop()
+    topic.check(0)
+
+
 @pytest.mark.whole
 def test_a_topic_that_was_undeleted_after_the_copy_keeps_the_cluster_from_the_store(new_broker, store, tmp_path):
     broker = new_broker(settings=store.settings).start()

@@ -51,6 +51,19 @@ def test_a_copy_that_cannot_be_decrypted_is_replaced(new_broker, store, tmp_path
     assert [(it["check"], it["state"]) for it in findings] == [("key", "warning"), ("owner", "ok")]
 
 
+def test_a_broker_without_a_key_uploads_no_clear_copy_of_an_encrypted_segment(new_site, store, tmp_path):
+    site = new_site(["broker,controller", "broker"], store.settings | encrypted(tmp_path, "a"))
+    leader, follower = site.brokers
+    follower.stop()
+    follower.configure(leader.controller, store.settings)
+    follower.start()
+    topic = Topic(leader, store, "--replica-assignment 1:2")
+    topic.write(leader, 2)
+    topic.until_offloaded(leader)
+    until(lambda: 'key pair "a"; add' in topic.problems() or local(follower) == [1], what="the follower's check", pause=0.2)
+    assert (local(follower), len(list(topic.folder.glob("*.log")))) == ([0, 1], 1)
+
+
 def test_a_copy_that_is_repaired_or_cut_off_is_replaced_before_its_local_segment_goes(new_broker, store):
     broker = new_broker(settings=store.settings).start()
     topic, verify = uploaded(broker, store, 5), f"tiered verify -c {properties_of(broker)}"
@@ -291,6 +304,7 @@ def test_an_emptied_bucket_is_noticed_and_can_be_adopted_again(new_broker, reque
     topic.flowstone(f"tiered verify --adopt -c {properties_of(broker)}")
     topic.until_offloaded(broker)
     topic.check(2)
+    until(lambda: f"flowstone-topics/{topic.id}" in server.objects, what="the topic's description")
 
 
 def test_the_status_has_the_answer_to_the_first_write(new_broker, request):

@@ -9,11 +9,14 @@ from harness import transactions
 from harness.batch import batch
 from harness.broker import Kafka, chosen, copy_of
 from harness.command import PATIENT, Command
+from harness.remote_reads import RangeStore, Reader, bucket_at
 from harness.tiered import Directory, encrypted, properties_of
 from harness.tiered_topic import Topic, is_refused, local
 from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
+
+NOT_LEADER_OR_FOLLOWER = 6
 
 
 @pytest.fixture
@@ -46,6 +49,7 @@ def test_restored_disks_refuse_records_until_they_continue_behind_the_store(new_
     topic = roll_back(broker, store, tmp_path)
     assert is_refused(broker.start())
     topic.until_problem("flowstone tiered restore t")
+    assert "t-0 (broker 1: its log disagrees with tiered storage" in topic.flowstone.run("cluster health").stdout
     config = f"-c {properties_of(broker)}"
     topic.flowstone(f"tiered verify {config}", status=5)
     assert "--yes" in topic.flowstone.fails(f"tiered restore {config}", 1)
@@ -139,6 +143,25 @@ def test_a_partition_without_its_directory_continues_behind_the_store(new_broker
     topic.check(0)
 
 
+def test_a_consumer_keeps_its_offset_while_an_empty_leader_reads_the_store(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    broker = new_broker(settings=bucket_at(server.port)).start()
+    topic = Topic(broker)
+    topic.write(broker, 5)
+    topic.until_offloaded(broker)
+    broker.stop()
+    shutil.rmtree(broker.data / "t-0")
+    server.ranges.clear()
+    with server.hanging(), Reader(broker.start().port) as reader:
+        until(lambda: server.ranges, what="the leader's read of the last segment")
+        assert reader.fetch("t", 2, wait_ms=0).error == NOT_LEADER_OR_FOLLOWER
+    until(lambda: local(broker) == [4], what="the new log")
+    topic.values.pop()
+    topic.write(broker, 1)
+    topic.check(0)
+
+
 @pytest.mark.parametrize("is_stopped", [False, pytest.param(True, marks=pytest.mark.whole)])
 def test_a_clone_neither_deletes_nor_adds_an_object(new_broker, store, tmp_path, is_stopped):
     original = new_broker(settings=store.settings).start()
@@ -184,6 +207,27 @@ def test_a_broker_that_starts_with_a_full_store_can_free_it(new_broker, store, r
     topic.flowstone("topics trim t -p 0 --before 3 --yes")
     until(lambda: not topic.remote(), what="the deletions")
     topic.until_no_problem()
+
+
+def test_deletions_free_a_bucket_that_refuses_even_their_markers(new_broker, request):
+    server = RangeStore()
+    request.addfinalizer(server.shutdown)
+    broker = new_broker(settings=bucket_at(server.port)).start()
+    topic, deleted = Topic(broker), Topic(broker, name="u")
+    for it in (topic, deleted):
+        it.write(broker, 4)
+        it.until_offloaded(broker)
+    server.refused_method = "PUT"
+    topic.flowstone("topics trim t -p 0 --before 2 --yes")
+    topic.flowstone("topics delete u")
+    until(lambda: ([base for base, _ in server.segments("t")], server.segments("u")) == ([2], []), what="the deletions")
+    server.refused_method = ""
+
+    def names():
+        return sorted(key.split("/")[2][:26] for key in list(server.objects) if key.startswith("t-") and f"/{2:020}-" not in key)
+
+    until(lambda: names() == [f"start-{2:020}"], what="the marker")
+    topic.check(2)
 
 
 def test_a_new_cluster_serves_what_the_store_has_and_log_dump_needs_no_cluster(new_broker, store, tmp_path):

@@ -50,6 +50,11 @@ impl Catalogue {
         }
     }
 
+    /// Whether the deletion of a segment has begun.
+    pub fn is_condemned(&self, id: SegmentId) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.is_condemned)
+    }
+
     /// Forgets what ends at or below the log start, for a replica that deletes nothing.
     pub fn forget_below(&mut self, start: Offset) {
         let below = self.entries.range(..first_at(start));
