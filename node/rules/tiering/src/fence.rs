@@ -181,8 +181,8 @@ pub enum FenceWrite {
 pub struct Fence {
     /// The result.
     pub access: Access,
-    /// When the reads began to fail.
-    failing_since: Option<Instant>,
+    /// When the last read has succeeded. A takeover needs an answer time from then on.
+    read_at: Instant,
     /// Since when the reads succeed, and do not name this process.
     read_since: Option<Instant>,
     /// The last token, and when it was first read.
@@ -195,8 +195,8 @@ impl Fence {
     /// The fence could not be read. A running copy may not have reached the store either, or may take it over meanwhile.
     pub fn interrupt(&mut self, now: Instant) {
         (self.read_since, self.token, self.changes) = (None, None, 0);
-        let failed_for = now.since(*self.failing_since.get_or_insert(now));
-        if self.access == Access::Holding && failed_for >= FenceObject::ANSWER_TIME_MAX {
+        let unread_for = now.since(self.read_at);
+        if self.access == Access::Holding && unread_for >= FenceObject::ANSWER_TIME_MAX {
             self.access = Access::Waiting;
         }
     }
@@ -208,7 +208,7 @@ impl Fence {
         me: &FenceReader<'_>,
         now: Instant,
     ) -> Option<FenceWrite> {
-        self.failing_since = None;
+        self.read_at = now;
         let Some(found) = found else { return self.hold(true) };
         let has_changed = self.token.take_if(|it| it.0 != found.token).is_some();
         self.changes = self.changes.saturating_add(has_changed.into());
