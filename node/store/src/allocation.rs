@@ -1,6 +1,7 @@
 //! Gives the active segment its disk space: ahead of the batches, as far as the owner of the space (`space.rs`) allows.
 //!
-//! Invariant: space is allocated before a batch is acknowledged, so a full disk refuses batches and loses none.
+//! Invariant: space is allocated before a batch is built, so a full disk refuses batches and loses none. Only the first batches of a
+//! segment may be acknowledged before that (`commit/early.rs`).
 
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -68,7 +69,9 @@ impl Inner {
             dir.with_space(create).await?;
             self.state.borrow_mut().writer.created = true;
         }
-        let may_borrow = self.is_apart() || self.state.borrow().truncations.is_cutting();
+        let frees_space =
+            |state: &State| state.truncations.is_cutting() || state.has_early_batches();
+        let may_borrow = self.is_apart() || frees_space(&self.state.borrow());
         if !may_borrow && !dir.may_grow().await {
             return Err(StorageError::DiskFull(self.log_path(base)));
         }
@@ -89,6 +92,7 @@ impl Inner {
             state.claim.held() / LEFT_SHARE
         };
         if state.has_space_for(bytes.max(left))
+            || !state.writer.created
             || state.writer.allocated >= u64::from(state.core.config().segment_bytes)
         {
             return;

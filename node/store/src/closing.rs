@@ -39,6 +39,7 @@ impl Store {
             }
         }
         inner.close().await;
+        inner.committer().journal.keep_deleted(inner).await;
         let dir = inner.log_dir();
         if keep_free_percent.is_some() {
             dir.needs_recovery(&inner.topic, inner.partition.index);

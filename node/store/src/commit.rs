@@ -3,13 +3,15 @@
 //! A log that has something to write waits in the queue of its route, which `flowstone_log::routing` chooses. A lane takes all
 //! logs of its queue as one group. Batches that arrive meanwhile form the next group, so groups grow with the load.
 //!
-//! The journal's lane makes its group durable with one write. The segments are written later (`write_back.rs`). The two other
-//! lanes write each log to its segment, all in one submission, so that the kernel merges their flushes. While one of these
-//! groups is flushed, the other is built and written. A log whose file is not ready joins a later group (`preparation.rs`).
+//! A lane of the journal makes its group durable with one write. The segments are written later (`write_back.rs`). A lane of the
+//! segments writes each log to its segment, all in one submission, so that the kernel merges their flushes. On a fast drive, one
+//! group is in flight to the journal, and two to the segments. On a slow drive all lanes work, as `flowstone_log::overlap` decides,
+//! and a log may be in several groups. A log whose file is not ready joins a later group (`preparation.rs`, `early.rs`).
 //!
-//! Invariants: a batch is reported durable only when its log's durability mode is met. A log is in one group at a time. A
+//! Invariants: a batch is reported durable only when it and all earlier batches of its log meet the log's durability mode. A
 //! failed write or flush takes its log directory offline.
 
+mod early;
 mod group;
 mod preparation;
 
@@ -18,8 +20,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_log::Activity;
+use flowstone_log::overlap::{GROUPS_MAX, Overlap};
 use flowstone_log::routing::{DiskTotals, Route, Routing};
-use flowstone_runtime::local::{Notify, Semaphore};
+use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_runtime::{deadline, now, spawn};
 use flowstone_types::Instant;
 
@@ -27,7 +30,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::drive::Drive;
 use crate::journal::Journal;
-use crate::log::Inner;
+use crate::log::{Inner, State};
 use crate::progress::Meter;
 use crate::tail::Run;
 use group::Member;
@@ -35,8 +38,8 @@ use preparation::Preparations;
 
 pub(crate) use group::GroupPart;
 
-/// The route of each lane. More lanes to the segments would only make the groups smaller.
-const LANES: [Route; 3] = [Route::Journal, Route::Segments, Route::Segments];
+/// The groups that are in flight on a fast drive. More would only make the groups smaller.
+const FAST_GROUPS: usize = 3;
 /// Logs that do one kind of work on their files at once. Group commits need the rest of the kernel's workers.
 const PREPARED_AT_ONCE: usize = 48;
 /// How long until a write that found no space is tried again.
@@ -55,24 +58,55 @@ pub struct Committer {
     /// When the logs in `full` are tried again, however busy the others are.
     retry_at: Cell<Instant>,
     stopped: Cell<bool>,
-    /// The group that each lane works on.
-    running: [Cell<Option<Running>>; LANES.len()],
+    /// Held by the lane that takes the next group for the journal. It passes this on early if writes overlap.
+    journal_turn: Semaphore,
+    /// When the next write to the journal may begin beside others.
+    journal_due: Cell<Instant>,
+    /// The last group for the segments began beside another one.
+    segments_overlapped: Cell<bool>,
     stats: RefCell<CommitStats>,
     pub meter: Meter,
 }
 
-#[derive(Clone, Copy)]
-struct Running {
-    since: Instant,
-    logs: usize,
-}
-
-#[derive(Default)]
+/// The logs that wait for one route, and its groups in flight.
 struct Queue {
     logs: RefCell<Vec<Rc<Inner>>>,
     /// Logs that an earlier group has left to a preparation, which has ended.
     prepared: RefCell<Vec<Member>>,
     wake: Notify,
+    running_groups: Cell<usize>,
+    running_logs: Cell<usize>,
+    overlap: RefCell<Overlap>,
+}
+
+impl Queue {
+    fn new(slow_latency: Duration) -> Self {
+        Self {
+            logs: RefCell::default(),
+            prepared: RefCell::default(),
+            wake: Notify::new(),
+            running_groups: Cell::new(0),
+            running_logs: Cell::new(0),
+            overlap: RefCell::new(Overlap::new(slow_latency)),
+        }
+    }
+
+    fn overlaps(&self) -> bool {
+        self.overlap.borrow().is_on()
+    }
+
+    fn len(&self) -> usize {
+        self.logs.borrow().len() + self.prepared.borrow().len()
+    }
+}
+
+/// What one lane works with.
+#[derive(Default)]
+struct Lane {
+    logs: Vec<Rc<Inner>>,
+    members: Vec<Member>,
+    /// Of [`Committer::journal_turn`].
+    turn: Option<Permit>,
 }
 
 /// What the committers of a shard did since it started.
@@ -121,32 +155,40 @@ impl std::ops::AddAssign for CommitStats {
 impl Committer {
     /// Starts a committer with its journal. It runs until [`Committer::stop`].
     pub fn start(journal: Rc<Journal>, meter: Meter, config: &StoreConfig) -> Rc<Self> {
-        let at_once = config.open_files_max.div_ceil(2 * LANES.len()).min(PREPARED_AT_ONCE);
+        let at_once = config.open_files_max.div_ceil(2 * FAST_GROUPS).min(PREPARED_AT_ONCE);
+        let slow = config.routing.slow_latency;
         let committer = Rc::new(Self {
             journal,
             allocating: Semaphore::new(at_once),
             preparations: Preparations::new(at_once),
             routing: RefCell::new(Routing::new(config.routing)),
-            to_journal: Queue::default(),
-            to_segments: Queue::default(),
+            // With the page cache, the kernel may report the error of one synchronous write to another (fsyncgate).
+            to_journal: Queue::new(if config.direct_io { slow } else { Duration::MAX }),
+            to_segments: Queue::new(slow),
             full: RefCell::default(),
             retry_at: Cell::new(Instant::NEVER),
             stopped: Cell::new(false),
-            running: Default::default(),
+            journal_turn: Semaphore::new(1),
+            journal_due: Cell::default(),
+            segments_overlapped: Cell::new(false),
             stats: RefCell::default(),
             meter,
         });
-        for lane in 0..LANES.len() {
-            spawn(committer.clone().run(lane));
+        for _ in 0..GROUPS_MAX {
+            spawn(committer.clone().run_journal_lane());
+            spawn(committer.clone().run_segments_lane());
         }
         committer
     }
 
     /// Notes that `log` has something to write or flush.
-    pub fn queue(&self, log: Rc<Inner>) {
-        let queue = self.queue_of(self.route(&log));
-        queue.logs.borrow_mut().push(log);
-        queue.wake.notify_all();
+    pub fn queue(&self, log: &Rc<Inner>, state: &mut State) {
+        let route = self.route(log, state);
+        state.group.is_queued = route.is_some();
+        if let Some(queue) = route.map(|route| self.queue_of(route)) {
+            queue.logs.borrow_mut().push(log.clone());
+            queue.wake.notify_all();
+        }
     }
 
     /// Notes that `log` found no space, and tries again later.
@@ -181,10 +223,32 @@ impl Committer {
         self.meter.running_since()
     }
 
-    fn route(&self, log: &Inner) -> Route {
-        let state = log.state.borrow();
-        if self.journal.is_enabled() && state.uses_journal() && state.begins_with_batch() {
-            self.routing.borrow().route(state.room_waiting as u64, state.unwritten_bytes())
+    /// The route of the log's next group. `None` while it is suspended, or must wait for the groups that it is in. It is queued again
+    /// afterwards.
+    fn route(&self, log: &Inner, state: &State) -> Option<Route> {
+        let is_free = log.tasks.may_begin(Activity::Commit);
+        let may_join = || {
+            !state.pending.is_empty() && state.uses_journal() && !log.tasks.has(Activity::Suspend)
+        };
+        if !is_free && !may_join() {
+            return None;
+        }
+        if state.awaits_segment() && self.journal.is_enabled() && log.may_journal_early(state) {
+            return Some(Route::Journal);
+        }
+        let route = if state.begins_with_batch() {
+            self.route_of(state, state.room_waiting as u64, state.unwritten_bytes())
+        } else {
+            Route::Segments
+        };
+        (is_free || state.group.may_overlap(route) && self.queue_of(route).overlaps())
+            .then_some(route)
+    }
+
+    /// The route of a write of `bytes`.
+    fn route_of(&self, state: &State, bytes: u64, unwritten_bytes: u64) -> Route {
+        if self.journal.is_enabled() && state.uses_journal() {
+            self.routing.borrow().route(bytes, unwritten_bytes)
         } else {
             Route::Segments
         }
@@ -197,28 +261,38 @@ impl Committer {
         }
     }
 
-    async fn run(self: Rc<Self>, lane: usize) {
-        let (route, mut logs, mut members) = (LANES[lane], Vec::new(), Vec::new());
-        let queue = self.queue_of(route);
+    async fn run_journal_lane(self: Rc<Self>) {
+        let (queue, mut lane) = (&self.to_journal, Lane::default());
         loop {
+            if lane.turn.is_none() {
+                lane.turn = Some(self.journal_turn.acquire().await);
+            }
             let woken = queue.wake.notified();
-            if route == Route::Journal {
-                self.retry_full();
+            self.retry_full();
+            if queue.len() == 0 {
+                if self.stopped.get() {
+                    return;
+                }
+                deadline(self.retry_at.get(), woken).await;
+            } else if queue.running_groups.get() > 0 && now() < self.journal_due.get() {
+                deadline(self.journal_due.get(), woken).await;
+            } else {
+                self.commit(Route::Journal, &mut lane).await;
+                if lane.turn.is_none() && queue.running_groups.get() == 0 {
+                    queue.wake.notify_all();
+                }
             }
-            if route == Route::Journal || self.may_write_segments() {
-                self.take(route, &mut logs);
-                members.append(&mut queue.prepared.borrow_mut());
-            }
-            if !logs.is_empty() || !members.is_empty() {
-                let began = self.meter.begin();
-                self.running[lane].set(Some(Running { since: began, logs: 0 }));
-                Self::build(route, &mut logs, &mut members);
-                self.commit(lane, &mut members).await;
-                self.meter.end(began, self.stats.borrow().bytes);
+        }
+    }
+
+    async fn run_segments_lane(self: Rc<Self>) {
+        let mut lane = Lane::default();
+        loop {
+            let woken = self.to_segments.wake.notified();
+            if self.may_write_segments() {
+                self.commit(Route::Segments, &mut lane).await;
             } else if self.stopped.get() {
                 return;
-            } else if route == Route::Journal {
-                deadline(self.retry_at.get(), woken).await;
             } else {
                 woken.await;
             }
@@ -230,58 +304,82 @@ impl Committer {
         if self.retry_at.get() != Instant::NEVER && now() >= self.retry_at.get() {
             self.retry_at.set(Instant::NEVER);
             for log in self.full.take() {
-                let is_in_group = log.tasks.has(Activity::Commit);
-                if is_in_group { self.retry(log) } else { self.queue(log) }
+                if log.tasks.has(Activity::Commit) {
+                    self.retry(log);
+                } else {
+                    self.queue(&log, &mut log.state.borrow_mut());
+                }
             }
         }
     }
 
-    /// Takes the logs of a queue. One whose batches have become too many for the journal changes its queue.
-    fn take(&self, route: Route, logs: &mut Vec<Rc<Inner>>) {
-        std::mem::swap(logs, &mut self.queue_of(route).logs.borrow_mut());
-        logs.retain(|log| group::may_commit(log));
-        for log in logs.extract_if(.., |log| route == Route::Journal && self.route(log) != route) {
-            self.queue(log);
-        }
+    /// Takes the logs of a queue. One whose route has changed, as by more batches, changes its queue.
+    fn take(&self, route: Route, lane: &mut Lane) {
+        let queue = self.queue_of(route);
+        std::mem::swap(&mut lane.logs, &mut queue.logs.borrow_mut());
+        lane.logs.retain(|log| {
+            let mut state = log.state.borrow_mut();
+            let stays = self.route(log, &state) == Some(route);
+            if !stays {
+                self.queue(log, &mut state);
+            }
+            stays
+        });
+        lane.members.append(&mut queue.prepared.borrow_mut());
     }
 
-    /// Whether a group for the segments may begin. A second group costs the disk another flush. So it begins only under load, and
-    /// once it has as many logs as the first.
+    /// Whether a group for the segments may begin. A second group costs the disk another flush. So on a fast drive it begins only
+    /// under load, and once it has as many logs as the first.
     fn may_write_segments(&self) -> bool {
-        let (queued, prepared) =
-            (self.to_segments.logs.borrow(), self.to_segments.prepared.borrow());
+        let queue = &self.to_segments;
+        let (queued, prepared) = (queue.logs.borrow(), queue.prepared.borrow());
         let Some(log) = queued.first().or(prepared.first().map(|it| &it.log)) else { return false };
         let is_loaded = log.disk().room.used() as u64 >= log.shard.config.routing.backlog_bytes;
-        let lanes = LANES.iter().zip(&self.running);
-        let first = lanes
-            .filter(|(route, _)| **route == Route::Segments)
-            .find_map(|(_, group)| group.get());
-        first.is_none_or(|first| is_loaded && queued.len() + prepared.len() >= first.logs)
+        match queue.running_groups.get() {
+            0 => true,
+            1 if is_loaded && queue.len() >= queue.running_logs.get() => true,
+            _ => queue.overlaps(),
+        }
     }
 
-    async fn commit(&self, lane: usize, members: &mut Vec<Member>) {
-        let began = self.running[lane].take().expect("the lane has built a group").since;
-        let Some(Member { log, .. }) = members.first() else { return };
+    /// Takes the logs that wait for a route as one group, and makes it durable.
+    async fn commit(&self, route: Route, lane: &mut Lane) {
+        self.take(route, lane);
+        if lane.logs.is_empty() && lane.members.is_empty() {
+            return;
+        }
+        let began = self.meter.begin();
+        Self::build(route, &mut lane.logs, &mut lane.members);
+        self.write_group(route, lane, began).await;
+        self.meter.end(began, self.stats.borrow().bytes);
+    }
+
+    async fn write_group(&self, route: Route, lane: &mut Lane, began: Instant) {
+        let Some(Member { log, .. }) = lane.members.first() else { return };
         // A log may move to another directory as soon as its part of the group has ended.
-        let (shard, at, logs) = (log.shard.clone(), log.dir(), members.len());
-        let (disk, overlaps) = (&shard.disks[at], self.running.iter().any(|it| it.get().is_some()));
-        self.running[lane].set(Some(Running { since: began, logs }));
-        let bytes = members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
+        let (shard, at, logs) = (log.shard.clone(), log.dir(), lane.members.len());
+        let (disk, queue) = (&shard.disks[at], self.queue_of(route));
+        let others = self.to_journal.running_groups.get() + self.to_segments.running_groups.get();
+        queue.running_groups.update(|groups| groups + 1);
+        queue.running_logs.update(|running| running + logs);
+        let bytes = lane.members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
         // The metadata log is written twice a second on an idle node, too. That must not slow down a replay.
         let _committing = (!log.is_apart()).then(|| shard.config.dirs[at].drive().commit(bytes));
-        let files_at_once = shard.config.open_files_max.div_ceil(LANES.len());
-        match LANES[lane] {
-            Route::Journal => self.through_journal(members, files_at_once).await,
-            Route::Segments => self.in_segments(members, files_at_once).await,
+        let groups_max = if others < FAST_GROUPS { FAST_GROUPS } else { 2 * GROUPS_MAX };
+        let files_at_once = shard.config.open_files_max.div_ceil(groups_max);
+        match route {
+            Route::Journal => self.through_journal(lane, files_at_once).await,
+            Route::Segments => self.in_segments(&mut lane.members, files_at_once).await,
         }
         shard.shrink_cache();
-        self.running[lane].set(None);
+        queue.running_groups.update(|groups| groups - 1);
+        queue.running_logs.update(|running| running - logs);
         let ended = now();
         let nanos = ended.since(began).as_nanos() as u64;
         *self.stats.borrow_mut() += CommitStats {
             groups: 1,
             logs: logs as u64,
-            overlapped: u64::from(overlaps),
+            overlapped: u64::from(others > 0),
             nanos,
             nanos_max: nanos,
             ..CommitStats::default()

@@ -11,6 +11,7 @@ pub(crate) struct Ends {
     written: Offset,
     flushed: Offset,
     journaled: Offset,
+    submitted: Offset,
     durable: Offset,
     reported: Offset,
 }
@@ -18,7 +19,14 @@ pub(crate) struct Ends {
 impl Ends {
     /// A log that was just opened: everything below `end` is on stable storage.
     pub const fn at(end: Offset) -> Self {
-        Self { written: end, flushed: end, journaled: end, durable: end, reported: end }
+        Self {
+            written: end,
+            flushed: end,
+            journaled: end,
+            submitted: end,
+            durable: end,
+            reported: end,
+        }
     }
 
     /// Written to its segment.
@@ -39,6 +47,21 @@ impl Ends {
     /// On stable storage, in its segment or in the journal.
     pub fn stable(&self) -> Offset {
         self.flushed.max(self.journaled)
+    }
+
+    /// On stable storage, or in an append to the journal that is in flight.
+    pub fn submitted(&self) -> Offset {
+        self.submitted.max(self.flushed)
+    }
+
+    /// An append to the journal with batches up to `end` begins.
+    pub fn submit(&mut self, end: Offset) {
+        self.submitted = self.submitted.max(end);
+    }
+
+    /// The appends in flight have failed.
+    pub const fn withdraw(&mut self) {
+        self.submitted = self.journaled;
     }
 
     /// Meets the log's durability mode.
@@ -85,6 +108,7 @@ impl Ends {
     /// The log was truncated: it is flushed, and ends at `end`.
     pub fn truncate(&mut self, end: Offset) {
         (self.written, self.flushed, self.journaled, self.durable) = (end, end, end, end);
+        self.submitted = end;
         self.reported = self.reported.min(end);
     }
 

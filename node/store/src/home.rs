@@ -15,7 +15,7 @@ use crate::dir::LogDir;
 use crate::error::{Action, StorageError};
 
 /// Makes the directory of a new partition, which `dir` counts already. It is not flushed before the first
-/// write ([`make_durable`]): a power cut may remove an empty log, which is then made again.
+/// write ([`make_durable`]): a power cut may remove it, and then a replay or the next open makes it again.
 pub(crate) async fn create(
     dir: &LogDir,
     path: &Path,

@@ -7,31 +7,32 @@
 //! Invariants:
 //! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
 //!   which is durable before the next one follows.
-//! - Each file has one write in flight at most.
-//! - A replay never undoes a truncation: see `journal/cuts.rs`.
+//! - A file's writes overlap only as `journal/append.rs` allows.
+//! - A replay never undoes a truncation or a deletion: see `journal/marks.rs`.
 //! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
 //! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata.
 //!
 //! The journal is optional. While it has no room (a file is being prepared, the disk is full, all files wait for
 //! their segments), groups go to their segments directly.
 
-mod cuts;
+mod append;
 mod erase;
 mod frames;
 mod growth;
+mod marks;
 pub(crate) mod pieces;
 mod settle;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_log::journal::Stamp;
 use flowstone_log::journal::size::Demand;
+use flowstone_log::journal::{Mark, Missing, Stamp};
 use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_runtime::{
     Buffer, File, PAGE_BYTES, deadline, fs, now, random_u64, sleep, spawn, turn_began,
@@ -44,8 +45,9 @@ use crate::error::{Action, StorageError, is_exhausted, out_of_space};
 use crate::keep::keep_of;
 use crate::log::{Health, Inner};
 use crate::tail::Run;
+use append::Appends;
 use erase::Erasure;
-use frames::{FrameBuffer, empty_frame, frame, framed_bytes, split};
+use frames::{FrameBuffer, empty_frame, framed_bytes};
 
 pub(crate) use growth::JournalSizes;
 
@@ -66,6 +68,8 @@ pub(crate) struct Piece {
     pub run: Run,
     /// Of its batches.
     pub checksum: u32,
+    /// What a replay may have to create for it.
+    pub missing: Missing,
 }
 
 /// The journal.
@@ -97,11 +101,7 @@ struct Books {
     erasure: Erasure,
     /// Deleted logs that a file still names, by partition.
     deleted: BTreeMap<PartitionId, u64>,
-    /// Frames are being written.
-    appending: bool,
-    /// The current file is emptied when that write ends. On a busy shard the next write begins at once, so no other task ever
-    /// sees the journal idle.
-    empties_after_append: bool,
+    appends: Appends,
     /// A write failed, or the store closes: nothing more goes in.
     closed: bool,
 }
@@ -112,13 +112,17 @@ struct JournalFile {
     file: File,
     /// Held while frames are written to it.
     writing: Rc<Semaphore>,
-    /// A write of this use has failed, so parts of frames may follow `position`.
+    /// The appends that are in flight to it, or wait for that.
+    appends: usize,
+    /// An append of this use has failed. A replay may end there.
     is_torn: bool,
-    /// The truncated logs that wait for a cut frame in this file.
-    cuts: Vec<(u64, PartitionId)>,
+    /// The logs that wait for a mark in this file.
+    marks: Vec<(u64, PartitionId, Mark)>,
     /// This use of the file, and how many frames it has, the one that it begins with included.
     generation: u64,
     frames: u64,
+    /// How many of those are durable, without a gap.
+    settled: u64,
     position: u64,
     /// Its size. 0 once it has given its space back.
     bytes: u64,
@@ -132,6 +136,8 @@ struct JournalFile {
     logs: BTreeMap<u64, (Rc<Inner>, Offset)>,
     /// The oldest segment of each log that a frame of this use may name, also one whose write failed.
     oldest_segments: HashMap<u64, Offset, FixedState>,
+    /// The logs whose directories a replay of this file would create.
+    new_logs: BTreeSet<u64>,
     emptying: bool,
     /// A task waits until it is empty.
     is_awaited: bool,
@@ -177,7 +183,7 @@ impl Journal {
         books.demand.add(bytes, turn_began());
         let (before, fits) = (books.current, books.choose_file(bytes));
         if books.current != before && books.files[before].is_used() {
-            spawn(self.clone().end_use(before, books.files[before].generation));
+            spawn(self.clone().confirm(before, books.files[before].generation));
         }
         books.had_room = fits;
         if fits && !books.is_half_full() {
@@ -195,62 +201,6 @@ impl Journal {
             }
         }
         fits
-    }
-
-    /// Appends pieces, which fit; they are on stable storage when it returns `Ok`.
-    pub async fn append(self: &Rc<Self>, pieces: &[Piece]) -> io::Result<()> {
-        let (current, writing) = {
-            let mut books = self.books.borrow_mut();
-            books.appending = true;
-            (books.current, books.files[books.current].writing.clone())
-        };
-        let _writing = writing.acquire().await;
-        // On a busy shard, no other task gets the file.
-        if !self.books.borrow().files[current].cuts.is_empty() {
-            Box::pin(self.write_cuts(current)).await;
-        }
-        let mut parts = Vec::with_capacity(pieces.len() + 1);
-        let (file, at) = {
-            let mut books = self.books.borrow_mut();
-            let file = &mut books.files[current];
-            let (generation, settled) = (file.generation, file.frames);
-            for pieces in split(pieces) {
-                let stamp = Stamp { generation, number: file.frames, settled };
-                frame(pieces, stamp, &mut self.frame_buffer.borrow_mut(), &mut parts);
-                file.frames += 1;
-            }
-            // Of all logs: a topic can become a compacted one at any time.
-            for Piece { log, run, .. } in pieces {
-                file.oldest_segments.entry(log.id).or_insert(run.segment);
-            }
-            (file.file.clone(), file.position)
-        };
-        let bytes: usize = parts.iter().map(Bytes::len).sum();
-        let written = file.write_at(parts, at).await;
-        let mut books = self.books.borrow_mut();
-        books.appending = false;
-        books.appended_bytes += bytes as u64;
-        let is_to_empty = std::mem::take(&mut books.empties_after_append);
-        books.files[current].used = books.files[current].used.max(at + bytes as u64);
-        if let Err(error) = &written {
-            // The other batches of this file are still in memory: write them to their segments.
-            books.closed |= !passes(error);
-            books.files[current].is_torn = true;
-            drop(books);
-            self.empty(current, PREPARE_RETRY);
-            return written;
-        }
-        let file = &mut books.files[current];
-        file.position += bytes as u64;
-        for Piece { log, run, .. } in pieces {
-            file.logs.insert(log.id, (log.clone(), run.next));
-        }
-        drop(books);
-        if is_to_empty {
-            self.empty(current, Duration::ZERO);
-        }
-        self.changed.notify_all();
-        written
     }
 
     /// Returns once a replay brings nothing of this log back: no file names it. Nothing of it may be on its way here.
@@ -318,7 +268,7 @@ impl Journal {
             }
             for at in naming {
                 self.books.borrow_mut().files[at].is_awaited = true;
-                self.empty_soon(at);
+                self.empty(at, Duration::ZERO);
             }
             deadline(now().after(EMPTY_RETRY), changed).await;
         }
@@ -363,8 +313,8 @@ impl Journal {
         }
     }
 
-    /// Adds an empty frame to a file that the commits have left. Without it, damage to its last append would look like a torn write.
-    async fn end_use(self: Rc<Self>, at: usize, generation: u64) {
+    /// Adds an empty frame to a file. Without it, damage to its last appends would look like a torn write.
+    async fn confirm(self: Rc<Self>, at: usize, generation: u64) {
         let _writing = self.lock(at).await;
         let goes_on = |file: &JournalFile| file.generation == generation && !file.emptying;
         if self.books.borrow().files.get(at).is_some_and(goes_on) {
@@ -394,20 +344,10 @@ impl Journal {
         }
         if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
             file.frames += 1;
+            file.settled = file.frames;
             file.position += PAGE_BYTES as u64;
         }
         self.dir.failure().is_none() // A write that succeeded after another one failed says nothing.
-    }
-
-    /// Empties a file now, or when the write to that file ends.
-    fn empty_soon(self: &Rc<Self>, at: usize) {
-        let mut books = self.books.borrow_mut();
-        if books.appending && at == books.current {
-            books.empties_after_append = true;
-        } else {
-            drop(books);
-            self.empty(at, Duration::ZERO);
-        }
     }
 
     /// Has the logs of a file written and flushed; then, after a pause, the file is free.
@@ -417,6 +357,9 @@ impl Journal {
         }
         let journal = self.clone();
         spawn(async move {
+            while journal.books.borrow().files.get(at).is_some_and(|file| file.appends > 0) {
+                journal.changed.notified().await;
+            }
             loop {
                 let logs: Vec<(Rc<Inner>, Offset)> = match journal.books.borrow().files.get(at) {
                     Some(file) => file.logs.values().cloned().collect(),
@@ -495,8 +438,9 @@ impl Journal {
         if let Some(file) = files.get_mut(at) {
             file.logs.clear();
             file.oldest_segments.clear();
-            file.cuts.clear();
-            file.is_torn = false;
+            file.new_logs.clear();
+            file.marks.clear();
+            (file.is_torn, file.settled) = (false, 1);
             (file.generation, file.frames, file.is_awaited) = (generation, 1, false);
             file.position = PAGE_BYTES as u64;
         }
@@ -529,7 +473,7 @@ impl JournalFile {
         self.frames > 1
     }
 
-    /// Whether frames of `bytes` fit at `position`, and leave a page for [`Journal::end_use`].
+    /// Whether frames of `bytes` fit at `position`, and leave a page for [`Journal::confirm`].
     const fn takes(&self, position: u64, bytes: u64) -> bool {
         position + bytes + PAGE_BYTES as u64 <= self.bytes
     }

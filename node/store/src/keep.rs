@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use flowstone_log::journal::{
-    Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Place, Stamp, checksum, seal_frame,
+    Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, MARK_BYTES, Place, Stamp, checksum, seal_frame,
+    seal_marked_frame,
 };
 use flowstone_log::names;
 use flowstone_runtime::{Buffer, File, OpenOptions, random_u64};
+use flowstone_types::PartitionId;
 
 use crate::error::{Action, StorageError};
 use crate::home::flush_names;
@@ -80,7 +82,8 @@ async fn frame(
     let batches = piece.read().await?;
     let (segment, position) = (piece.segment, piece.position);
     let place = Place { topic_id: *topic_id, topic, index: *index, segment, position };
-    let heads = FRAME_HEAD_BYTES + place.head_bytes();
+    let mark = piece.missing.mark();
+    let heads = FRAME_HEAD_BYTES + place.head_bytes() + mark.map_or(0, |_| MARK_BYTES);
     let len = heads + batches.len();
     let right = checksum(&batches);
     let content = Content {
@@ -92,7 +95,12 @@ async fn frame(
     let mut frame = Buffer::with_capacity(len.next_multiple_of(FRAME_ALIGN_BYTES));
     frame.extend_with_zeros(FRAME_HEAD_BYTES);
     place.write_head(&content, |part| frame.extend_from_slice(part));
-    seal_frame(&mut frame, len, stamp, 1);
+    if let Some(mark) = mark {
+        frame.extend_from_slice(&mark.encode(PartitionId { topic: *topic_id, index: *index }));
+        seal_marked_frame(&mut frame, len, stamp, 1);
+    } else {
+        seal_frame(&mut frame, len, stamp, 1);
+    }
     frame.extend_from_slice(&batches);
     frame.extend_with_zeros(len.next_multiple_of(FRAME_ALIGN_BYTES));
     Ok(frame)

@@ -13,7 +13,7 @@ use flowstone_log::compaction::Checkpoint;
 use flowstone_log::scheduling::Class;
 use flowstone_log::{Log as Core, Opened, names};
 use flowstone_runtime::local::{Permit, Semaphore, oneshot};
-use flowstone_runtime::{fs, random_bytes, random_u64, sleep, wall_clock};
+use flowstone_runtime::{fs, random_bytes, sleep, wall_clock};
 use flowstone_types::{Offset, PartitionId};
 
 use crate::cleaning::{Cleaning, Tombstones};
@@ -181,7 +181,9 @@ impl Store {
         // Only committed records are deleted or compacted.
         let committed = opened.local_start.max(cleaned.first_dirty);
         let stored_high_watermark = stored.high_watermark.max(committed).min(opened.end);
-        let mut core = Core::new(config, random_u64(), opened);
+        // The same on all replicas, so that their segments end at the same offsets.
+        let jitter_seed = id.topic.0 as u64 ^ (u64::from(id.index.unsigned_abs()) << 40);
+        let mut core = Core::new(config, jitter_seed, opened);
         core.lead(leader_epoch);
         let cleaning = Cleaning::new(cleaned, tombstones);
         let mut state = State::new(core, writer, unstored, is_stored);
@@ -350,7 +352,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Renames a partition's directory that must not be used. Returns its new name.
+    /// Renames a partition's directory that must not be used, on stable storage. Returns its new name.
     async fn put_aside(
         &self,
         at: usize,
@@ -360,8 +362,9 @@ impl Shard {
         let path = self.home(at, topic, id);
         let unique = u128::from_be_bytes(random_bytes());
         let stray = names::retired_dir(topic, id.index, unique, names::STRAY_DIR);
-        let renamed = fs::rename(&path, &self.config.dirs[at].path().join(&stray)).await;
-        renamed.map_err(StorageError::io(Action::Rename, &path))?;
+        let dir = &self.config.dirs[at];
+        let renamed = dir.rename(&path, &dir.path().join(&stray)).await;
+        renamed.inspect_err(|error| self.fail_dir(at, error))?;
         Ok(stray)
     }
 

@@ -7,23 +7,25 @@
 //! - The journal's files are removed only when all their batches are flushed in the segments, or copied for a log that
 //!   cannot be read now (`keep.rs`).
 //! - A second replay changes nothing.
+//! - A missing file is created only if all pieces for it say that it was not durable yet. Any other piece shows that it was deleted.
 //! - Damage to flushed batches is never silent. Where the log is known, its recovery point tells that it held them. Where
 //!   it is not, the directory is refused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use flowstone_log::{FileKind, names};
+use flowstone_log::journal::Missing;
+use flowstone_log::{FileKind, encode_partition_metadata, names};
 use flowstone_runtime::{DirEntry, File, OpenOptions, fs};
-use flowstone_types::Offset;
+use flowstone_types::{Offset, PartitionId};
 use tracing::{info, warn};
 
 use crate::error::{Action, StorageError};
 use crate::gather::{gather, gather_bounded};
-use crate::home::{Owner, has_segments, missing, owner};
+use crate::home::{Owner, flush_names, has_segments, missing, owner, segment_files, write_file};
 use crate::journal::pieces::{Partition, Piece, Pieces, end_of, index};
 use crate::keep::keep;
 use crate::load::remove;
@@ -51,7 +53,7 @@ pub(crate) struct Redone {
 /// Redoes the journal's files among `entries` of the directory `dir`, for [`drop_journal`] to remove. Where one was
 /// damaged so that nobody knows which logs lack something, an error, unless an operator gave up what they lack.
 ///
-/// A power failure can undo the allocation of a segment. So this may need space.
+/// A power failure can undo the creation or the allocation of a segment. So this may need space.
 pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
     let journals = entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL));
     let journals: Vec<String> = journals.map(|entry| entry.name.clone()).collect();
@@ -67,13 +69,18 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
         }
     }
     let (partitions, dir_path) = (pieces.len(), Rc::<Path>::from(dir));
+    // First: the pieces of a deleted topic of the same name must find a directory that does not change.
+    let not_created = create_directories(&dir_path, entries, &pieces).await;
     let redone =
         gather_bounded(pieces.into_iter().collect(), AT_ONCE, |(partition, mut pieces)| {
-            let dir = dir_path.clone();
+            let (dir, error) = (dir_path.clone(), not_created.get(&partition).cloned());
             async move {
                 // Stable: what was journaled twice at one place is the same.
                 pieces.sort_by_key(|piece| (piece.segment, piece.position));
-                let done = redo_partition(&dir, &partition, &pieces).await;
+                let done = match error {
+                    Some(error) => Err(error),
+                    None => redo_partition(&dir, &partition, &pieces).await,
+                };
                 (partition, pieces, done)
             }
         });
@@ -110,6 +117,34 @@ pub(crate) async fn drop_journal(dir: &Path, files: &[String]) -> Result<(), Sto
     remove(dir, &[names::CUT_ALLOWED.to_owned()]).await
 }
 
+/// Makes the directories of new partitions durable. Returns the partitions for which that has failed.
+async fn create_directories(dir: &Rc<Path>, entries: &[DirEntry], pieces: &Pieces) -> NotRedone {
+    let names: BTreeSet<&str> = entries.iter().map(|entry| &*entry.name).collect();
+    let is_new = |((topic, index, id), pieces): &(&Partition, &Vec<Piece>)| {
+        let soft_deleted = names::kept_dir(topic, PartitionId { topic: *id, index: *index });
+        pieces.iter().all(|piece| piece.missing == Missing::Directory)
+            && !names.contains(&*soft_deleted)
+    };
+    let new = pieces.iter().filter(is_new).map(|(partition, _)| partition.clone()).collect();
+    let create = |partition: Partition| {
+        let dir = dir.clone();
+        async move { create_directory(&dir, &partition).await.err().map(|error| (partition, error)) }
+    };
+    gather_bounded(new, AT_ONCE, create).await.into_iter().flatten().collect()
+}
+
+async fn create_directory(dir: &Path, (topic, index, id): &Partition) -> Result<(), StorageError> {
+    let path = dir.join(names::partition_dir(topic, *index));
+    fs::create_dir_all(&path).await.map_err(StorageError::io(Action::Make, &path))?;
+    match owner(&path, *id).await? {
+        Owner::This => {}
+        Owner::Nobody if !has_segments(&path).await? => {}
+        Owner::Nobody | Owner::Bent(_) | Owner::Other(_) | Owner::Unreadable(_) => return Ok(()),
+    }
+    write_file(&path, names::PARTITION_METADATA, encode_partition_metadata(*id)).await?;
+    flush_names(dir).await
+}
+
 /// What was redone of one partition.
 #[derive(Default)]
 struct Done {
@@ -125,8 +160,7 @@ async fn redo_partition(
     pieces: &[Piece],
 ) -> Result<Done, StorageError> {
     let path = dir.join(names::partition_dir(topic, *index));
-    // The directory was on stable storage, with its topic's id, before anything of it was journaled: if
-    // it is not there, or another topic's, this one was deleted.
+    // The directory has been on stable storage, with its topic's id. If it is not there, or another topic's, this one was deleted.
     if !fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
         return Ok(Done::default());
     }
@@ -139,11 +173,16 @@ async fn redo_partition(
     }
     let mut done = Done { bytes: pieces.iter().map(|piece| piece.len as u64).sum(), end: None };
     for of_segment in pieces.chunk_by(|a, b| a.segment == b.segment) {
-        let log = path.join(names::segment_file(of_segment[0].segment, FileKind::Log));
-        let options = OpenOptions { write: true, ..OpenOptions::default() };
+        let segment = of_segment[0].segment;
+        let log = path.join(names::segment_file(segment, FileKind::Log));
+        let is_new = of_segment.iter().all(|piece| piece.missing != Missing::Nothing);
+        // Segments become durable in order, and retention deletes one only when the next one is durable.
+        let is_later =
+            |(base, kind): &(Offset, FileKind)| *kind == FileKind::Log && *base > segment;
+        let create = is_new && !segment_files(&path).await?.iter().any(is_later);
+        let options = OpenOptions { create, write: true, ..OpenOptions::default() };
         let file = match File::open(&log, options).await {
             Ok(file) => file,
-            // It was there before anything of it was journaled: retention took it.
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 info!(segment = %log.display(), "retention deleted this segment: its journaled records are skipped");
                 continue;
@@ -173,6 +212,9 @@ async fn redo_partition(
         };
         resize.await.map_err(StorageError::io(Action::Cut, &log))?;
         file.sync().await.map_err(StorageError::io(Action::Flush, &log))?;
+        if is_new {
+            flush_names(&path).await?;
+        }
     }
     Ok(done)
 }

@@ -144,7 +144,9 @@ fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
     let waiting: Vec<_> =
         state.pending.iter().map(header).collect::<Option<_>>().unwrap_or_default();
     let may_go = waiting.first().is_some_and(|first| {
-        first.base_offset <= state.committed()
+        // The journal has the places of early batches.
+        !state.has_early_batches()
+            && first.base_offset <= state.committed()
             && (has_expired || first.base_offset <= state.core.start())
     });
     let Some(sealed) = may_go.then(|| state.core.roll_before(&waiting, now)).flatten() else {
@@ -158,14 +160,17 @@ fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
 
 /// Forgets the `count` oldest segments, or those of them that nobody writes or stores.
 async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
-    if count == log.state.borrow().core.sealed().len() {
-        log.make_active().await?;
-    }
+    // The file of the next segment must be durable first. Otherwise a replay could create a deleted segment again.
+    let next = {
+        let state = log.state.borrow();
+        state.core.sealed().get(count).map(|it| it.base).filter(|base| *base < state.writer.base)
+    };
+    let next = if let Some(next) = next { next } else { log.make_active().await? };
     let has_producers = keep_producers(log, count).await?;
     let mut state = log.state.borrow_mut();
     // A segment that is being stored is not taken from under its task (KAFKA-19571).
     let storing = state.sealing.keys().next().filter(|_| !has_producers);
-    let kept = storing.copied().unwrap_or(state.writer.base);
+    let kept = storing.map_or(next, |base| next.min(*base));
     let count =
         state.core.sealed()[..count].iter().take_while(|segment| segment.base < kept).count();
     let gone: Vec<Offset> = state.core.forget(count).iter().map(|s| s.base).collect();

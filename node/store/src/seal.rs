@@ -43,19 +43,19 @@ impl Inner {
         .await;
     }
 
-    /// Makes the file of an empty active segment: its name holds the log's end, should all other segments go.
-    pub async fn make_active(&self) -> Result<(), StorageError> {
+    /// Makes the file of an empty active segment: its name holds the log's end, should all other segments go. Returns its base.
+    pub async fn make_active(&self) -> Result<Offset, StorageError> {
         // A commit may make it itself.
         self.until(|state| state.writer.created || !self.tasks.has(Activity::Commit)).await;
         let writer = self.state.borrow().writer;
         if writer.created || self.is_closed() {
-            return Ok(());
+            return Ok(writer.base);
         }
         let make = async || {
             self.shard.file(self, writer.base, true).await?;
             flush_names(&self.path()).await
         };
-        self.log_dir().with_reserve(make).await
+        self.log_dir().with_reserve(make).await.map(|()| writer.base)
     }
 
     /// Starts to store the segments that the writer has left, unless that is under way.

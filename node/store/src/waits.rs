@@ -25,7 +25,7 @@ impl Inner {
     /// Notes that the next batch waits for a new segment, if it does.
     pub fn note_roll(&self) -> Option<Rolling<'_>> {
         let mut state = self.state.borrow_mut();
-        if state.writer.created && state.begins_with_batch() {
+        if !state.awaits_segment() || state.has_early_batches() {
             return None;
         }
         state.group.last_roll = LastRoll { began: turn_began(), ended: Instant::NEVER };

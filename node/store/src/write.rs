@@ -3,7 +3,6 @@
 //! Separate from the group commit, which decides when a log is written. Invariants: a log has one write at a
 //! time. Pages are built in the order of the log, and stay in memory until they are in their segment.
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -38,9 +37,12 @@ enum Next {
     Batches(usize, usize),
 }
 
-/// The `count` batches that [`State::next`] saw; fewer where the log was given up meanwhile.
-fn batches(pending: &VecDeque<Pending>, count: usize) -> impl Iterator<Item = &Waiting> + Clone {
-    pending.iter().take(count).map_while(|pending| match pending {
+/// The `count` batches that [`State::next_run`] saw; fewer where the log was given up meanwhile.
+pub fn batches<'a>(
+    pending: impl IntoIterator<Item = &'a Pending, IntoIter: Clone>,
+    count: usize,
+) -> impl Iterator<Item = &'a Waiting> + Clone {
+    pending.into_iter().take(count).map_while(|pending| match pending {
         Pending::Batch(batch) => Some(batch),
         Pending::Seal(_) | Pending::Move(_) => None,
     })
@@ -48,24 +50,29 @@ fn batches(pending: &VecDeque<Pending>, count: usize) -> impl Iterator<Item = &W
 
 impl State {
     fn next(&self) -> Next {
-        if !self.goes_on() {
-            return Next::Nothing;
-        }
-        let (mut count, mut bytes) = (0, 0);
-        for pending in &self.pending {
-            match pending {
-                Pending::Seal(sealed) if count == 0 => return Next::Seal(sealed.clone()),
-                Pending::Move(base) if count == 0 => return Next::Move(*base),
-                Pending::Seal(_) | Pending::Move(_) => break,
-                Pending::Batch(batch) => {
-                    if count > 0 && bytes + batch.bytes.len() > WRITE_BYTES_MAX - PAGE_BYTES {
-                        break;
-                    }
-                    (count, bytes) = (count + 1, bytes + batch.bytes.len());
-                }
+        match self.pending.front().filter(|_| self.goes_on()) {
+            None => Next::Nothing,
+            Some(Pending::Seal(sealed)) => Next::Seal(sealed.clone()),
+            Some(Pending::Move(base)) => Next::Move(*base),
+            Some(Pending::Batch(_)) => {
+                let (count, bytes) = self.next_run(0);
+                Next::Batches(count, bytes)
             }
         }
-        if count == 0 { Next::Nothing } else { Next::Batches(count, bytes) }
+    }
+
+    /// How many waiting batches from this index on are one run, and their bytes. The journal has got all of a run, or none of it.
+    pub fn next_run(&self, from: usize) -> (usize, usize) {
+        let (mut count, mut bytes) = (0, 0);
+        for pending in self.pending.range(from..) {
+            let Pending::Batch(batch) = pending else { break };
+            let is_full = bytes + batch.bytes.len() > WRITE_BYTES_MAX - PAGE_BYTES;
+            if count > 0 && (is_full || batch.begins == self.ends.submitted()) {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + batch.bytes.len());
+        }
+        (count, bytes)
     }
 
     /// A run of the first `count` batches, in new pages that begin with `before`.
@@ -97,9 +104,9 @@ impl State {
     }
 
     /// Whether a run may go to the journal. Once it is there, all below its end counts as durable. So all below its
-    /// start must be: neither written in a weaker mode and not flushed, nor refused by a full disk.
+    /// start must be durable by then: neither written in a weaker mode and not flushed, nor refused by a full disk.
     pub fn may_journal(&self, run: &Run) -> bool {
-        run.len() <= WRITE_BYTES_MAX && run.first <= self.stable() && self.uses_journal()
+        run.len() <= WRITE_BYTES_MAX && run.first <= self.ends.submitted() && self.uses_journal()
     }
 
     /// Whether a synchronous write of what is built does the work of a write and a flush.
@@ -161,7 +168,7 @@ impl Inner {
                 None => self.read_page().await?,
             };
             let mut state = self.state.borrow_mut();
-            let count = batches(&state.pending, count).count();
+            let count = count.min(state.next_run(0).0);
             // Its space may have been recalled during the read.
             if count > 0 && state.has_space_for(bytes as u64) {
                 let run = state.new_run(&before, count);
@@ -205,8 +212,7 @@ impl Inner {
         Ok(buffer.freeze().slice(..in_page))
     }
 
-    /// Makes the names of the log's files durable. A file's name must be there before anything in it is acknowledged:
-    /// nothing that is journaled is put into a directory that a later topic of this name may have.
+    /// Makes the names of the log's files durable. A file's name must be there before anything is written to it.
     pub async fn keep_names(&self) -> Result<(), StorageError> {
         if self.state.borrow().is_home_durable {
             return flush_names(&self.path()).await;
@@ -318,22 +324,29 @@ impl Inner {
         result
     }
 
-    /// Writes and, where the mode wants it, flushes. Returns whether it flushed.
-    pub async fn write_through(self: &Rc<Self>) -> Result<bool, StorageError> {
+    /// Writes and, where the mode wants it, flushes. Returns whether it flushed. If other groups may follow at once, the next write
+    /// overlaps with this flush.
+    pub async fn write_through(self: &Rc<Self>, overlaps: bool) -> Result<bool, StorageError> {
         let writing = self.tasks.begin(Activity::Write).await;
         // It saves a round trip through the shard, and the kernel needs none of its few workers for fdatasync.
-        if self.state.borrow().may_write_synchronously()
+        if !overlaps
+            && self.state.borrow().may_write_synchronously()
             && let Some(_flushing) = self.tasks.try_begin(Activity::Flush)
         {
             return self.write_built(Reach::StableStorage).await.map(|()| true);
         }
         self.write_built(Reach::Disk).await?;
         drop(writing);
-        let wants_flush = self.state.borrow().wants_flush();
-        if wants_flush {
-            self.flush().await?;
+        if !self.state.borrow().wants_flush() {
+            return Ok(false);
         }
-        Ok(wants_flush)
+        let end = self.state.borrow().ends.written();
+        let is_flushed = |state: &State| state.ends.flushed() >= end;
+        self.until(|state| self.tasks.may_begin(Activity::Flush) || is_flushed(state)).await;
+        if is_flushed(&self.state.borrow()) {
+            return Ok(false);
+        }
+        self.flush().await.map(|()| true)
     }
 
     /// Returns once everything below `end` is flushed in its segment, or once the log is deleted. What
@@ -342,10 +355,13 @@ impl Inner {
         self: Rc<Self>,
         end: impl Fn(&State) -> Offset,
     ) -> Result<(), StorageError> {
+        let is_built = |state: &State| state.built_end() >= end(state).min(state.core.end());
         loop {
             // The synchronous writes of a busy log follow each other without a pause, and do this work.
             self.until(|state| {
-                self.tasks.may_begin(Activity::Flush) || state.ends.flushed() >= end(state)
+                let is_ready = is_built(state) || !matches!(state.health, Health::Online);
+                is_ready && self.tasks.may_begin(Activity::Flush)
+                    || state.ends.flushed() >= end(state)
             })
             .await;
             {
@@ -356,6 +372,9 @@ impl Inner {
                     Health::Closed if self.shard.closed.get() => return Err(StorageError::Closed),
                     Health::Closed => return Ok(()),
                     Health::Failed(error) => return Err(error.clone()),
+                    Health::Full if !is_built(&state) => {
+                        return Err(StorageError::DiskFull(self.path().to_path_buf()));
+                    }
                     Health::Online | Health::Full => {}
                 }
             }
@@ -457,6 +476,7 @@ impl Inner {
             drop(state);
             self.disk().room.give(waiting);
             self.watcher.stalled(error);
+            self.tasks.notify();
         }
     }
 }

@@ -11,7 +11,7 @@ use Activity::{
 /// What a task does with a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Activity {
-    /// Makes waiting batches durable, in a group commit.
+    /// Makes waiting batches durable. Group commits that overlap share one such activity.
     Commit,
     /// Changes the size of the active segment's file, or ends that segment.
     Allocate,

@@ -4,8 +4,7 @@
 //! entries, and the bytes of each entry: a piece of one segment's file, byte for byte. Replay writes the bytes to
 //! their place; a second replay changes nothing.
 //!
-//! A *cut frame* has partitions in the place of entries. Their entries in the earlier frames of its file are void. Only cut frames
-//! have version 3, so a release that does not know them reads every other journal, and takes one with a cut for damaged.
+//! A frame may also have *marks* (`journal/marks.rs`).
 //!
 //! A journal's file is used again and again. Invariants:
 //! - A frame of an earlier use is never taken for one of the current use. Each use has a random generation. Each frame
@@ -21,18 +20,18 @@ use flowstone_types::{Offset, PartitionId, Uuid};
 
 mod derived;
 mod first;
+mod marks;
 pub mod size;
 #[cfg(test)]
 mod tests;
 mod walk;
 
 pub use derived::checksum_of_batches;
+pub use marks::{MARK_BYTES, MARKS_MAX, Mark, Missing, mark_frame, seal_marked_frame};
 pub use walk::{Contents, Next, Walk};
 
 /// What a frame begins with: name and version of the format.
 const MAGIC: [u8; 8] = *b"FSJRNL\0\x02";
-/// What a cut frame begins with.
-const CUT_MAGIC: [u8; 8] = *b"FSJRNL\0\x03";
 /// Bytes of a frame's head: magic, checksum, length of the frame, length of all its heads, generation, number,
 /// frames before the append, count of entries.
 pub const FRAME_HEAD_BYTES: usize = 8 + 4 + 4 + 4 + 8 + 8 + 8 + 4;
@@ -43,11 +42,6 @@ const ENTRY_HEAD_BYTES: usize = 16 + 4 + 8 + 8 + 4 + 4 + 4 + 8 + 2;
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
 /// A frame begins at a multiple of that many bytes in its file.
 pub const FRAME_ALIGN_BYTES: usize = 4096;
-
-/// Bytes of a partition in a cut frame: topic id and index.
-const CUT_BYTES: usize = 16 + 4;
-/// The most partitions of a cut frame, which is one page.
-pub const CUTS_MAX: usize = (FRAME_ALIGN_BYTES - FRAME_HEAD_BYTES) / CUT_BYTES;
 
 /// Where the checksum stands; it covers what follows it, up to the end of the heads.
 const CHECKSUM_AT: usize = 8;
@@ -108,8 +102,8 @@ pub struct Stamp {
     pub generation: u64,
     /// Its number in that use, from 0.
     pub number: u64,
-    /// How many frames of that use were on stable storage before the append began that it is of: the number of that
-    /// append's first frame.
+    /// How many frames of that use were on stable storage before the append began that it is of, without a gap.
+    /// Earlier appends that were still in flight do not count.
     pub settled: u64,
 }
 
@@ -130,20 +124,6 @@ pub fn seal_frame(heads: &mut [u8], len: usize, stamp: Stamp, entries: u32) {
     heads[CHECKSUM_AT..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// A cut frame for these partitions.
-pub fn cut_frame(stamp: Stamp, partitions: &[PartitionId]) -> Vec<u8> {
-    assert!(partitions.len() <= CUTS_MAX);
-    let mut frame = alloc::vec![0; FRAME_HEAD_BYTES];
-    for partition in partitions {
-        frame.extend(partition.topic.to_bytes());
-        frame.extend(partition.index.to_be_bytes());
-    }
-    let len = frame.len();
-    seal_frame(&mut frame, len, stamp, 0);
-    frame[..8].copy_from_slice(&CUT_MAGIC);
-    frame
-}
-
 /// The checksum of an entry's bytes, and of heads.
 pub fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
@@ -152,7 +132,7 @@ pub fn checksum(bytes: &[u8]) -> u32 {
 /// How long the frame is that begins with these bytes; `None` where none begins.
 pub fn frame_len(head: &[u8]) -> Option<usize> {
     if head.len() < FRAME_HEAD_BYTES
-        || ![MAGIC, CUT_MAGIC, first::MAGIC].contains(head.first_chunk()?)
+        || ![MAGIC, marks::MAGIC, first::MAGIC].contains(head.first_chunk()?)
     {
         return None;
     }
@@ -169,8 +149,8 @@ pub struct Frame {
     pub len: usize,
     /// What it brings.
     pub entries: Vec<Entry>,
-    /// The partitions whose entries in earlier frames are void.
-    pub cuts: Vec<PartitionId>,
+    /// What it says of partitions.
+    pub marks: Vec<(PartitionId, Mark)>,
 }
 
 /// A piece of a segment.
@@ -192,6 +172,8 @@ pub struct Entry {
     pub is_whole: bool,
     /// The offset after the last of its batches, where the frame tells: the first version of the format does not.
     pub end: Option<Offset>,
+    /// What a replay may have to create. [`Walk::end`] sets it from the marks of the file.
+    pub missing: Missing,
 }
 
 impl Frame {
@@ -216,23 +198,17 @@ impl Frame {
         for _ in 0..count {
             entries.push(entry(&frame[..heads], &mut at, frame, len)?);
         }
-        // The checksum does not cover the version. Without this check, one wrong bit there would hide a cut.
-        let (cuts, rest) = frame[at..heads].as_chunks::<CUT_BYTES>();
-        let is_cut = frame[..8] == CUT_MAGIC;
-        let fits = rest.is_empty() && is_cut != cuts.is_empty() && (!is_cut || count == 0);
-        let cuts = cuts.iter().map(cut).collect::<Option<_>>()?;
-        (fits && stamp.settled <= stamp.number).then_some(Self { stamp, len, entries, cuts })
+        // The checksum does not cover the version. Without this check, one wrong bit there would hide a mark.
+        let (marks, rest) = frame[at..heads].as_chunks::<MARK_BYTES>();
+        let fits = rest.is_empty() && (frame[..8] == marks::MAGIC) != marks.is_empty();
+        let marks = marks.iter().map(Mark::decode).collect::<Option<_>>()?;
+        (fits && stamp.settled <= stamp.number).then_some(Self { stamp, len, entries, marks })
     }
 
     /// Whether all that it brings is there as it was written.
     pub fn is_whole(&self) -> bool {
         self.entries.iter().all(|entry| entry.is_whole)
     }
-}
-
-fn cut(bytes: &[u8; CUT_BYTES]) -> Option<PartitionId> {
-    let topic = Uuid::from_bytes(*bytes.first_chunk()?);
-    Some(PartitionId { topic, index: i32::from_be_bytes(*bytes.last_chunk()?) })
 }
 
 fn entry(heads: &[u8], at: &mut usize, frame: &[u8], len: usize) -> Option<Entry> {
@@ -253,5 +229,6 @@ fn entry(heads: &[u8], at: &mut usize, frame: &[u8], len: usize) -> Option<Entry
         return None;
     }
     let is_whole = frame.get(bytes.clone()).is_some_and(|bytes| checksum(bytes) == expected);
-    Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole, end })
+    let missing = Missing::Nothing;
+    Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
 }

@@ -20,6 +20,7 @@ mod log;
 pub mod names;
 pub use names::FileKind;
 mod offset_table;
+pub mod overlap;
 pub mod pacing;
 mod producers;
 pub mod recovery;

@@ -32,6 +32,13 @@ pub use copied::{NotCopied, Segments};
 pub use mirrored::NotMirrored;
 pub use tiered::RemotePart;
 
+/// A segment ends up to one in this many bytes before `segment.bytes`, so that evenly loaded partitions do not roll together.
+const JITTER_SHARE: u64 = 8;
+/// Segments up to this size have no such jitter. It is the least `segment.bytes` of Apache Kafka.
+const EXACT_BYTES_MAX: u64 = 1 << 20;
+/// A segment ends up to a thousandth of `segment.ms` early, in whole seconds, and at most so many.
+const JITTER_SECONDS_MAX: i64 = 60;
+
 /// One partition's log.
 pub struct Log {
     config: Arc<LogConfig>,
@@ -194,7 +201,7 @@ pub struct Located {
 }
 
 impl Log {
-    /// A log as found. `jitter_seed` spreads `segment.jitter.ms`.
+    /// A log as found. `jitter_seed` spreads the rolls of logs.
     pub fn new(config: Arc<LogConfig>, jitter_seed: u64, opened: Opened) -> Self {
         let Opened { sealed, active, start, local_start, end, epochs, producers, undecided } =
             opened;
@@ -332,7 +339,7 @@ impl Log {
             header.total_len(),
             header.last_offset(),
             header.max_timestamp,
-        )
+        ) || self.ends_early(self.active.bytes + header.total_len() as u64)
     }
 
     /// Ends the active segment and begins one at the log's end.
@@ -351,14 +358,31 @@ impl Log {
         Sealed { segment, index, times, aborted, next, snapshot, epochs }
     }
 
-    /// This segment's share of `segment.jitter.ms`.
+    /// How much earlier than `segment.ms` this segment ends: its share of `segment.jitter.ms`, or of the least jitter.
     fn jitter_ms(&self) -> i64 {
+        let LogConfig { segment_ms, segment_jitter_ms, .. } = *self.config;
+        let least_ms = (segment_ms / 1_000_000).min(JITTER_SECONDS_MAX) * 1_000;
+        let range = segment_jitter_ms.max(least_ms).min(segment_ms).max(0) as u64;
+        (self.jitter() % (range + 1)) as i64
+    }
+
+    /// Whether this segment ends before it has `bytes`, although `segment.bytes` may allow them.
+    fn ends_early(&self, bytes: u64) -> bool {
+        let limit = u64::from(self.config.segment_bytes);
+        let range = limit / JITTER_SHARE;
+        bytes > limit - range
+            && limit > EXACT_BYTES_MAX
+            && self.active.bytes > 0
+            && bytes > limit - self.jitter() % range
+    }
+
+    /// A number that differs from segment to segment.
+    const fn jitter(&self) -> u64 {
         // splitmix64's finish: neighbours differ in all bits.
         let mut bits = self.jitter_seed ^ self.active.base.0 as u64;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let range = self.config.segment_jitter_ms.min(self.config.segment_ms).max(0) as u64;
-        ((bits ^ (bits >> 31)) % (range + 1)) as i64
+        bits ^ (bits >> 31)
     }
 
     /// The segment in which to look for `offset`; the first one for what is before it.

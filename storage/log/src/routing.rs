@@ -49,6 +49,10 @@ pub struct RouteLimits {
     pub backlog_bytes: u64,
     /// The shortest time of one measurement.
     pub window: Duration,
+    /// Group commits overlap on a drive with a longer latency.
+    pub slow_latency: Duration,
+    /// The most batches of a log that the journal takes while their segment is being created.
+    pub early_batches_max: usize,
 }
 
 impl Default for RouteLimits {
@@ -60,6 +64,10 @@ impl Default for RouteLimits {
             // Below this, a disk's latency limits producers more than its bandwidth does, and the journal takes half the CPU time.
             backlog_bytes: 512 << 10,
             window: Duration::from_millis(100),
+            // Between the latencies of a local NVMe drive and of a cloud volume.
+            slow_latency: Duration::from_micros(400),
+            // Each group looks at all of them.
+            early_batches_max: 4_096,
         }
     }
 }

@@ -60,7 +60,7 @@ pub(crate) struct Cleaning {
     pass_below: Option<Offset>,
     pauses: u32,
     expiry: Expiry,
-    tombstones: Tombstones,
+    pub tombstones: Tombstones,
     /// The base offset of the first dirty segment, and the time of its first record.
     oldest_dirty: Option<(Offset, Timestamp)>,
     not_before: Instant,

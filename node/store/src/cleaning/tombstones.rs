@@ -30,6 +30,11 @@ impl Tombstones {
         Self { current, ..Self::default() }
     }
 
+    /// Whether its file tells anything.
+    pub fn is_stored(&self) -> bool {
+        self.stored != TombstoneState::default()
+    }
+
     /// Of the log at `path`, whose file exists.
     pub async fn load(path: &Path) -> Result<Self, StorageError> {
         let file = path.join(names::TOMBSTONE_STATE);

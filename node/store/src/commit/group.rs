@@ -1,18 +1,20 @@
 //! Makes one group of logs durable, through the journal or in their segments, and tells their watchers.
 
+use std::io;
 use std::rc::Rc;
 
 use flowstone_log::Activity;
-use flowstone_log::journal::checksum_of_batches;
+use flowstone_log::journal::{Missing, checksum_of_batches};
 use flowstone_log::routing::Route;
-use flowstone_runtime::spawn;
+use flowstone_runtime::local::Permit;
+use flowstone_runtime::{spawn, turn_began};
 
 use super::preparation::prepare;
-use super::{CommitStats, Committer};
+use super::{CommitStats, Committer, Lane};
 use crate::error::{Action, StorageError};
 use crate::gather::gather_bounded;
 use crate::journal::Piece;
-use crate::log::{Health, Inner};
+use crate::log::{Health, Inner, State};
 use crate::tail::Run;
 use crate::tasks::Guard;
 use crate::waits::LastRoll;
@@ -25,11 +27,31 @@ const LOG_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct GroupPart {
     /// The log is in the committer's queue.
     pub is_queued: bool,
-    /// Bytes of the log in the running group.
+    /// Bytes that the log has built for its running groups.
     pub bytes: usize,
     pub last_roll: LastRoll,
+    pub(super) preparation: Option<Preparation>,
+    /// The running groups and the preparation that the log is in. They share the guard of its commit.
+    parts: usize,
     guard: Option<Guard>,
+    /// The route of the last of them.
+    route: Option<Route>,
     is_report_due: bool,
+}
+
+/// A task prepares the log's file. Only that task builds its batches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Preparation {
+    Running,
+    /// The journal has not taken early batches, so they wait.
+    Awaited,
+}
+
+impl GroupPart {
+    /// Whether a group of this route gains by beginning before the log's running groups end.
+    pub(super) fn may_overlap(&self, route: Route) -> bool {
+        self.preparation.is_none() && self.route == Some(route)
+    }
 }
 
 /// A log in a group.
@@ -39,6 +61,8 @@ pub(super) struct Member {
     pub run: Option<Run>,
     /// Of those batches, if the group is for the journal.
     checksum: Option<u32>,
+    /// If anything is missing, the run is a copy for the journal: see `early.rs`.
+    missing: Missing,
 }
 
 impl Member {
@@ -48,7 +72,8 @@ impl Member {
         }
         // Now, while the processor's cache still has the batches.
         let for_journal = run.as_ref().filter(|_| route == Route::Journal);
-        Self { log, checksum: for_journal.map(|run| checksum_of_batches(run.batches())), run }
+        let checksum = for_journal.map(|run| checksum_of_batches(run.batches()));
+        Self { log, run, checksum, missing: Missing::Nothing }
     }
 }
 
@@ -65,84 +90,145 @@ impl Committer {
         }
     }
 
-    /// Begins the commits of `logs`, and adds those to `members` whose batches can be built at once.
+    /// Begins the commits of `logs`, and adds those to `members` that have batches for this group. `members` has the logs whose
+    /// preparations have ended.
     pub(super) fn build(route: Route, logs: &mut Vec<Rc<Inner>>, members: &mut Vec<Member>) {
+        for Member { log, .. } in &*members {
+            let group = &mut log.state.borrow_mut().group;
+            (group.preparation, group.route) = (None, Some(route));
+        }
         for log in &*logs {
-            begin(log);
+            begin(log, route);
         }
         for log in logs.iter().chain(members.iter().map(|member| &member.log)) {
             log.report(); // In memory mode, what was appended since the last group.
         }
         for log in logs.drain(..) {
-            match log.build_now() {
-                None if !log.state.borrow().pending.is_empty() => spawn(prepare(log, route)),
-                run => members.push(Member::new(log, run, route)),
+            let may_build = {
+                let state = log.state.borrow();
+                state.group.preparation.is_none() && !state.has_early_batches()
+            };
+            let run = if may_build { log.build_now() } else { None };
+            let has_more = !log.state.borrow().pending.is_empty();
+            if run.is_none() && has_more {
+                members.extend(begin_preparation(&log, route));
+                continue;
             }
+            members.push(Member::new(log, run, route));
         }
     }
 
     /// Commits a group with one write. What the journal does not take goes to the segments.
-    pub(super) async fn through_journal(&self, members: &mut Vec<Member>, files_at_once: usize) {
-        let (mut pieces, mut direct) = (Vec::with_capacity(members.len()), Vec::new());
-        for Member { log, run, checksum } in members.drain(..) {
+    pub(super) async fn through_journal(&self, lane: &mut Lane, files_at_once: usize) {
+        let (mut pieces, mut direct) = (Vec::with_capacity(lane.members.len()), Vec::new());
+        for Member { log, run, checksum, missing } in lane.members.drain(..) {
             match run.zip(checksum) {
                 Some((run, checksum)) if log.state.borrow().may_journal(&run) => {
-                    pieces.push(Piece { log, run, checksum });
+                    pieces.push(Piece { log, run, checksum, missing });
                 }
-                None if !is_due(&log) => self.end(&log, Route::Journal),
-                Some(_) | None => direct.push(log),
+                refused => {
+                    let bytes = refused.map_or(0, |(run, _)| built_bytes(&run, missing));
+                    direct.extend(self.leave_to_segment(log, bytes, missing));
+                }
             }
         }
-        if !pieces.is_empty() && !self.journaled(&pieces).await {
-            direct.extend(pieces.into_iter().map(|piece| piece.log));
+        if !pieces.is_empty() && !self.journaled(&pieces, &mut lane.turn).await {
+            for Piece { log, run, missing, .. } in pieces {
+                direct.extend(self.leave_to_segment(log, built_bytes(&run, missing), missing));
+            }
         }
         if !direct.is_empty() {
-            let write = |log: Rc<Inner>| async move { write_or_wait(&log).await };
-            let written = gather_bounded(direct.clone(), files_at_once, write).await;
-            self.end_in_segments(&direct, written);
+            let write = |(log, bytes)| write_or_wait(log, bytes, false);
+            self.end_in_segments(gather_bounded(direct, files_at_once, write).await);
         }
+    }
+
+    /// The journal has not taken a log's part, for which `bytes` were built. Returns the part if the segment must be written.
+    fn leave_to_segment(
+        &self,
+        log: Rc<Inner>,
+        bytes: usize,
+        missing: Missing,
+    ) -> Option<(Rc<Inner>, usize)> {
+        if missing != Missing::Nothing
+            && let Some(preparation) = &mut log.state.borrow_mut().group.preparation
+        {
+            *preparation = Preparation::Awaited;
+        }
+        if bytes > 0 || is_due(&log) {
+            return Some((log, bytes));
+        }
+        self.end(&log, Route::Journal, 0);
+        None
     }
 
     /// Commits a group in its segments. No log's write waits for the flush of another.
     pub(super) async fn in_segments(&self, members: &mut Vec<Member>, files_at_once: usize) {
-        let logs: Vec<_> = members.iter().map(|member| member.log.clone()).collect();
+        let queue = &self.to_segments;
+        let (began, is_alone) = (turn_began(), queue.running_groups.get() == 1);
+        let is_busy = self.segments_overlapped.replace(!is_alone) || !is_alone;
+        let overlaps = is_busy && queue.overlaps();
         let commit = |Member { log, run, .. }| async move {
-            let is_built = run.is_some();
-            if !is_built && !is_due(&log) {
-                return None;
+            let mut bytes = run.map_or(0, |run| run.len());
+            if bytes == 0 && !is_due(&log) {
+                return Written { log, bytes, is_flushed: None };
             }
-            let has_room = || log.state.borrow().group.bytes < LOG_BYTES_MAX;
-            while is_built && has_room() && log.build_now().is_some() {}
-            write_or_wait(&log).await
+            while (1..LOG_BYTES_MAX).contains(&bytes)
+                && log.state.borrow().group.preparation.is_none()
+                && let Some(run) = log.build_now()
+            {
+                bytes += run.len();
+            }
+            write_or_wait(log, bytes, overlaps).await
         };
         let written = gather_bounded(std::mem::take(members), files_at_once, commit).await;
-        self.end_in_segments(&logs, written);
+        if written.iter().any(|it| it.is_flushed == Some(true)) {
+            let bytes = written.iter().map(|it| it.bytes).sum();
+            queue.overlap.borrow_mut().ended(turn_began().0 - began.0, bytes, is_alone);
+        }
+        self.end_in_segments(written);
     }
 
-    /// Makes these pieces durable by the journal, if it takes them.
-    async fn journaled(&self, pieces: &[Piece]) -> bool {
+    /// Makes these pieces durable by the journal, if it takes them. On a slow drive, passes `turn` on once they have their place.
+    async fn journaled(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> bool {
         if !self.journal.has_room(pieces) {
             return false;
         }
-        let first = &pieces[0].log;
-        let (shard, dir, write_back) = (&first.shard, first.dir(), &first.disk().write_back);
-        if let Err(error) = self.journal.append(pieces).await {
-            tracing::error!(%error, "cannot write to the journal");
-            shard.fail_dir(dir, &StorageError::io(Action::Write, self.journal.dir())(error));
-            return false; // Where it was for want of space, segments are written directly for a while.
-        }
-        let mut bytes = 0;
         for Piece { log, run, .. } in pieces {
             let mut state = log.state.borrow_mut();
+            state.ends.submit(run.next);
+            if !state.pending.is_empty() {
+                drop(state);
+                log.queue(); // The rest need not wait for this write.
+            }
+        }
+        let first = &pieces[0].log;
+        let (shard, dir, write_back) = (&first.shard, first.dir(), &first.disk().write_back);
+        let is_durable = self.append(pieces, turn).await.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot write to the journal");
+            shard.fail_dir(dir, &StorageError::io(Action::Write, self.journal.dir())(error));
+            false // Where it was for want of space, segments are written directly for a while.
+        });
+        if !is_durable {
+            for Piece { log, .. } in pieces {
+                log.state.borrow_mut().ends.withdraw();
+            }
+            return false;
+        }
+        let mut bytes = 0;
+        for Piece { log, run, missing, .. } in pieces {
+            let mut state = log.state.borrow_mut();
             state.ends.set_journaled(run.first, run.next);
-            state.health.has_space();
+            if *missing == Missing::Nothing {
+                state.health.has_space();
+            }
             let unwritten_bytes = state.unwritten_bytes();
             drop(state);
             let is_due = self.routing.borrow().wants_write_back(run.len() as u64, unwritten_bytes);
             write_back.add(log, is_due);
             bytes += run.len() as u64;
             log.report();
-            self.end(log, Route::Journal);
+            self.end(log, Route::Journal, built_bytes(run, *missing));
         }
         let mut stats = self.stats.borrow_mut();
         stats.journaled += 1;
@@ -152,69 +238,124 @@ impl Committer {
         true
     }
 
+    async fn append(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> io::Result<bool> {
+        let Some(mut append) = self.journal.place(pieces).await else { return Ok(false) };
+        let (overlap, began) = (&self.to_journal.overlap, turn_began());
+        if overlap.borrow().is_on() {
+            self.journal_due.set(began.after(overlap.borrow().spacing()));
+            *turn = None;
+        }
+        let written = append.write().await;
+        overlap.borrow_mut().ended(turn_began().0 - began.0, append.bytes, append.is_alone);
+        self.journal.finish(&append, written, pieces).await
+    }
+
     /// Tells the watchers once all flushes of the group have ended. A disk that fails one may have dropped the writes of the others.
-    fn end_in_segments(&self, logs: &[Rc<Inner>], written: Vec<Option<bool>>) {
-        for (log, written) in logs.iter().zip(written) {
-            if let Some(is_flushed) = written {
+    fn end_in_segments(&self, written: Vec<Written>) {
+        for Written { log, bytes, is_flushed } in written {
+            if let Some(is_flushed) = is_flushed {
                 self.stats.borrow_mut().flushes += u64::from(is_flushed);
                 log.report();
             }
-            self.end(log, Route::Segments);
+            self.end(&log, Route::Segments, bytes);
         }
     }
 
-    /// Ends a log's part in its group.
-    fn end(&self, log: &Rc<Inner>, route: Route) {
+    /// Ends a log's part in a group, or its preparation. `bytes` were built for that part.
+    pub(super) fn end(&self, log: &Rc<Inner>, route: Route, bytes: usize) {
         let mut state = log.state.borrow_mut();
-        drop(state.group.guard.take().expect("the log is in this group"));
-        state.assert_invariants();
-        let bytes = std::mem::take(&mut state.group.bytes) as u64;
-        log.disk().room.give(std::mem::take(&mut state.room_in_flight));
-        if bytes > 0 {
-            log.allocate_ahead(&state, bytes);
+        state.group.parts -= 1;
+        let is_last = state.group.parts == 0;
+        if is_last {
+            drop(state.group.guard.take().expect("the log is in this group"));
+            log.retry_if_full(&mut state);
         }
+        state.assert_invariants();
+        self.count(log, &mut state, route, if is_last { usize::MAX } else { bytes });
         let memory = state.tail.memory();
         let has_more =
             !state.pending.is_empty() || (state.unflushed.is_due && state.ends.is_flush_needed());
         drop(state);
-        let is_chosen = self.routing.borrow_mut().took(route, bytes);
-        let diverted = u64::from(is_chosen && route == Route::Segments);
-        *self.stats.borrow_mut() += CommitStats { bytes, diverted, ..CommitStats::default() };
         log.shard.count_tail(log.id, memory);
         if has_more {
             log.queue();
         }
     }
+
+    /// Counts up to `bytes` of what the log has built as committed, and gives their room back.
+    pub(super) fn count(&self, log: &Rc<Inner>, state: &mut State, route: Route, bytes: usize) {
+        let room = bytes.min(state.room_in_flight);
+        state.room_in_flight -= room;
+        log.disk().room.give(room);
+        let bytes = bytes.min(state.group.bytes);
+        state.group.bytes -= bytes;
+        let bytes = bytes as u64;
+        if bytes > 0 {
+            log.allocate_ahead(state, bytes);
+        }
+        let is_chosen = self.routing.borrow_mut().took(route, bytes);
+        let diverted = u64::from(is_chosen && route == Route::Segments);
+        *self.stats.borrow_mut() += CommitStats { bytes, diverted, ..CommitStats::default() };
+    }
 }
 
-/// Whether the committer may work on it: not while it is suspended. It is queued again afterwards.
-pub(super) fn may_commit(log: &Inner) -> bool {
-    let mut state = log.state.borrow_mut();
-    state.group.is_queued &= log.tasks.may_begin(Activity::Commit);
-    state.group.is_queued
+/// A log's part of a group for the segments, after its write.
+struct Written {
+    log: Rc<Inner>,
+    bytes: usize,
+    /// `None` if nothing was written.
+    is_flushed: Option<bool>,
 }
 
-fn begin(log: &Inner) {
+fn begin(log: &Inner, route: Route) {
     let group = &mut log.state.borrow_mut().group;
-    let guard = log.tasks.try_begin(Activity::Commit).expect("the log may commit");
-    assert!(group.guard.replace(guard).is_none(), "a log is in one group at a time");
-    group.is_queued = false;
+    if group.parts == 0 {
+        group.guard = Some(log.tasks.try_begin(Activity::Commit).expect("the log may commit"));
+    }
+    group.parts += 1;
+    (group.route, group.is_queued) = (Some(route), false);
 }
 
-/// Writes what is built, and returns whether it was flushed, too. If that fails, the log waits for space or goes offline.
-async fn write_or_wait(log: &Rc<Inner>) -> Option<bool> {
-    log.write_through().await.inspect_err(|error| log.trouble(error)).ok()
+/// Leaves a log that has begun its part to a preparation, unless one is running. Returns what the journal takes meanwhile.
+fn begin_preparation(log: &Rc<Inner>, route: Route) -> Option<Member> {
+    let early = if route == Route::Journal { log.build_early() } else { None };
+    let mut state = log.state.borrow_mut();
+    let is_running = state.group.preparation.is_some();
+    if !is_running {
+        state.group.preparation = Some(Preparation::Running);
+        state.group.parts += usize::from(early.is_some());
+    }
+    drop(state);
+    if !is_running {
+        spawn(prepare(log.clone()));
+    } else if early.is_none() {
+        // Another shard has just taken free space, for example.
+        log.state.borrow_mut().group.preparation = Some(Preparation::Awaited);
+        log.committer().end(log, route, 0);
+    }
+    early.map(|(run, missing)| Member { missing, ..Member::new(log.clone(), Some(run), route) })
+}
+
+/// The bytes that were built for a run of the journal. Early batches are built later.
+fn built_bytes(run: &Run, missing: Missing) -> usize {
+    if missing == Missing::Nothing { run.len() } else { 0 }
+}
+
+/// Writes what is built. If that fails, the log waits for space or goes offline.
+async fn write_or_wait(log: Rc<Inner>, bytes: usize, overlaps: bool) -> Written {
+    let is_flushed = log.write_through(overlaps).await.inspect_err(|error| log.trouble(error)).ok();
+    Written { log, bytes, is_flushed }
 }
 
 /// Whether earlier batches must be written again, or flushed.
-fn is_due(log: &Inner) -> bool {
+pub(super) fn is_due(log: &Inner) -> bool {
     let state = log.state.borrow();
     match state.health {
         Health::Online => {
             // A flush for the journal can end `Health::Full` before the write that failed is repeated.
-            let journaled = state.ends.journaled();
-            (state.unwritten_bytes() > 0 && journaled < state.core.end())
-                || (state.wants_flush() && journaled < state.ends.written())
+            let submitted = state.ends.submitted();
+            (state.unwritten_bytes() > 0 && submitted < state.built_end())
+                || (state.wants_flush() && submitted < state.ends.written())
         }
         Health::Full => state.unwritten_bytes() > 0 || state.wants_flush(),
         Health::Failed(_) | Health::Closed => false,

@@ -1,14 +1,16 @@
 //! Builds the batches of a log that needs its disk for that: for a new segment, for space, or for a page that has left the cache.
 //!
-//! No group waits for this. The log keeps its [`flowstone_log::Activity::Commit`], and joins the next group of its route.
+//! No group waits for this. The log keeps its [`flowstone_log::Activity::Commit`], and joins a later group.
 
 use std::rc::Rc;
 
 use flowstone_log::routing::Route;
 use flowstone_runtime::local::Semaphore;
 
-use super::group::Member;
+use super::group::{Member, is_due};
+use crate::error::StorageError;
 use crate::log::Inner;
+use crate::tail::Run;
 
 /// The preparations of one committer.
 pub(super) struct Preparations {
@@ -25,7 +27,7 @@ impl Preparations {
 }
 
 /// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
-pub(super) async fn prepare(log: Rc<Inner>, route: Route) {
+pub(super) async fn prepare(log: Rc<Inner>) {
     let committer = log.committer().clone();
     let Preparations { new_logs, other_logs } = &committer.preparations;
     let permits = if log.state.borrow().is_home_durable { other_logs } else { new_logs };
@@ -33,11 +35,50 @@ pub(super) async fn prepare(log: Rc<Inner>, route: Route) {
     let _permit = permits.acquire().await;
     let began = committer.meter.begin();
     log.report(); // In memory mode, what was appended while nothing ran.
-    let built = log.build().await;
+    let built = build_behind_early_batches(&log).await;
     drop(rolling);
     committer.meter.end(began, committer.stats.borrow().bytes);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
+    let mut state = log.state.borrow_mut();
+    let route = run.as_ref().map_or(Route::Segments, |run| {
+        let bytes = run.len() as u64;
+        committer.route_of(&state, bytes, state.unwritten_bytes() - bytes)
+    });
+    if run.is_none() {
+        state.has_all();
+    }
+    drop(state);
+    if run.is_none() && !is_due(&log) {
+        log.state.borrow_mut().group.preparation = None;
+        log.report();
+        return committer.end(&log, route, 0);
+    }
     let queue = committer.queue_of(route);
     queue.prepared.borrow_mut().push(Member::new(log, run, route));
     queue.wake.notify_all();
+}
+
+/// Builds the batches that the journal has got early. Returns a run that it has not got, if that comes first.
+async fn build_behind_early_batches(log: &Rc<Inner>) -> Result<Option<Run>, StorageError> {
+    let build = async || match log.build().await {
+        Err(StorageError::DiskFull(_)) if log.state.borrow().has_early_batches() => {
+            Box::pin(log.log_dir().with_reserve(async || log.build().await)).await
+        }
+        built => built,
+    };
+    while let Some(run) = build().await? {
+        let mut state = log.state.borrow_mut();
+        if run.next > state.ends.submitted() {
+            return Ok(Some(run));
+        }
+        log.committer().count(log, &mut state, Route::Journal, run.len());
+        let has_more = state.has_early_batches();
+        drop(state);
+        log.disk().write_back.add(log, false);
+        log.tasks.notify(); // The journal may wait for their flush.
+        if !has_more {
+            break;
+        }
+    }
+    Ok(None)
 }

@@ -195,10 +195,14 @@ impl LogDir {
 
     /// Returns once no journal file of an earlier run is left for the next start to replay.
     pub(crate) async fn drop_old_journal(&self) -> Result<(), StorageError> {
-        while self.checkpoints().old_journal.is_some() {
+        while self.has_old_journal() {
             self.rewrite_checkpoint().await?;
         }
         Ok(())
+    }
+
+    pub(super) fn has_old_journal(&self) -> bool {
+        self.checkpoints().old_journal.is_some()
     }
 
     async fn write_checkpoint(&self, files: Vec<(&str, String)>) -> Result<(), StorageError> {

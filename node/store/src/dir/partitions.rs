@@ -34,6 +34,8 @@ pub(super) struct PartitionTable {
     unrecovered: BTreeSet<(String, i32)>,
     /// Logs whose journaled records are not in their segments, because their directory could not be read at the start.
     not_redone: NotRedone,
+    /// A replay may create the directory of a log that was deleted.
+    may_create_deleted_log: bool,
 }
 
 impl PartitionTable {
@@ -229,6 +231,18 @@ impl LogDir {
     pub(crate) fn not_redone(&self, topic: &str, id: PartitionId) -> Option<StorageError> {
         let key = (topic.to_owned(), id.index, id.topic);
         self.table().not_redone.get(&key).cloned()
+    }
+
+    /// Notes that a journal has not taken the mark of a deleted log.
+    pub(crate) fn replay_may_create_deleted_log(&self) {
+        self.table().may_create_deleted_log = true;
+    }
+
+    /// Whether a replay is sure to create the directory of a new log, and not that of a deleted topic of the same name.
+    pub(crate) fn may_journal_new_logs(&self) -> bool {
+        let has_old_journal = self.has_old_journal();
+        let table = self.table();
+        !has_old_journal && table.not_redone.is_empty() && !table.may_create_deleted_log
     }
 
     /// How many partitions are here.

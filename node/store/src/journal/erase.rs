@@ -61,7 +61,7 @@ impl Journal {
         let next = next.filter(|_| !books.closed);
         drop(books);
         if let Some(at) = next {
-            self.empty_soon(at);
+            self.empty(at, Duration::ZERO);
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use flowstone_log::journal::{
-    Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Place, Stamp, seal_frame,
+    Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, MARK_BYTES, Mark, Place, Stamp, seal_frame,
+    seal_marked_frame,
 };
 use flowstone_runtime::{Buffer, PAGE_BYTES};
 use flowstone_types::PartitionId;
@@ -31,7 +32,7 @@ pub(super) fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
     std::iter::from_fn(move || {
         let (mut bytes, mut count) = (0, 0);
         for piece in left {
-            let next = piece.place().head_bytes() + piece.run.pages.len();
+            let next = piece.head_bytes() + piece.run.pages.len();
             if count > 0 && bytes + next > FRAME_BYTES {
                 break;
             }
@@ -45,7 +46,7 @@ pub(super) fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
 
 /// Where in a frame its parts end.
 struct Layout {
-    /// The frame's head and those of its entries.
+    /// The frame's head, those of its entries, and its marks.
     heads: usize,
     /// The small runs, copied behind them; and that, in whole pages.
     copied: usize,
@@ -56,7 +57,7 @@ struct Layout {
 
 impl Layout {
     fn of(pieces: &[Piece]) -> Self {
-        let heads: usize = pieces.iter().map(|piece| piece.place().head_bytes()).sum();
+        let heads: usize = pieces.iter().map(Piece::head_bytes).sum();
         let heads = FRAME_HEAD_BYTES + heads;
         let (mut copied, mut pages) = (heads, 0);
         for Piece { run, .. } in pieces {
@@ -118,9 +119,9 @@ pub(super) fn empty_frame(stamp: Stamp) -> Bytes {
     in_new_pages(layout.padded, |head| write_head(&[], &layout, stamp, head))
 }
 
-/// A frame that makes the earlier entries of these partitions void: one page.
-pub(super) fn cut_frame(stamp: Stamp, partitions: &[PartitionId]) -> Bytes {
-    let frame = flowstone_log::journal::cut_frame(stamp, partitions);
+/// A frame that has only marks: one page.
+pub(super) fn mark_frame(stamp: Stamp, marks: &[(PartitionId, Mark)]) -> Bytes {
+    let frame = flowstone_log::journal::mark_frame(stamp, marks);
     in_new_pages(PAGE_BYTES, |page| page.extend_from_slice(&frame))
 }
 
@@ -155,15 +156,26 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
         let content = Content { bytes, checksum: piece.checksum, end };
         piece.place().write_head(&content, |part| head.extend_from_slice(part));
     }
+    let has_marks = head.len() < heads;
+    if has_marks {
+        let mark = |piece: &Piece| Some(piece.missing.mark()?.encode(piece.log.partition));
+        pieces.iter().filter_map(mark).for_each(|mark| head.extend_from_slice(&mark));
+    }
     for piece in pieces.iter().filter(|piece| piece.run.len() < PAGED_BYTES_MIN) {
         head.extend_from_slice(piece.run.batches());
     }
     assert_eq!(head.len(), copied, "the frame follows its layout");
     let len = if all > padded { all } else { copied };
-    seal_frame(&mut head[..heads], len, stamp, pieces.len() as u32);
+    let seal = if has_marks { seal_marked_frame } else { seal_frame };
+    seal(&mut head[..heads], len, stamp, pieces.len() as u32);
 }
 
 impl Piece {
+    /// Bytes of its entry's head, and of its mark.
+    fn head_bytes(&self) -> usize {
+        self.place().head_bytes() + self.missing.mark().map_or(0, |_| MARK_BYTES)
+    }
+
     fn place(&self) -> Place<'_> {
         Place {
             topic_id: self.log.partition.topic,

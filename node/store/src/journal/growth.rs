@@ -3,7 +3,7 @@
 //! Invariant: a file has its whole size before its first frame. Extending it would lock the file against commits, and make each
 //! of them flush the file system's own log.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -93,7 +93,7 @@ impl Journal {
         }
         drop(books);
         for at in going {
-            self.empty_soon(at);
+            self.empty(at, Duration::ZERO);
         }
     }
 
@@ -152,9 +152,11 @@ impl Journal {
             generation: begin(&file).await?,
             file,
             writing: Rc::new(Semaphore::new(1)),
+            appends: 0,
             is_torn: false,
-            cuts: Vec::new(),
+            marks: Vec::new(),
             frames: 1,
+            settled: 1,
             position: PAGE_BYTES as u64,
             bytes,
             used: PAGE_BYTES as u64,
@@ -162,6 +164,7 @@ impl Journal {
             is_to_give_back: false,
             logs: BTreeMap::new(),
             oldest_segments: HashMap::default(),
+            new_logs: BTreeSet::new(),
             emptying: false,
             is_awaited: false,
         }))

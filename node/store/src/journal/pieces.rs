@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_log::journal::{Entry, FRAME_HEAD_BYTES, Frame, Next, Walk, frame_len};
+use flowstone_log::journal::{Entry, FRAME_HEAD_BYTES, Frame, Missing, Next, Walk, frame_len};
 use flowstone_runtime::{Buffer, File, OpenOptions};
 use flowstone_types::{Offset, Uuid};
 use tracing::warn;
@@ -29,6 +29,8 @@ pub(crate) struct Piece {
     pub len: usize,
     /// Its bytes are damaged: where its batches ended.
     pub lost: Option<Offset>,
+    /// What a replay may have to create for it.
+    pub missing: Missing,
     file: Rc<JournalFile>,
     at: u64,
 }
@@ -50,14 +52,15 @@ pub(crate) async fn index(path: &Path, pieces: &mut Pieces) -> Result<Option<u64
     let contents = walk(&file).await?.end();
     for (frame_at, frame) in contents.frames {
         for entry in frame.entries {
-            let Entry { topic_id, topic, index, segment, position, bytes, is_whole, end } = entry;
+            let Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing } =
+                entry;
             let (at, len) = (frame_at + bytes.start as u64, bytes.len());
             let lost = end.filter(|_| !is_whole);
             if lost.is_some() {
                 let file = path.display();
                 warn!(%file, at, topic, index, "journal is damaged: flushed records of this partition may be lost");
             }
-            let piece = Piece { segment, position, file: file.clone(), at, len, lost };
+            let piece = Piece { segment, position, file: file.clone(), at, len, lost, missing };
             pieces.entry((topic, index, topic_id)).or_default().push(piece);
         }
     }

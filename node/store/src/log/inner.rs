@@ -85,7 +85,11 @@ impl Inner {
         self.report();
         self.store_sealed();
         self.queue();
-        let mut state = self.state.borrow_mut();
+        self.retry_if_full(&mut self.state.borrow_mut());
+    }
+
+    /// Has the committer try again later, if the log waits for space.
+    pub fn retry_if_full(self: &Rc<Self>, state: &mut State) {
         if matches!(state.health, Health::Full)
             && !std::mem::replace(&mut state.group.is_queued, true)
         {
@@ -127,21 +131,16 @@ impl Inner {
         state.ends.raise_durable(durable);
     }
 
-    /// Puts the log in its committer's queue, if it has something to do there.
+    /// Puts the log in its committer's queue, if it may join a group.
     pub fn queue(self: &Rc<Self>) {
         self.mark_changed();
         let mut state = self.state.borrow_mut();
         if state.core.config().durability == Durability::Memory {
             self.committer().report_soon(self, &mut state.group);
         }
-        let takes =
-            matches!(state.health, Health::Online) && self.tasks.may_begin(Activity::Commit);
-        if state.group.is_queued || !takes {
-            return;
+        if !state.group.is_queued && matches!(state.health, Health::Online) {
+            self.committer().queue(self, &mut state);
         }
-        state.group.is_queued = true;
-        drop(state);
-        self.committer().queue(self.clone());
     }
 
     /// Whether its committer works for no other log.

@@ -190,6 +190,15 @@ impl State {
         self.ends.stable()
     }
 
+    /// The offset after the last batch that is built.
+    pub fn built_end(&self) -> Offset {
+        let begins = |pending: &Pending| match pending {
+            Pending::Batch(batch) => Some(batch.begins),
+            Pending::Seal(_) | Pending::Move(_) => None,
+        };
+        self.pending.iter().find_map(begins).unwrap_or_else(|| self.core.end())
+    }
+
     /// Counts what is built and not written as lost; returns how many bytes it is.
     pub fn give_up_built(&mut self) -> u64 {
         let bytes = self.unwritten_bytes();

@@ -227,6 +227,7 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
 
 fn drop_waiting(log: &Inner, to: Offset) {
     let mut state = log.state.borrow_mut();
+    let to = to.max(state.ends.submitted()); // What the journal has is flushed before its cut.
     let goes = |pending: &Pending| matches!(pending, Pending::Batch(batch) if batch.last >= to);
     let Some(from) = state.pending.iter().position(goes) else { return };
     let bytes = |pending: Pending| match pending {

@@ -45,7 +45,7 @@ fn a_group_does_not_wait_for_the_first_segment_of_another_log() {
             append(&new, batch(0, bytes));
             assert!(deadline(now().after(100 * PAUSE), commit(&old, bytes)).await.is_some());
             sleep(PAUSE).await;
-            assert_eq!(new.durable_end(), Offset::ZERO);
+            assert_eq!(file_bytes(&new.path(), ".log").await, 0);
             assert!(store.usage().commit_running_nanos >= PAUSE.as_nanos() as u64);
         });
     }
@@ -117,6 +117,7 @@ fn the_logs_of_a_journal_file_are_flushed_one_after_each_commit() {
             commit(&log, 10).await;
             segments.push(log.0.path().join("00000000000000000000.log"));
         }
+        sleep(5 * PAUSE).await; // The files are created.
         let mut counts = Vec::new();
         for _ in 0..300 {
             commit(&busy, 10).await;

@@ -5,10 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::common::*;
+use flowstone_log::journal::{FRAME_ALIGN_BYTES, Frame, Mark};
 use flowstone_log::names;
-use flowstone_runtime::sim::{DiskOperation, Rng, World};
+use flowstone_runtime::sim::{DiskFaults, DiskOperation, Rng, World};
 use flowstone_runtime::{deadline, now, sleep, spawn};
-use flowstone_store::{Log, LogConfig, Store, gather};
+use flowstone_store::{Log, LogConfig, StorageError, Store, gather};
 use flowstone_types::Offset;
 
 const LOGS: i32 = 6;
@@ -133,4 +134,28 @@ async fn check(mark: usize) {
         if mark == 0 { (0..COUNT).collect() } else { (0..CUT_AT).chain(NEW).collect() };
     let least = CUT_AT as usize + mark.saturating_sub(1);
     assert!(found.len() >= least && whole.starts_with(&found), "mark {mark}: {found:?}");
+}
+
+/// A log that is offline skips its writes, so the journal has the only copy of its records.
+#[test]
+fn a_log_that_fails_during_its_truncation_gets_no_cut() {
+    live_in(1, |control, machine| async move {
+        let (_, logs) = journaled().await;
+        let (log, time) = (&logs[0].0, Duration::from_millis(100));
+        control.set_disk_faults(
+            machine,
+            DiskFaults { latency: (time, time), ..DiskFaults::default() },
+        );
+        // The log fails while the truncation allocates space for the batch that stays.
+        append(log, batch(COUNT, 500_000));
+        let truncated = log.truncate(append(log, batch(COUNT + 1, 10)).base_offset);
+        sleep(time / 2).await;
+        log.take_offline(&StorageError::Closed);
+        assert!(truncated.await.is_err());
+        let has_cut = |bytes: &Vec<u8>| {
+            let mut frames = bytes.chunks(FRAME_ALIGN_BYTES).filter_map(Frame::parse);
+            frames.any(|frame| frame.marks.iter().any(|(_, mark)| *mark == Mark::Cut))
+        };
+        assert!(!control.files(machine).values().any(has_cut));
+    });
 }

@@ -109,6 +109,9 @@ fn s16_a_cold_segment_that_cannot_be_read_fails_that_fetch_only() {
         let (_, store) = store().await;
         let (log, ear) = fill(&store, 0).await;
         let (other, _) = fill(&store, 1).await;
+        for index in 2..4 {
+            fill(&store, index).await; // Takes the memory.
+        }
         assert!(log.segment_count() > 2);
         sleep(Duration::from_secs(1)).await;
         let end = log.log_end();

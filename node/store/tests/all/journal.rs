@@ -41,6 +41,9 @@ async fn append_rounds(store: &Store, told: &Told, rounds: i64) {
     }
     for _ in 0..rounds {
         for (log, _) in &logs {
+            if log.takes().is_err() {
+                return;
+            }
             append(log, batch_of(log.log_end().0 as u64, 500, wall_clock().0));
         }
         for (log, ear) in &logs {

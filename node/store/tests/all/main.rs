@@ -19,6 +19,7 @@ mod indexes;
 mod journal;
 mod moves;
 mod open_files;
+mod overlap;
 mod progress;
 mod repair;
 mod replay;

@@ -233,6 +233,7 @@ fn a_switch_that_fails_on_the_other_disk_leaves_this_one_trusted() {
 #[test]
 fn a_log_leaves_a_full_disk() {
     live_in(1, |control, machine| async move {
+        control.set_capacity(machine, Some(48 << 20)); // So each batch has its space before it is acknowledged.
         let node = Node::start().await;
         let (log, ear) = node.filled().await;
         control.set_capacity(machine, Some(control.disk_used(machine)));

@@ -5,7 +5,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use flowstone_types::{Offset, Uuid};
 
-use super::{Entry, Frame, Stamp, checksum};
+use super::{Entry, Frame, Missing, Stamp, checksum};
 
 pub(super) const MAGIC: [u8; 8] = *b"FSJRNL\0\x01";
 /// Magic, checksum, length, generation, number, count of entries.
@@ -27,7 +27,7 @@ pub(super) fn parse(frame: &[u8]) -> Option<Frame> {
         entries.push(entry(frame, &mut at)?);
     }
     let stamp = Stamp { generation, number, settled: 0 };
-    Some(Frame { stamp, len: frame.len(), entries, cuts: Vec::new() })
+    Some(Frame { stamp, len: frame.len(), entries, marks: Vec::new() })
 }
 
 fn entry(frame: &[u8], at: &mut usize) -> Option<Entry> {
@@ -44,5 +44,6 @@ fn entry(frame: &[u8], at: &mut usize) -> Option<Entry> {
     *at += name;
     let bytes = start..start + len;
     frame.get(bytes.clone())?;
-    Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole: true, end: None })
+    let (is_whole, end, missing) = (true, None, Missing::Nothing);
+    Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
 }

@@ -267,8 +267,8 @@ fn frames_behind_a_lost_head_show_that_the_file_was_used() {
 #[test]
 fn a_cut_makes_the_earlier_entries_of_its_partition_void() {
     let partition = PartitionId { topic: Uuid::METADATA_TOPIC, index: 7 };
-    let cut = cut_frame(Stamp { generation: 2, number: 3, settled: 3 }, &[partition]);
-    let golden: [&[u8]; 4] = [&[0; 15], &[1], &[0, 0, 0], &[7]];
+    let cut = mark_frame(Stamp { generation: 2, number: 3, settled: 3 }, &[(partition, Mark::Cut)]);
+    let golden: [&[u8]; 4] = [&[0; 15], &[1], &[0, 0, 0], &[7, 0]];
     assert_eq!((&cut[..8], &cut[FRAME_HEAD_BYTES..]), (&b"FSJRNL\0\x03"[..], &golden.concat()[..]));
     let mut file = used(2, &[1; 4]);
     file[3] = page(cut.clone());
@@ -280,4 +280,48 @@ fn a_cut_makes_the_earlier_entries_of_its_partition_void() {
         file[3][at] ^= 1;
         assert_eq!(walk(&file).lost, Some(3 * FRAME_ALIGN_BYTES as u64), "byte {at}");
     }
+}
+
+/// Frames 3 to 6 were in flight together. Frame 7 began when the first of them was durable.
+#[test]
+fn a_later_write_that_landed_without_an_earlier_one_is_not_replayed() {
+    let mut whole = used(2, &[1, 1]);
+    whole.extend((3..7).map(|number| page(frame(2, number, 3).0)));
+    let earlier = used(1, &[1; 8]);
+    for landed in 0..16_u32 {
+        let mut file = whole.clone();
+        for n in (0..4).filter(|n| landed & (1 << n) == 0) {
+            file[3 + n].clone_from(&earlier[3 + n]);
+        }
+        let replayed = 3 + u64::from(landed.trailing_ones());
+        assert_eq!(told(&file), ((0..replayed).collect(), None), "{landed:b}");
+        file.push(page(frame(2, 7, 4).0));
+        let lost = (landed & 1 == 0).then_some(3 * FRAME_ALIGN_BYTES as u64);
+        assert_eq!(told(&file).1, lost, "{landed:b}");
+    }
+}
+
+#[test]
+fn marks_tell_what_a_replay_creates() {
+    let partition = |index| PartitionId { topic: Uuid::METADATA_TOPIC, index };
+    let stamp = |number| Stamp { generation: 2, number, settled: number };
+    let marked = |number, mark: Mark| {
+        let mut frame = vec![0; FRAME_HEAD_BYTES];
+        for index in [0, 7] {
+            let content = Content { bytes: 0..0, checksum: checksum(&[]), end: Offset(60) };
+            place(index).write_head(&content, |part| frame.extend_from_slice(part));
+        }
+        frame.extend(mark.encode(partition(7)));
+        let len = frame.len();
+        seal_marked_frame(&mut frame, len, stamp(number), 2);
+        page(frame)
+    };
+    let missing = |file: &[Vec<u8>]| -> Vec<Missing> {
+        walk(file).frames.iter().flat_map(|(_, it)| &it.entries).map(|it| it.missing).collect()
+    };
+    let (nothing, segment) = (Missing::Nothing, Missing::Segment);
+    let mut file = vec![opening(2), marked(1, Mark::NewDirectory), marked(2, Mark::NewSegment)];
+    assert_eq!(missing(&file), [nothing, Missing::Directory, nothing, segment]);
+    file.push(page(mark_frame(stamp(3), &[(partition(7), Mark::Deleted)])));
+    assert_eq!(missing(&file), [nothing, segment, nothing, segment]);
 }

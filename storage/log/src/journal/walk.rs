@@ -1,17 +1,14 @@
 //! Reads the frames of one file in order, and distinguishes torn frames (a power cut) from damaged ones.
 //!
-//! Pure: the caller reads the file where [`Walk::at`] says. An append is one write of one or more frames. A power cut may
-//! leave any part of it. The next append begins when it is durable.
+//! Pure: the caller reads the file where [`Walk::at`] says. An append is one write of one or more frames. Several appends
+//! may be in flight, and a power cut may leave any part of each.
 //!
-//! Invariants: a frame that a later append of the same use counts as durable is returned, or reported as lost. Frames of
-//! the last append are returned up to the first one that is not whole; the rest is torn, not damaged.
+//! Invariants: a frame that a later append of the same use counts as durable is returned, or reported as lost. The other frames
+//! are returned up to the first one that is not whole. The rest is torn and was not acknowledged, even where it is whole.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use flowstone_types::PartitionId;
-
-use super::{FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, Frame};
+use super::{FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, Frame, marks};
 
 /// A walk under way.
 #[derive(Default)]
@@ -121,13 +118,7 @@ impl Walk {
                 _ => break, // Torn.
             }
         }
-        let mut cut = BTreeSet::new();
-        for (_, frame) in contents.frames.iter_mut().rev() {
-            frame
-                .entries
-                .retain(|it| !cut.contains(&PartitionId { topic: it.topic_id, index: it.index }));
-            cut.extend(frame.cuts.iter().copied());
-        }
+        marks::apply(&mut contents.frames);
         contents
     }
 }

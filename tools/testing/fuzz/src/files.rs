@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use flowstone_batch::{BatchHeader, HEADER_LEN, batches, crc_ok};
 use flowstone_log::journal::{
-    Content, FRAME_HEAD_BYTES, Frame, Place, checksum, frame_len, seal_frame,
+    Content, FRAME_HEAD_BYTES, Frame, Place, checksum, frame_len, seal_frame, seal_marked_frame,
 };
 use flowstone_log::{
     Active, CutEnd, End, Epochs, MetaProperties, OffsetIndex, ProducerState, Scanner, Step,
@@ -144,8 +144,8 @@ pub(crate) fn journal(data: &[u8]) {
         Place { topic_id, topic, index, segment, position }
     }
     assert_eq!(frame.len, length);
-    if !frame.cuts.is_empty() || frame.entries.iter().any(|entry| entry.end.is_none()) {
-        // A cut frame brings nothing, and the first version is not written any more.
+    if frame.entries.iter().any(|entry| entry.end.is_none()) {
+        // The first version is not written any more.
         return assert!(frame.is_whole());
     }
     let mut written = vec![0; FRAME_HEAD_BYTES];
@@ -157,11 +157,13 @@ pub(crate) fn journal(data: &[u8]) {
         let content = Content { bytes: entry.bytes.clone(), checksum, end };
         place(entry).write_head(&content, |part| written.extend_from_slice(part));
     }
+    written.extend(frame.marks.iter().flat_map(|(partition, mark)| mark.encode(*partition)));
     let heads = written.len();
     if heads > length {
         return; // Entries that share their names' bytes with others.
     }
-    seal_frame(&mut written, length, frame.stamp, frame.entries.len() as u32);
+    let seal = if frame.marks.is_empty() { seal_frame } else { seal_marked_frame };
+    seal(&mut written, length, frame.stamp, frame.entries.len() as u32);
     written.extend_from_slice(bytes.get(heads..).unwrap_or_default());
     assert_eq!(Frame::parse(&written), Some(frame));
 }

@@ -25,6 +25,8 @@ pub fn drawn_limits() -> RouteLimits {
         large_bytes: pick(4, [4_000, 30_000, usual.large_bytes, usual.large_bytes]),
         backlog_bytes: pick(6, [10, 200, 2_000, 20_000]),
         window: Duration::from_millis(pick(8, [1, 1, 5, 20])),
+        slow_latency: Duration::from_micros(pick(10, [1, 1, 60, 1_000_000])),
+        early_batches_max: pick(12, [0, 3, 100, 100]) as usize,
     }
 }
 

@@ -151,6 +151,10 @@ pub async fn store_with(folder: &Path, change: impl Fn(&mut StoreConfig)) -> (Lo
     let dir = LogDir::open(folder, Uuid(77)).await.unwrap();
     let mut config = StoreConfig::new(vec![dir.clone()]);
     config.memory_bytes = 16 << 20;
+    if folder.starts_with(env!("CARGO_TARGET_TMPDIR")) {
+        // Tests on real files look at a segment as soon as its batches are acknowledged.
+        config.routing.early_batches_max = 0;
+    }
     change(&mut config);
     (dir, Store::new(config))
 }

@@ -36,7 +36,7 @@ async fn start_other_load(cluster: &Cluster, replicas: &[i32]) {
     });
 }
 
-fn creation(name: &str, partitions: i32, replicas: &[i32]) -> CreateTopicsRequest {
+pub fn creation(name: &str, partitions: i32, replicas: &[i32]) -> CreateTopicsRequest {
     let assigned = |index| {
         let brokers = replicas.iter().copied().map(BrokerId).collect();
         CreatableReplicaAssignment::default().with_partition_index(index).with_broker_ids(brokers)

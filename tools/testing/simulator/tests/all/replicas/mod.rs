@@ -20,6 +20,7 @@ mod requests;
 mod share_consumer;
 mod share_dead_letters;
 mod share_groups;
+mod slow_drives;
 mod slow_links;
 mod slow_requests;
 mod snapshots;

@@ -1,0 +1,176 @@
+//! Appends the frames of groups to the current file. Several appends may be in flight.
+//!
+//! A replay ends at the first frame that is not whole. Invariants:
+//! - An append is reported after all earlier ones. If one fails, all later ones in flight fail too.
+//! - The appends in flight are in one file, because files have no order. Together they hold that file's lock.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_log::journal::{Missing, Stamp};
+use flowstone_runtime::local::Permit;
+use flowstone_runtime::{File, sleep, spawn};
+
+use super::frames::{frame, split};
+use super::{Books, Journal, PREPARE_RETRY, Piece, passes};
+
+/// After this long without an append, an empty frame follows overlapping ones.
+const IDLE_AFTER: Duration = Duration::from_millis(20);
+
+/// Counts the appends of a journal.
+#[derive(Default)]
+pub(super) struct Appends {
+    placed: u64,
+    ended: u64,
+    failed: u64,
+    /// The file of the last append, and its generation.
+    file: (usize, u64),
+    /// The lock of that file, while appends are in flight.
+    lock: Option<Permit>,
+    /// The last append began before the one before it was durable.
+    has_overlapped: bool,
+    /// A task waits for the journal to become idle.
+    is_watched: bool,
+}
+
+/// Frames that have their place in a file.
+pub(crate) struct Append {
+    /// No other append was in flight when it was placed.
+    pub is_alone: bool,
+    pub bytes: usize,
+    number: u64,
+    /// The frames of the file up to its last one.
+    frames: u64,
+    file: File,
+    position: u64,
+    parts: Vec<Bytes>,
+}
+
+impl Append {
+    /// Writes the frames. [`Journal::finish`] must follow.
+    pub async fn write(&mut self) -> io::Result<()> {
+        self.file.write_at(std::mem::take(&mut self.parts), self.position).await
+    }
+}
+
+impl Journal {
+    /// Places pieces, which fit. One task at a time may call this. `None` if an earlier append has failed meanwhile.
+    pub async fn place(&self, pieces: &[Piece]) -> Option<Append> {
+        let (at, is_alone, failed) = {
+            let Books { files, current, appends, .. } = &mut *self.books.borrow_mut();
+            let file = &mut files[*current];
+            file.appends += 1;
+            // Of all logs: a topic can become a compacted one at any time.
+            for Piece { log, run, missing, .. } in pieces {
+                file.oldest_segments.entry(log.id).or_insert(run.segment);
+                if *missing == Missing::Directory {
+                    file.new_logs.insert(log.id);
+                }
+            }
+            let joins = appends.lock.is_some() && appends.file.0 == *current;
+            (*current, !joins || !file.marks.is_empty(), appends.failed)
+        };
+        let lock = if is_alone { Some(self.lock_for_appends(at).await) } else { None };
+        let Books { files, appends, .. } = &mut *self.books.borrow_mut();
+        let file = &mut files[at];
+        if appends.failed != failed {
+            file.appends -= 1;
+            self.changed.notify_all();
+            return None;
+        }
+        let mut parts = Vec::with_capacity(pieces.len() + 1);
+        let (generation, settled, position) = (file.generation, file.settled, file.position);
+        for pieces in split(pieces) {
+            let stamp = Stamp { generation, number: file.frames, settled };
+            frame(pieces, stamp, &mut self.frame_buffer.borrow_mut(), &mut parts);
+            file.frames += 1;
+        }
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        file.position += bytes as u64;
+        file.used = file.used.max(file.position);
+        let number = appends.placed;
+        appends.placed += 1;
+        (appends.file, appends.has_overlapped) = ((at, generation), !is_alone);
+        appends.lock = appends.lock.take().or(lock);
+        let (frames, file) = (file.frames, file.file.clone());
+        Some(Append { is_alone, bytes, number, frames, file, position, parts })
+    }
+
+    /// Waits for the appends in flight, and then for the lock of a file.
+    async fn lock_for_appends(&self, at: usize) -> Permit {
+        while self.books.borrow().appends.lock.is_some() {
+            self.changed.notified().await;
+        }
+        let writing = self.books.borrow().files[at].writing.clone();
+        let lock = writing.acquire().await;
+        // On a busy shard, no other task gets the file.
+        if !self.books.borrow().files[at].marks.is_empty() {
+            Box::pin(self.write_marks(at)).await;
+        }
+        lock
+    }
+
+    /// Waits for the earlier appends. Returns whether a replay finds these pieces.
+    pub async fn finish(
+        self: &Rc<Self>,
+        append: &Append,
+        written: io::Result<()>,
+        pieces: &[Piece],
+    ) -> io::Result<bool> {
+        while self.books.borrow().appends.ended < append.number {
+            self.changed.notified().await;
+        }
+        let mut books = self.books.borrow_mut();
+        let Books { files, appends, appended_bytes, closed, .. } = &mut *books;
+        let at = appends.file.0;
+        let file = &mut files[at];
+        *appended_bytes += append.bytes as u64;
+        file.appends -= 1;
+        appends.ended += 1;
+        if appends.ended == appends.placed {
+            appends.lock = None;
+            if appends.has_overlapped && !std::mem::replace(&mut appends.is_watched, true) {
+                spawn(self.clone().confirm_when_idle());
+            }
+        }
+        self.changed.notify_all();
+        file.is_torn |= written.is_err();
+        if file.is_torn {
+            // The other batches of this file are still in memory: write them to their segments.
+            appends.failed += 1;
+            *closed |= written.as_ref().is_err_and(|error| !passes(error));
+            drop(books);
+            self.empty(at, PREPARE_RETRY);
+            return written.map(|()| false);
+        }
+        file.settled = append.frames;
+        for Piece { log, run, .. } in pieces {
+            file.logs.insert(log.id, (log.clone(), run.next));
+        }
+        Ok(true)
+    }
+
+    /// The last frames do not say that those in flight beside them became durable. So damage to all of these would look like a
+    /// torn write.
+    async fn confirm_when_idle(self: Rc<Self>) {
+        loop {
+            let placed = self.books.borrow().appends.placed;
+            sleep(IDLE_AFTER).await;
+            let (at, generation) = {
+                let appends = &mut self.books.borrow_mut().appends;
+                let is_needed = appends.lock.is_none() && appends.has_overlapped;
+                if is_needed && appends.placed != placed {
+                    continue;
+                }
+                appends.is_watched = false;
+                if !is_needed {
+                    return;
+                }
+                appends.file
+            };
+            return self.confirm(at, generation).await;
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! With three replicas on slow drives, a request waits for the drives once. Waits count in multiples of their latency.
+
+use std::time::Duration;
+
+use super::cluster::{Cluster, PATIENCE};
+use super::data_path::creation;
+use flowstone_links::{Address, Link, Security};
+use flowstone_runtime::sim::{DiskFaults, NetFaults};
+use flowstone_runtime::{now, sleep};
+use flowstone_simulator::client::{CLIENT_ID, one_record, produce_request};
+use flowstone_store::gather;
+
+/// The latency of each request to a drive. A write to a segment and its flush are two requests.
+const L: Duration = Duration::from_millis(2);
+
+/// Sends one request with `acks=all`, and returns its wait.
+async fn produce(link: &Link, partition: usize, bytes: usize) -> f64 {
+    let began = now();
+    let request = produce_request("slow", partition as i32, one_record(&vec![7; bytes]));
+    let response = link.call_in(8..=8, &request, PATIENCE).await.unwrap();
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    now().since(began).div_duration_f64(L)
+}
+
+fn median(mut waits: Vec<f64>) -> f64 {
+    waits.sort_by(f64::total_cmp);
+    waits[waits.len() / 2]
+}
+
+/// The median wait on one connection with five requests in flight, to three partitions.
+async fn five_in_flight(link: &Link, bytes: usize, rounds: usize) -> f64 {
+    let send = |first: usize| {
+        let link = link.clone();
+        async move {
+            let mut waits = Vec::new();
+            for round in 0..rounds {
+                sleep(L / 40 * first as u32).await; // The producer fills its next batch.
+                waits.push(produce(&link, (first + 5 * round) % 3, bytes).await);
+            }
+            waits
+        }
+    };
+    median(gather((0..5).collect(), send).await.concat())
+}
+
+#[test]
+fn a_request_waits_for_the_drives_once() {
+    Cluster::with(|cluster, _| async move {
+        let control = &cluster.control;
+        let drive = DiskFaults { latency: (L, L), sync_latency: (L, L), ..DiskFaults::default() };
+        for broker in &cluster.members[3..] {
+            control.set_disk_faults(broker.machine, drive.clone());
+        }
+        let latency = (L / 80, L / 40);
+        control.set_net_faults(NetFaults { latency, split: 0.0, ..NetFaults::default() });
+        let address = cluster.broker(4).unwrap().1;
+        let address = Address { host: address.ip().to_string(), port: address.port() };
+        let link = Link::new(address, CLIENT_ID, &Security::default());
+        let created = link.call_in(5..=5, &creation("slow", 8, &[4, 5, 6]), PATIENCE).await;
+        assert_eq!(created.unwrap().topics[0].error_code, 0);
+        sleep(Duration::from_secs(1)).await;
+
+        five_in_flight(&link, 15_000, 80).await; // The journals are made.
+        let small = five_in_flight(&link, 15_000, 30).await;
+        five_in_flight(&link, 300_000, 3).await;
+        let large = five_in_flight(&link, 300_000, 6).await;
+        let mut first = Vec::new();
+        for partition in 3..8 {
+            sleep(100 * L).await;
+            first.push(produce(&link, partition, 1_000).await);
+        }
+        let waits = [small, large, median(first)];
+        println!("{waits:?}");
+        let budgets = [1.3, 3.0, 1.3];
+        assert!(waits.iter().zip(budgets).all(|(wait, budget)| *wait <= budget), "{waits:?}");
+    });
+}
