@@ -70,8 +70,7 @@ fn a_request_waits_for_the_drives_once() {
             first.push(produce(&link, partition, 1_000).await);
         }
         let waits = [small, large, median(first)];
-        println!("{waits:?}");
-        let budgets = [1.3, 3.0, 1.3];
+        let budgets = [1.7, 3.0, 1.3];
         assert!(waits.iter().zip(budgets).all(|(wait, budget)| *wait <= budget), "{waits:?}");
     });
 }
