@@ -24,6 +24,8 @@ const DENY: &str = "-";
 const OWN: &str = "=";
 /// In that list, this precedes the id of the source's topic.
 const SOURCE: &str = "@";
+/// This precedes the number of the source's promotion, and an ACL of that time which the source has lacked since.
+const LAPSED: &str = "~";
 
 /// What a cluster tells about the ACLs of its topics.
 #[derive(Debug)]
@@ -105,6 +107,12 @@ pub struct Copying {
     pub is_protected: bool,
     /// If the source was promoted in place of the copy: the digests of its ACLs at that time.
     pub at_promotion: Option<BTreeSet<String>>,
+    /// The number of that promotion.
+    pub promotion: u32,
+    /// If the digests are not recorded: those of the ACLs that the opposite flow has given the source.
+    pub given: BTreeSet<String>,
+    /// The source's [`crate::mark::Mark::revoked`]. The copy gets none of these ALLOWs.
+    pub revoked: BTreeSet<String>,
     /// The digests of the ACLs that the mirror has given the copy.
     pub copied: BTreeSet<String>,
 }
@@ -211,6 +219,7 @@ impl Copying {
             copied.extend(self.is_own(rule).then(|| own_entry(rule)));
             copied.extend((!rule.allows() && self.has_copied(rule)).then(|| entry(rule)));
         }
+        copied.extend(self.lapsed(source));
         if !(copied.is_empty() || self.source_id.is_empty()) {
             copied.insert([SOURCE, &self.source_id].concat());
         }
@@ -221,15 +230,41 @@ impl Copying {
     /// Whether the scope has this rule of the source, for a copy with the `present` rules.
     fn takes(&self, rule: &Rule, present: &Access) -> bool {
         match self.scope {
+            _ if self.is_withheld(rule) => false,
             Scope::All => true,
             Scope::Changes => self.is_new(rule) && !present.includes(rule),
             Scope::Narrowing => !rule.allows(),
         }
     }
 
+    /// The mark names the source's rule, which may have All in place of Read.
+    fn is_withheld(&self, rule: &Rule) -> bool {
+        let all = Rule { operation: AclOperation::All.number(), ..rule.clone() };
+        let names = [
+            "*".to_owned(),
+            digest(rule),
+            digest(if rule.is_about_reading() { &all } else { rule }),
+        ];
+        rule.allows() && names.iter().any(|it| self.revoked.contains(it))
+    }
+
     /// Whether the source has got this rule since its promotion. If that is not recorded, only a DENY counts as new.
     fn is_new(&self, rule: &Rule) -> bool {
         !self.had(rule).unwrap_or(rule.allows() || *rule == Rule::placeholder())
+            || self.copied.contains(&self.lapsed_entry(&entry(&reading(rule))))
+    }
+
+    /// The list's entries for the rules of the promotion that the source lacks, or has lacked. Such a rule is new if it comes back.
+    fn lapsed(&self, source: &ClusterAcls) -> impl Iterator<Item = String> {
+        let now = source.digests(&self.source);
+        self.at_promotion.iter().flatten().filter_map(move |it| {
+            let is_missing = now.as_ref().is_some_and(|now| !now.contains(it));
+            Some(self.lapsed_entry(it)).filter(|lapsed| is_missing || self.copied.contains(lapsed))
+        })
+    }
+
+    fn lapsed_entry(&self, entry: &str) -> String {
+        format!("{LAPSED}{} {entry}", self.promotion)
     }
 
     /// Whether the source had this rule at its promotion.
@@ -249,7 +284,8 @@ impl Copying {
         if !rule.allows() {
             return is_copied && self.scope != Scope::Narrowing && self.is_lifted(rule, source);
         }
-        let was_reader = rule.is_about_reading() && self.had(rule) == Some(true);
+        let was_given = || self.given.contains(&entry(&reading(rule)));
+        let was_reader = rule.is_about_reading() && self.had(rule).unwrap_or_else(was_given);
         let is_refused = || !source.granted(&self.source).includes(&reading(rule));
         !self.is_own(rule)
             && ((is_copied && self.scope != Scope::Changes)
@@ -472,6 +508,41 @@ mod tests {
                 (rules(create), rules(remove)),
                 "{source} / {target}"
             );
+        }
+    }
+
+    #[test]
+    fn an_acl_that_is_removed_and_added_again_flows_back() {
+        let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+        for (promoted, between, lacking) in [
+            ("+anna:read +ops:read", "+ops:read", "+anna:read"),
+            ("+*:read -bob:read", "+*:read", "-bob:read"),
+        ] {
+            let at_promotion = closed(promoted).digests("pay");
+            let mut copying = Copying { at_promotion, ..pay(Scope::Changes, BTreeSet::new()) };
+            for _ in 0..2 {
+                copying.copied = copying.steps(&closed(between), &closed(between)).copied;
+            }
+            assert_eq!(copying.steps(&closed(promoted), &closed(between)).create, rules(lacking));
+            let next_failover = Copying { promotion: 2, ..copying };
+            assert_eq!(next_failover.steps(&closed(promoted), &closed(between)).create, []);
+        }
+    }
+
+    #[test]
+    fn a_copy_gets_no_reader_whom_0_3_0_has_marked_as_revoked() {
+        let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+        let of = |text| rules(text).iter().map(digest).collect::<BTreeSet<_>>();
+        for (revoked, source, target, create) in [
+            (of("+anna:read"), "+anna:read +bob:read", "", "+bob:read"),
+            (of("+anna:all"), "+anna:all +bob:read", "", "+bob:read"),
+            (["*".to_owned()].into(), "+anna:read -bob:read", "", "-bob:read"),
+            // An operator has added it to the copy.
+            (of("+anna:read"), "+anna:read", "+anna:read", ""),
+        ] {
+            let copying = Copying { revoked, ..pay(Scope::All, BTreeSet::new()) };
+            let it = copying.steps(&closed(source), &closed(target));
+            assert_eq!((it.create, it.remove), (rules(create), Vec::new()), "{source}");
         }
     }
 

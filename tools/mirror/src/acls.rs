@@ -42,7 +42,9 @@ impl Surveyed {
             scope,
             is_protected: self.rule.is_some(),
             at_promotion: self.source_mark.promoted_acls.clone().filter(|_| self.is_back),
-            copied: BTreeSet::new(),
+            promotion: self.source_mark.promotion,
+            revoked: self.source_mark.revoked.clone(),
+            ..Copying::default()
         })
     }
 }
@@ -93,7 +95,8 @@ impl<N: Network + Clone> Flow<N> {
         for (copy, state, mark) in self.marks_in(target, is_own).await? {
             let is_copy = state == MirrorState::Following && mark.stage.is_none();
             // The ACLs that are removed with a promoted topic stay in the cluster to which the clients will return.
-            if is_copy && !mark.is_failed_over() && mark.cluster() == source.id.as_deref() {
+            let is_home = mark.is_failed_over() || mark.is_original;
+            if is_copy && !is_home && mark.cluster() == source.id.as_deref() {
                 let (source, scope) = (self.name_in_source(&copy), Scope::Narrowing);
                 let is_protected = self.host.rule_for(&source, false) != Ok(None);
                 topics.push(Copying { source, copy, scope, is_protected, ..Copying::default() });
@@ -139,7 +142,7 @@ impl<N: Network + Clone> Flow<N> {
         let (mut before, mut after) = (CopiedAcls::new(), CopiedAcls::new());
         for (topic, steps) in &mut all {
             if steps.closes && may_write(target, &topic.copy).await? {
-                steps.keep_access(&self.target.likely_principals().await);
+                steps.keep_access(&self.target.likely_principals().await?);
             }
             let [first, last] = steps.lists(&topic.copied).map(|it| it.filter(|_| is_exact));
             before.extend(first.map(|it| (topic.copy.clone(), it)));
@@ -184,6 +187,13 @@ impl<N: Network + Clone> Flow<N> {
         let mut stored = CopiedAcls::new();
         if self.config.mode == Mode::Exact {
             stored = Box::pin(self.copied_acls(target)).await?;
+        }
+        let is_unrecorded = |it: &Copying| it.scope == Scope::Changes && it.at_promotion.is_none();
+        if topics.iter().any(is_unrecorded) {
+            let mut given = Box::pin(self.copied_acls(source)).await?;
+            for topic in topics.iter_mut().filter(|it| is_unrecorded(it)) {
+                topic.given = given.remove(&topic.source).unwrap_or_default();
+            }
         }
         let topics = topics.into_iter().map(|it| it.with_list(&stored));
         let topics: Vec<_> = topics.filter(|it| it.may_have_steps(&ours)).collect();

@@ -16,7 +16,7 @@ use crate::flow::{Clients, Flow};
 use crate::groups::carry_offsets;
 use crate::keys::View;
 use crate::lane::resume::{EARLIEST, LATEST};
-use crate::mark::{Mark, Stage};
+use crate::mark::{Mark, Stage, base_of};
 use crate::names::fork_topic;
 use crate::promotion::close;
 use crate::reader::{Reader, offset_of};
@@ -397,6 +397,9 @@ impl<N: Network + Clone> Flow<N> {
             ..topic.mark_of_copy().at(Stage::Saving)
         };
         mark.keeps_more |= decision.keeps_more;
+        if !mark.is_unrelated && (mark.keeps_more || topic.is_failed_over()) {
+            mark.base_configs = Some(base_of(topic.returned_configs().clone()));
+        }
         if self.has_token_keys(topic) {
             mark.offsets.clone_from(&topic.target_mark.offsets);
         }

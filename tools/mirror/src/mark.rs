@@ -8,10 +8,11 @@ use std::fmt;
 
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Configs, Topic};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-/// Kafka's limit for the value of a config, less some room for the origin, the stage and the keys.
-const BYTES_MAX: usize = 32_000;
+/// Kafka's limit for the value of a config, less some room for the origin and the stage.
+const BYTES_MAX: usize = 32_500;
 const STAGES: [(Stage, &str); 4] = [
     (Stage::Closing, "/closing"),
     (Stage::Fenced, "/fenced"),
@@ -32,10 +33,13 @@ pub enum Stage {
     Filling,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Mark {
     /// The ids of the other cluster and of the topic there.
+    #[serde(skip)]
     pub origin: String,
+    #[serde(skip)]
     pub stage: Option<Stage>,
     /// The number of the latest promotion that the topic knows of. Of two promoted topics, the higher one is in use.
     pub promotion: u32,
@@ -44,23 +48,33 @@ pub struct Mark {
     /// For each partition: the offset at which the source's records end, and the offset after the promotion's control
     /// records. Empty if they are not recorded. While a fork is saved: the offsets from which its keys get their tokens.
     pub offsets: Vec<(i64, i64)>,
-    /// The topic's own configs at its promotion. They show which configs were changed since.
-    pub promoted_configs: Option<Configs>,
-    /// The same for the digests of its ACLs. `None` if they could not be read.
+    /// The topic's own configs at its promotion, or at its return. They show which configs were changed since.
+    pub base_configs: Option<Configs>,
+    /// The digests of its ACLs at its promotion. `None` if they could not be read.
     pub promoted_acls: Option<BTreeSet<String>>,
     /// When the topic returned, its source's configs would have deleted records that it keeps.
+    #[serde(alias = "owner_unknown")]
     pub keeps_more: bool,
+    /// Only 0.2.0 and 0.3.0 set it: the producers began in this topic, whatever [`Self::promotion`] counts.
+    #[serde(rename = "original")]
+    pub is_original: bool,
+    /// Only 0.3.0 sets it: the digests of the topic's ALLOWs that its promoted copy had lost, or `*` for all.
+    pub revoked: BTreeSet<String>,
     /// A field rule may have changed records between the two topics.
+    #[serde(rename = "protected")]
     pub is_protected: bool,
     /// The fingerprint of the field rule that the topic was written with. It outlasts promotions and returns.
     pub rule: String,
     /// During a return: the topic shares no records with the promoted topic.
+    #[serde(rename = "unrelated")]
     pub is_unrelated: bool,
     /// While a fork is saved: the topic's own values of the configs that are overridden meanwhile.
     pub configs: Option<Configs>,
     /// While a fork is saved: whether the topic is compacted.
+    #[serde(rename = "compacted")]
     pub is_compacted: bool,
     /// While it is filled: a forced promotion gives it all its former records, so the return cannot continue.
+    #[serde(rename = "given_up")]
     pub is_given_up: bool,
 }
 
@@ -79,31 +93,15 @@ impl Mark {
 
     fn parse(text: &str) -> Self {
         let (name, fields) = text.split_at(text.find(" {").unwrap_or(text.len()));
-        let fields: Value = serde_json::from_str(fields).unwrap_or_default();
+        let stored: Self = serde_json::from_str(fields).unwrap_or_default();
         let staged = STAGES.iter().find_map(|(stage, end)| Some((name.strip_suffix(end)?, *stage)));
-        let offsets: Vec<(i64, u32)> =
-            serde_json::from_value(fields["offsets"].clone()).unwrap_or_default();
-        let offsets = offsets
-            .into_iter()
-            .map(|(at, count)| (at.max(0), at.max(0).saturating_add(count.into())));
+        let offsets = stored.offsets.iter().map(|(at, count)| (*at.max(&0), *count.max(&0)));
         Self {
             origin: staged.map_or(name, |it| it.0).to_owned(),
             stage: staged.map(|it| it.1),
-            promotion: fields["promotion"].as_u64().unwrap_or(0).min(1 << 31) as u32,
-            alias: fields["alias"].as_str().unwrap_or_default().to_owned(),
-            offsets: offsets.collect(),
-            promoted_configs: serde_json::from_value(fields["promoted_configs"].clone()).ok(),
-            promoted_acls: serde_json::from_value(fields["promoted_acls"].clone()).ok(),
-            // The other two keys are those of 0.2.0 and 0.3.0.
-            keeps_more: ["keeps_more", "original", "owner_unknown"]
-                .iter()
-                .any(|it| fields[it] == true),
-            is_protected: fields["protected"] == true,
-            rule: fields["rule"].as_str().unwrap_or_default().to_owned(),
-            is_unrelated: fields["unrelated"] == true,
-            configs: serde_json::from_value(fields["configs"].clone()).ok(),
-            is_compacted: fields["compacted"] == true,
-            is_given_up: fields["given_up"] == true,
+            promotion: stored.promotion.min(1 << 31),
+            offsets: offsets.map(|(at, count)| (at, at.saturating_add(count))).collect(),
+            ..stored
         }
     }
 
@@ -157,27 +155,20 @@ impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let stage = STAGES.iter().find(|(stage, _)| Some(*stage) == self.stage);
         write!(f, "{}{}", self.origin, stage.map_or("", |it| it.1))?;
-        let offsets: Value =
-            self.offsets.iter().map(|(at, next)| json!([at, (next - at).max(0)])).collect();
-        let mut fields = vec![
-            ("promotion", json!(self.promotion), self.promotion > 0),
-            ("alias", json!(self.alias), !self.alias.is_empty()),
-            ("promoted_configs", json!(self.promoted_configs), self.promoted_configs.is_some()),
-            ("promoted_acls", json!(self.promoted_acls), self.promoted_acls.is_some()),
-            ("keeps_more", json!(true), self.keeps_more),
-            ("protected", json!(true), self.is_protected),
-            ("rule", json!(self.rule), !self.rule.is_empty()),
-            ("unrelated", json!(true), self.is_unrelated),
-            ("configs", json!(self.configs), self.configs.is_some()),
-            ("compacted", json!(true), self.is_compacted),
-            ("given_up", json!(true), self.is_given_up),
-        ];
-        let values = fields.iter().map(|it| &it.1).chain([&offsets]);
-        let fits = values.map(|it| it.to_string().len()).sum::<usize>() < BYTES_MAX;
-        fields.push(("offsets", offsets, fits && !self.offsets.is_empty()));
-        let fields: Vec<_> = fields.into_iter().filter(|it| it.2).map(|it| (it.0, it.1)).collect();
-        if fields.is_empty() { Ok(()) } else { write!(f, " {}", Value::from_iter(fields)) }
+        let offsets = self.offsets.iter().map(|(at, next)| (*at, (next - at).max(0))).collect();
+        let (mut stored, defaults) =
+            (json!(Self { offsets, ..self.clone() }), json!(Self::default()));
+        let fits = stored.to_string().len() < BYTES_MAX;
+        let fields = stored.as_object_mut().expect("a mark is an object");
+        fields.retain(|key, value| *value != defaults[key] && (fits || key != "offsets"));
+        if fields.is_empty() { Ok(()) } else { write!(f, " {stored}") }
     }
+}
+
+/// The value of [`Mark::base_configs`] for a topic with these own configs. Some configs are never copied, and may be long.
+pub fn base_of(mut own: Configs) -> Configs {
+    own.retain(|key, _| !(key.starts_with("flowstone.") || key.ends_with(".throttled.replicas")));
+    own
 }
 
 #[cfg(test)]
@@ -199,7 +190,7 @@ mod tests {
     #[test]
     fn a_promotion_is_read_as_it_was_written() {
         let mark = Mark::parse(
-            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"keeps_more":true,"promoted_acls":["0a"],"promoted_configs":{"k":"v"},"unrelated":true,"configs":{}}"#,
+            r#"c/t/fenced {"promotion":2,"alias":"a {","offsets":[[50,1],[0,0]],"keeps_more":true,"promoted_acls":["0a"],"base_configs":{"k":"v"},"unrelated":true,"configs":{}}"#,
         );
         assert_eq!(
             (mark.promotion, mark.keeps_more, &*mark.offsets),
@@ -207,7 +198,7 @@ mod tests {
         );
         assert_eq!([0, 2].map(|index| mark.promoted_at(index)), [Some(50), Some(0)]);
         assert_eq!(mark.promoted_acls, Some(["0a".to_owned()].into()));
-        assert_eq!(mark.promoted_configs, Some([("k".to_owned(), "v".to_owned())].into()));
+        assert_eq!(mark.base_configs, Some([("k".to_owned(), "v".to_owned())].into()));
         assert_eq!(Mark::parse(&mark.to_string()), mark);
         let wide = Mark { offsets: vec![(1 << 40, 1 << 40); 5000], ..mark.clone() };
         assert_eq!(Mark::parse(&wide.to_string()), Mark { offsets: Vec::new(), ..mark });
@@ -215,14 +206,27 @@ mod tests {
 
     #[test]
     fn the_marks_of_0_2_0_and_0_3_0_open_whole() {
-        let now = Mark::parse(
-            r#"c/t/saving {"promotion":2,"offsets":[[5,1]],"keeps_more":true,"protected":true,"rule":"r","unrelated":true,"configs":{"retention.ms":"1"},"compacted":true,"given_up":true}"#,
+        let mark = Mark::parse(
+            r#"c/t/saving {"promotion":2,"alias":"a","offsets":[[5,1]],"original":true,"owner_unknown":true,"protected":true,"rule":"r","revoked":["0a"],"unrelated":true,"configs":{"retention.ms":"1"},"compacted":true,"gaps":["g"],"stale_keys":["k"],"given_up":true}"#,
         );
-        for owner in ["original", "owner_unknown"] {
-            let old = format!(
-                r#"c/t/saving {{"promotion":2,"offsets":[[5,1]],"{owner}":true,"protected":true,"rule":"r","revoked":["0a"],"unrelated":true,"configs":{{"retention.ms":"1"}},"compacted":true,"gaps":["g"],"stale_keys":["k"],"given_up":true}}"#
-            );
-            assert_eq!(Mark::parse(&old), now);
-        }
+        let expected = Mark {
+            origin: "c/t".to_owned(),
+            stage: Some(Stage::Saving),
+            promotion: 2,
+            alias: "a".to_owned(),
+            offsets: vec![(5, 6)],
+            base_configs: None,
+            promoted_acls: None,
+            keeps_more: true,
+            is_original: true,
+            revoked: ["0a".to_owned()].into(),
+            is_protected: true,
+            rule: "r".to_owned(),
+            is_unrelated: true,
+            configs: Some([("retention.ms".to_owned(), "1".to_owned())].into()),
+            is_compacted: true,
+            is_given_up: true,
+        };
+        assert_eq!([&mark, &Mark::parse(&mark.to_string())], [&expected; 2]);
     }
 }

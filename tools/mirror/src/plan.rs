@@ -69,8 +69,8 @@ impl<N: Network + Clone> Flow<N> {
         let steps = self.acl_steps(clients, copying.collect()).await?;
         let mut changed: BTreeMap<String, Access> =
             steps.into_iter().map(|(topic, steps)| (topic.copy, steps.after)).collect();
-        let mut ignored = self.source.likely_principals().await;
-        ignored.extend(self.target.likely_principals().await);
+        let mut ignored = self.source.likely_principals().await.unwrap_or_default();
+        ignored.extend(self.target.likely_principals().await.unwrap_or_default());
         ignored.push(Rule::placeholder().principal);
         let mut rows = Vec::new();
         for topic in topics {

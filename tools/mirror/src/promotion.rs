@@ -21,7 +21,7 @@ use crate::acl_steps::ClusterAcls;
 use crate::acls::read_acls;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::lane::resume::LATEST;
-use crate::mark::{Mark, Stage};
+use crate::mark::{Mark, Stage, base_of};
 use crate::names::fork_topic;
 use crate::operations::PartitionStatus;
 use crate::reader::{Reader, offset_of};
@@ -310,7 +310,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         acls: Option<&ClusterAcls>,
     ) -> Result<BTreeMap<i32, i64>, Error> {
         let (flow, topic) = (self.flow, self.topics.iter().find(|it| it.name == name));
-        let mut configs = Box::pin(self.whole_topic(target, name)).await?;
+        let configs = Box::pin(self.whole_topic(target, name)).await?;
         let (state, mut mark) = Mark::of(&configs);
         if state.is_writable() {
             return Err(Error::Invalid(format!("{name} is not a read-only mirror topic")));
@@ -327,17 +327,13 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 .unwrap_or_default()
                 .into_iter()
                 .for_each(self.note);
-            // These configs are never copied, and may be long.
-            configs.retain(|key, _| {
-                !(key.starts_with("flowstone.") || key.ends_with(".throttled.replicas"))
-            });
             let has_rule = flow.host.rule_for(&flow.name_in_source(name), false) != Ok(None);
             mark = Mark {
                 stage: None,
                 promotion: mark.promotion.max(topic.map_or(0, |it| it.source_mark.promotion)) + 1,
                 alias: flow.config.source.alias.clone(),
                 offsets: ends.into_iter().map(|end| (end, end)).collect(),
-                promoted_configs: Some(configs),
+                base_configs: Some(base_of(configs)),
                 promoted_acls: acls.and_then(|it| it.digests(name)),
                 keeps_more: false,
                 is_protected: mark.is_protected

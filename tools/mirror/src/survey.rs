@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use flowstone_client::mirror::{MirrorState, state_of};
-use flowstone_client::{Cluster, Error, Network, Topic, TopicConfigs};
+use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
 
 use crate::config::Mode;
 use crate::flow::Flow;
@@ -108,13 +108,22 @@ impl Surveyed {
 
     /// Whether the producers have left the target's topic for the source's. Release 0.1.0 has not counted its promotions.
     pub(crate) const fn is_failed_over(&self) -> bool {
-        self.is_back && (self.source_mark.is_failed_over() || self.source_mark.promotion == 0)
+        let source = &self.source_mark;
+        let is_away = !source.is_original && (source.is_failed_over() || source.promotion == 0);
+        self.is_back && (is_away || self.target_mark.is_original)
     }
 
     /// Whether the target's topic gets only the configs and ACLs that were changed in the source since its promotion, and
     /// no config with which it keeps fewer records.
     pub(crate) const fn takes_only_changes(&self) -> bool {
         self.is_failed_over() || self.target_mark.keeps_more
+    }
+
+    /// The own configs of the target's topic at its return. Before the return, they are its present ones.
+    pub(crate) fn returned_configs(&self) -> &Configs {
+        let own = &self.target_configs.own;
+        let has_returned = state_of(own).0 == MirrorState::Following;
+        self.target_mark.base_configs.as_ref().filter(|_| has_returned).unwrap_or(own)
     }
 
     /// Whether the source was written with a field rule, and the target's topic is the one for clear records.
@@ -132,7 +141,10 @@ impl Surveyed {
         Mark {
             origin: self.identity.clone(),
             promotion: self.source_mark.promotion,
+            base_configs: self.source_mark.base_configs.clone().filter(|_| self.is_failed_over()),
             keeps_more: self.target_mark.keeps_more,
+            is_original: self.target_mark.is_original,
+            revoked: self.target_mark.revoked.clone(),
             is_protected: self.returns && self.source_mark.is_protected,
             rule: self.target_mark.rule.clone(),
             ..Mark::default()

@@ -49,8 +49,9 @@ pub struct Decision {
 /// Which configs of its source a topic gets.
 #[derive(Clone, Copy)]
 pub struct Following<'a> {
-    /// Only those in which the source's own configs differ from these. `None` for all.
-    pub changed_since: Option<&'a Configs>,
+    /// Only those in which the own configs of the source, or those of the target, differ from these. The target's show
+    /// a change that the mirror has carried, and that the source has undone. `None` for all.
+    pub changed_since: Option<[&'a Configs; 2]>,
     /// Also those with which the topic keeps fewer records.
     pub may_shorten: bool,
 }
@@ -58,8 +59,9 @@ pub struct Following<'a> {
 impl Following<'_> {
     pub const ALL: Self = Self { changed_since: None, may_shorten: true };
 
-    pub fn has(&self, key: &str, source: &TopicConfigs) -> bool {
-        self.changed_since.is_none_or(|before| before.get(key) != source.own.get(key))
+    pub fn has(&self, key: &str, source: &TopicConfigs, target: &TopicConfigs) -> bool {
+        let now = [source.own.get(key), target.own.get(key)];
+        self.changed_since.is_none_or(|before| before.map(|it| it.get(key)) != now)
     }
 }
 
@@ -76,7 +78,7 @@ pub fn decide(
     // Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
     let stays = |key: &str| key.starts_with("flowstone.") || (tiers_alone && is_tiering_key(key));
     let is_copied = |key: &str| !stays(key) && flow.configs.selects(key);
-    let follows = |key: &str| is_copied(key) && following.has(key, source);
+    let follows = |key: &str| is_copied(key) && following.has(key, source, target);
     let mut copied = source.effective.clone();
     copied.retain(|key, value| {
         follows(key) && (source.own.contains_key(key) || copies_default(flow, key, value, target))
@@ -282,8 +284,9 @@ mod tests {
             ("retention.ms=-1", "retention.ms=-1", "retention.ms=1 segment.ms=5", "", false),
             ("", "|retention.ms=-1", "", "", false),
         ] {
+            let before = [promoted, target.split('|').next().unwrap()].map(configs);
             let following =
-                Following { changed_since: Some(&configs(promoted)), may_shorten: false };
+                Following { changed_since: Some(before.each_ref()), may_shorten: false };
             let it = decided("mode=exact", source, target, following, 0);
             assert_eq!(
                 (it.set, it.delete.len(), it.keeps_more),
@@ -294,8 +297,25 @@ mod tests {
     }
 
     #[test]
+    fn a_change_that_the_source_undoes_is_undone_unless_that_deletes_records() {
+        for (promoted, returned, target, set, delete) in [
+            ("segment.ms=1", "segment.ms=1", "segment.ms=5", "segment.ms=1", ""),
+            ("", "", "segment.ms=5", "", "segment.ms"),
+            ("segment.ms=1", "segment.ms=5", "segment.ms=5", "", ""),
+            ("retention.ms=1", "retention.ms=1", "retention.ms=9", "", ""),
+        ] {
+            let before = [promoted, returned].map(configs);
+            let following =
+                Following { changed_since: Some(before.each_ref()), may_shorten: false };
+            let it = decided("mode=exact", promoted, target, following, 0);
+            assert_eq!((it.set, &*it.delete.concat()), (configs(set), delete), "{target}");
+        }
+    }
+
+    #[test]
     fn a_limit_that_refuses_records_is_raised_in_any_topic() {
-        let following = Following { changed_since: Some(&Configs::new()), may_shorten: false };
+        let before = ["", "retention.ms=-1"].map(configs);
+        let following = Following { changed_since: Some(before.each_ref()), may_shorten: false };
         for (bytes, set) in [(0, ""), (300, "max.message.bytes=512")] {
             let it = decided("mode=exact", "", "retention.ms=-1", following, bytes);
             assert_eq!((it.set, it.delete), (configs(set), Vec::new()));

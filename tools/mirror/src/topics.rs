@@ -145,20 +145,24 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Surveyed,
         may_shorten: bool,
     ) -> Result<Decision, Error> {
-        let source = &topic.source_configs;
+        let (source, mut configs) = (&topic.source_configs, topic.target_configs.clone());
+        let now = [&source.own, &topic.target_configs.own];
         let following = if topic.is_unrelated() {
             Following::ALL
         } else if topic.is_against_rule() || !self.config.syncs_configs {
-            Following { changed_since: Some(&source.own), may_shorten: false }
+            Following { changed_since: Some(now), may_shorten: false }
         } else if topic.takes_only_changes() {
-            let promoted = topic.source_mark.promoted_configs.as_ref();
-            Following { changed_since: promoted.or(Some(&source.own)), may_shorten: false }
+            let promoted = topic.source_mark.base_configs.as_ref();
+            let before = promoted.map_or(now, |it| [it, topic.returned_configs()]);
+            Following { changed_since: Some(before), may_shorten: false }
         } else {
             Following { changed_since: None, may_shorten }
         };
         // The target tells which further keys it takes.
-        let (mut wanted, mut configs) = (source.own.clone(), topic.target_configs.clone());
-        wanted.retain(|key, _| following.has(key, source) && self.config.configs.selects(key));
+        let mut wanted = source.own.clone();
+        wanted.retain(|key, _| {
+            following.has(key, source, &configs) && self.config.configs.selects(key)
+        });
         target.add_unlisted_defaults(&topic.name, &wanted, &mut configs.effective).await?;
         let (state, name) = (self.state.borrow(), &topic.source.name);
         let partitions = state.partitions.range((name.clone(), 0)..=(name.clone(), i32::MAX));

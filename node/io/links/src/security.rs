@@ -41,7 +41,7 @@ impl Security {
     }
 
     /// The OAuth token of these connections.
-    pub(crate) fn tokens(&self) -> &Tokens {
+    pub fn tokens(&self) -> &Tokens {
         &self.0.tokens
     }
 

@@ -64,9 +64,10 @@ pub trait Network {
     /// The monotonic clock.
     fn now(&self) -> Instant;
 
-    /// The principals that a broker may make of the credentials of these connections, the likeliest first.
-    fn likely_principals(&self) -> impl Future<Output = Vec<String>> {
-        std::future::ready(vec!["User:ANONYMOUS".to_owned()])
+    /// The principals that a broker may make of the credentials of these connections, the likeliest first. It fails while
+    /// the credentials cannot be got.
+    fn likely_principals(&self) -> impl Future<Output = Result<Vec<String>, Error>> {
+        std::future::ready(Ok(vec!["User:ANONYMOUS".to_owned()]))
     }
 }
 

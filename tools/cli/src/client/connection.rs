@@ -137,8 +137,9 @@ impl Network for Sockets {
         now()
     }
 
-    async fn likely_principals(&self) -> Vec<String> {
-        Box::pin(self.security.likely_principals()).await
+    async fn likely_principals(&self) -> Result<Vec<String>, Error> {
+        let principals = Box::pin(self.security.likely_principals()).await;
+        principals.map_err(|why| lost("the identity provider", why))
     }
 }
 

@@ -13,7 +13,6 @@ use flowstone_config::properties::Property;
 use flowstone_config::{
     JaasFile, SaslMechanism, SecurityProtocol, hide, properties, resolve_references,
 };
-use flowstone_links::Tokens;
 use flowstone_security_settings::tls::load::read_store;
 use flowstone_tls::account::{Account, Mechanism};
 use flowstone_tls::credentials::Credentials;
@@ -114,13 +113,13 @@ impl Security {
     }
 
     /// The principal by Kafka's default rules, and those that the usual other rules give.
-    pub async fn likely_principals(&self) -> Vec<String> {
+    pub async fn likely_principals(&self) -> Result<Vec<String>, String> {
         let names: Vec<String> = match self.account() {
             Some(Credentials::Password(account)) => vec![account.user.clone()],
             Some(Credentials::Token(client)) => {
-                let token = Tokens::default().get(&client.source).await.ok();
+                let token = self.links.tokens().get(&client.source).await?;
                 let claims = ["sub", "preferred_username", "client_id", "azp"].into_iter();
-                claims.filter_map(|claim| token.as_ref()?.claim(claim)).collect()
+                claims.filter_map(|claim| token.claim(claim)).collect()
             }
             Some(Credentials::Kerberos(identity, _)) => {
                 let whole = identity.principal.as_deref();
@@ -136,7 +135,7 @@ impl Security {
                 names.chain(common.map(str::to_lowercase)).chain(anonymous).collect()
             }
         };
-        names.iter().filter(|name| *name != "*").map(|name| format!("User:{name}")).collect()
+        Ok(names.iter().filter(|name| *name != "*").map(|name| format!("User:{name}")).collect())
     }
 
     /// The TLS settings, if connections have TLS.

@@ -19,6 +19,7 @@ from harness import broker as brokers
 from harness import transactions
 from harness.certificates import Authority
 from harness.command import PATIENT, Command
+from harness.issuer import AUDIENCE, NAME, SECRET, Issuer, Key
 from harness.mirror import Link, Mirror, Node, committed, produce
 from harness.places import REPO
 from harness.registry import USER_INFO, Registry
@@ -379,6 +380,44 @@ def test_a_mirror_continues_when_it_closes_an_open_copy(
         for it in (earlier, mirror):
             it.stop(signal.SIGKILL)
         target.close()
+
+
+def test_a_mirror_does_not_lock_itself_out_while_its_identity_provider_is_down(with_acls: list[brokers.Broker], name: str, tmp_path: Path) -> None:
+    source, issuer, package = with_acls[0], Issuer([Key(tmp_path, "key", "RSA")]), "org.apache.kafka.common.security.oauthbearer"
+    settings = {key: source.settings[key] for key in ("authorizer.class.name", "allow.everyone.if.no.acl.found")} | {
+        "super.users": "User:ANONYMOUS",
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,MUTUAL:SASL_PLAINTEXT,CONTROLLER:SSL",
+        "sasl.enabled.mechanisms": "OAUTHBEARER",
+        "listener.name.mutual.oauthbearer.sasl.jaas.config": f"{package}.OAuthBearerLoginModule required;",
+        "listener.name.mutual.oauthbearer.sasl.server.callback.handler.class": f"{package}.OAuthBearerValidatorCallbackHandler",
+        "sasl.oauthbearer.jwks.endpoint.url": f"{issuer.url}/keys",
+        "sasl.oauthbearer.expected.issuer": NAME,
+        "sasl.oauthbearer.expected.audience": AUDIENCE,
+    }
+    target = Secured(tmp_path / "target", Authority(tmp_path / "ca"), settings)
+    keys = {
+        "bootstrap.servers": f"127.0.0.1:{target.mutual}",
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.jaas.config": f'{package}.OAuthBearerLoginModule required clientId="mirror" clientSecret="{SECRET}";',
+        "sasl.login.callback.handler.class": f"{package}.OAuthBearerLoginCallbackHandler",
+        "sasl.oauthbearer.token.endpoint.url": f"{issuer.url}/token",
+    }
+    flow = {"a->b.enabled": "true", "topics": name, "mode": "exact", "sync.topic.acls.interval.seconds": "1"}
+    mirror = Mirror(tmp_path / "mirror.properties", {"a": {"bootstrap.servers": source.bootstrap}, "b": keys}, flow)
+    a, b = (Command(node.bootstrap, *PATIENT) for node in (source, target))
+    a(f"topics create {name}")
+    try:
+        target.start()
+        mirror.start()
+        until(mirror.has_caught_up)
+        issuer.close()
+        a(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
+        assert {row["principal"] for row in until(lambda: b("acls list"))} == {"User:mirror", "User:ANONYMOUS"}
+    finally:
+        mirror.stop(signal.SIGKILL)
+        target.close()
+        issuer.close()
 
 
 def test_the_status_shows_a_topic_that_the_mirror_cannot_create(with_acls: list[brokers.Broker], name: str) -> None:

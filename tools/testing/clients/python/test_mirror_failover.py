@@ -1,5 +1,6 @@
 """What a promotion and a return keep: records, deletions, configs, ACLs and the positions of groups."""
 
+import hashlib
 import json
 import signal
 import subprocess
@@ -43,6 +44,12 @@ class Site(Flowstone):
 
     def configs(self, topic: str) -> dict[str, str]:
         return {key: value for key, value in self.cli(f"topics describe {topic}")[0]["configs"].items() if not key.startswith("flowstone.mirror.")}
+
+    def change_mark(self, topic: str, **changes: object) -> None:
+        """Gives a topic the mark of an earlier release. `None` removes a field."""
+        origin, _, text = self.cli(f"topics describe {topic}")[0]["configs"]["flowstone.mirror.source"].partition(" ")
+        fields = json.dumps({key: value for key, value in (json.loads(text or "{}") | changes).items() if value is not None})
+        subprocess.run([*self.cli.words, "configs", "set", "--topic", topic, f"flowstone.mirror.source={origin} {fields}"], check=True, capture_output=True)
 
     def acls(self, topic: str) -> list[tuple[str, str]]:
         return sorted((row["principal"], row["permission"].lower()) for row in self.cli(f"acls list --topic {topic}") if "ANONYMOUS" not in row["principal"])
@@ -166,6 +173,81 @@ def test_only_a_raised_retention_follows_the_records_back(sites: Sites, new_mirr
     assert a.configs(cut) == a.configs(archive) == {"retention.ms": "86400000"}
 
 
+def test_a_change_that_is_undone_during_a_failover_flows_back(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), topic = sites, f"{name}-x"
+    allow_all(sites, name)
+    reader = f"--principal User:clerk --operation Read --topic {topic}"
+    a.cli(f"topics create {topic} -c segment.ms=7200000")
+    a.cli(f"acls add {reader}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    b.cli(f"configs set --topic {topic} segment.ms=3600000 compression.type=zstd")
+    b.cli(f"acls remove {reader} --yes")
+    mirror.rows("return --to a --all")
+    assert (a.acls(topic), a.configs(topic)) == ([], {"segment.ms": "3600000", "compression.type": "zstd"})
+    b.cli(f"configs set --topic {topic} segment.ms=7200000")
+    b.cli(f"configs delete --topic {topic} compression.type")
+    b.cli(f"acls add {reader}")
+    catch_up(mirror).rows("promote --to a --all")
+    assert (a.acls(topic), a.configs(topic)) == ([("User:clerk", "allow")], {"segment.ms": "7200000"})
+
+
+def test_a_reader_who_was_revoked_in_a_failover_of_0_3_0_gets_no_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    """0.3.0 has marked one revocation in the original. It has promoted the copy again, in which another reader is revoked."""
+    (a, b), topic = sites, f"{name}-x"
+    allow_all(sites, name)
+    a.cli(f"topics create {topic}")
+    read = f"--operation Read --topic {topic} --principal User:"
+    a.cli(f"acls add {read}clerk --principal User:second")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    a.cli(f"acls add {read}first")
+    a.change_mark(topic, original=True, revoked=[hashlib.sha256(b"3 * User:first").hexdigest()[:16]])
+    b.change_mark(topic, base_configs=None, promoted_acls=None)
+    b.cli(f"acls remove {read}second --yes")
+    fail_back(mirror)
+    assert (a.acls(topic), b.acls(topic)) == ([("User:clerk", "allow"), ("User:first", "allow")], [("User:clerk", "allow")])
+
+
+def test_the_original_of_0_3_0_is_the_first_site_whatever_its_number(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    """0.1.0 has not counted its promotion, so `promote --original` has given the failback the number 1."""
+    (a, b), topic = sites, f"{name}-x"
+    b.cli(f"topics create {topic} -c retention.ms=-1")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to a --all")
+    a.change_mark(topic, original=True, base_configs=None, promoted_acls=None)
+    a.cli(f"configs set --topic {topic} segment.ms=7200000")
+    mirror.rows("return --to b --all")
+    assert b.configs(topic) == {"retention.ms": "-1", "segment.ms": "7200000"}
+    catch_up(mirror).rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    catch_up(mirror).rows("promote --to a --all")
+    mirror.rows("return --to b --all")
+    a.cli(f"configs set --topic {topic} retention.ms=7200000")
+    mirror.start()
+    until(lambda: b.configs(topic)["retention.ms"] == "7200000")
+
+
+def test_no_acl_flows_back_in_mode_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    """A site in Flowstone takes this flow only with auto.offset.reset = latest."""
+    (a, b), old, new = sites, f"{name}-old", f"{name}-new"
+    allow_all(sites, name)
+    a.cli(f"topics create {old}")
+    a.cli(f"acls add --principal User:clerk --operation Read --topic {old}")
+    catch_up(new_mirror(IDENTITY)).rows("promote --to b --all --force")
+    b.cli(f"acls remove --topic {old} --yes")
+    b.cli(f"acls add --principal User:analyst --operation Read --topic {old}")
+    b.cli(f"topics create {new}")
+    back = new_mirror(IDENTITY | COPY | {"a->b.enabled": "false", "b->a.enabled": "true", "b.consumer.auto.offset.reset": "latest"})
+    back.start()
+    until(lambda: back.has_logged(f"copying {old}") and back.has_logged(f"copying {new}"))
+    # The second ACL shows that a whole round of both topics has ended.
+    for user in ("one", "two"):
+        b.cli(f"acls add --principal User:{user} --operation Read --topic {new}")
+        until(lambda user=user: back.has_logged(f"created the ACL ALLOW User:{user} "))
+    assert a.acls(old) == [("User:clerk", "allow")]
+
+
 def test_no_config_and_no_reader_flows_back_against_a_field_rule(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), topic = sites, f"{name}-x"
     allow_all(sites, name)
@@ -276,8 +358,7 @@ def test_a_return_that_0_3_0_has_begun_continues(sites: Sites, new_mirror: NewMi
     a.write(name, "forked")
     interrupt_return(a, mirror, name, "saving")
     for topic in (name, fork):
-        mark = a.cli(f"topics describe {topic}")[0]["configs"]["flowstone.mirror.source"].replace(" {", ' {"original":true,"revoked":["0a"],')
-        subprocess.run([*a.cli.words, "configs", "set", "--topic", topic, f"flowstone.mirror.source={mark}"], check=True, capture_output=True)
+        a.change_mark(topic, original=True, revoked=["0a"], gaps=["g"], base_configs=None)
     mirror.rows("return --to a --all --yes")
     assert (a.read(name), a.read(fork)) == (["one"], ["forked"])
 
