@@ -1,6 +1,8 @@
 //! MirrorMaker 2's replication policies and filters: which topics are copied, and their names in the target.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use flowstone_protect::patterns::{entries, is_name};
 use flowstone_tls::java_regex::Pattern;
@@ -112,34 +114,35 @@ pub struct Patterns {
     pub is_default: bool,
     /// The items in their own order, which matters for flags and groups. `None` without items.
     pub expression: Option<String>,
-    pattern: Option<Pattern>,
+    /// The compiled expression. That of a default is compiled when it is needed: most commands need few of them.
+    pattern: Rc<OnceCell<Pattern>>,
     /// Each entry, with its own pattern unless it is a plain name.
     entries: BTreeMap<String, Option<Pattern>>,
 }
 
 impl Patterns {
     pub fn parse(list: &str) -> Result<Self, String> {
-        let mut items: Vec<&str> =
-            list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
-        let expression = (!items.is_empty()).then(|| items.join("|"));
-        let pattern = expression.as_deref().map(Pattern::new).transpose()?;
-        items.sort_unstable();
-        let entries = entries(list).into_iter().map(|entry| {
-            let own = if is_name(&entry) { None } else { Pattern::new(&entry).ok() };
-            (entry, own)
-        });
-        Ok(Self {
-            text: items.join("|"),
-            is_default: false,
-            expression,
-            pattern,
-            entries: entries.collect(),
-        })
+        let mut patterns = Self { is_default: false, ..Self::by_default(list) };
+        let Some(expression) = &patterns.expression else { return Ok(patterns) };
+        let whole = Pattern::new(expression)?;
+        for entry in entries(list) {
+            let own = match &entry {
+                it if is_name(it) => None,
+                it if it == expression => Some(whole.clone()),
+                it => Pattern::new(it).ok(),
+            };
+            patterns.entries.insert(entry, own);
+        }
+        Ok(Self { pattern: Rc::new(whole.into()), ..patterns })
     }
 
     pub fn by_default(list: &str) -> Self {
-        let patterns = Self::parse(list).expect("a default is valid");
-        Self { is_default: true, entries: BTreeMap::new(), ..patterns }
+        let mut items: Vec<&str> =
+            list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
+        let expression = (!items.is_empty()).then(|| items.join("|"));
+        items.sort_unstable();
+        let (text, pattern, entries) = (items.join("|"), Rc::default(), BTreeMap::new());
+        Self { text, is_default: true, expression, pattern, entries }
     }
 
     /// Whether an entry is exactly this name.
@@ -167,7 +170,9 @@ impl Patterns {
 
     /// `None` if the search has reached its limit of steps.
     pub fn matches(&self, name: &str) -> Option<bool> {
-        self.pattern.as_ref().map_or(Some(false), |pattern| pattern.matches(name).ok())
+        let Some(expression) = &self.expression else { return Some(false) };
+        let compile = || Pattern::new(expression).expect("a default is valid");
+        self.pattern.get_or_init(compile).matches(name).ok()
     }
 }
 

@@ -99,10 +99,13 @@ class Mirror:
         file.write_text("".join(f"{key} = {value}\n" for key, value in ({"clusters": ", ".join(clusters)} | own | keys).items()))
         self.cli = Command(None, "mirror")
         self.process: subprocess.Popen[bytes] | None = None
+        # The length of the log when the process has started.
+        self.log_start = 0
 
     def start(self, *options: str, program: Path = FLOWSTONE) -> None:
         words = [str(program), "mirror", "run", "-c", str(self.file), "--metrics", f"127.0.0.1:{self.port}", *options]
         with self.log.open("ab") as log:
+            self.log_start = log.tell()
             self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> int | None:
@@ -122,6 +125,9 @@ class Mirror:
         return self.cli.fails(f"{line} -c {self.file}", status)
 
     def has_caught_up(self) -> bool:
+        # `status` costs a process and a survey of both clusters, so it waits until the mirror copies.
+        if self.process and self.process.poll() is None and b": copying " not in self.log.read_bytes()[self.log_start :]:
+            return False
         rows = [row for row in self.rows("status") if row["lag"] is not None and "heartbeats" not in str(row["topic"])]
         return bool(rows) and all(row["state"] == "mirrored" and row["lag"] == 0 for row in rows)
 
