@@ -21,7 +21,7 @@ use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
 use crate::flow::{Clients, Flow, STOPPED_FOR};
 use crate::groups::following;
-use crate::rights::operations_on;
+use crate::rights::missing_operation;
 use crate::survey::{Step, Surveyed};
 use crate::tasks::race;
 
@@ -237,9 +237,9 @@ pub(crate) async fn read_acls(cluster: &mut Cluster<impl Network>) -> Result<Clu
 
 /// The mirror gives itself no right that it lacks.
 async fn may_write(target: &mut Cluster<impl Network>, topic: &str) -> Result<bool, Error> {
-    match operations_on(target, topic).await {
+    match missing_operation(target, topic, &[AclOperation::Write]).await {
         Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => Ok(false),
-        operations => Ok(operations?.is_none_or(|it| it.has(AclOperation::Write))),
+        missing => Ok(missing?.is_none()),
     }
 }
 

@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 
 use flowstone_client::{Cluster, Error, Network, Topic, check};
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::DeleteTopicsRequest;
 use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
-use flowstone_wire::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
-use flowstone_wire::{ErrorCode, topic_name};
 
 /// Gives a topic these log starts, but none beyond its `ends`.
 pub(crate) async fn keep_starts(
@@ -20,11 +17,8 @@ pub(crate) async fn keep_starts(
     for (index, start) in &mut starts {
         *start = ends.get(index).map_or(0, |end| (*end).min(*start));
     }
-    if starts.values().all(|start| *start == 0) {
-        return Ok(());
-    }
-    let trim = async |cluster: &mut _| delete_records(cluster, topic, &starts).await;
-    cluster.retry(cluster.timeout, trim).await
+    starts.retain(|_, start| *start > 0);
+    cluster.retry(cluster.timeout, async |it| it.delete_records(topic, &mut starts).await).await
 }
 
 /// Waits for a topic that was created again. A broker may still list the `deleted` one.
@@ -56,28 +50,4 @@ pub(crate) async fn delete_topic(
     cluster.call_any(|_| request).await?.responses.iter().try_for_each(|it| {
         check(|| format!("deletion of {}", topic.name), it.error_code, it.error_message.as_deref())
     })
-}
-
-pub(crate) async fn delete_records(
-    cluster: &mut Cluster<impl Network>,
-    topic: &str,
-    before: &BTreeMap<i32, i64>,
-) -> Result<(), Error> {
-    cluster.forget(topic);
-    let layout = cluster.topic(topic).await?;
-    for (leader, indices) in layout.by_leader(&layout.indices())? {
-        let partitions = indices.into_iter().filter_map(|index| {
-            let wanted = DeleteRecordsPartition::default().with_partition_index(index);
-            Some(wanted.with_offset(*before.get(&index)?))
-        });
-        let wanted = DeleteRecordsTopic::default().with_name(topic_name(topic));
-        let request = DeleteRecordsRequest::default()
-            .with_topics(vec![wanted.with_partitions(partitions.collect())])
-            .with_timeout_ms((cluster.timeout.as_millis() / 2) as i32);
-        let response = cluster.call(leader, |_| request).await?;
-        for it in response.topics.iter().flat_map(|it| &it.partitions) {
-            check(|| format!("trim of {topic}-{}", it.partition_index), it.error_code, None)?;
-        }
-    }
-    Ok(())
 }

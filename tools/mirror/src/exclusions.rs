@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use flowstone_client::{Cluster, Error, Network};
 use flowstone_wire::ErrorCode;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::flow::Flow;
 use crate::names::Patterns;
@@ -15,7 +16,7 @@ use crate::survey::{Step, Surveyed};
 use crate::topics::{read_internal, write_internal};
 
 /// The exclusions of all files that have run a flow.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
     version: i64,
     /// Each `topics.exclude`, as one regular expression.
@@ -48,12 +49,6 @@ impl Exclusions {
             }
         }
     }
-
-    fn parse(value: &[u8]) -> Option<Self> {
-        let value: Value = serde_json::from_slice(value).ok()?;
-        let lists = serde_json::from_value(value["lists"].clone()).ok()?;
-        Some(Self { version: value["version"].as_i64()?, lists })
-    }
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -64,16 +59,23 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(Exclusions, bool), Error> {
         let config = &self.config;
         let topic = config.policy.exclusions();
-        let stored = match stored(target, &topic, &config.group).await {
-            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Exclusions::default(),
+        let last = match read_internal(target, &topic).await {
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => None,
             // The ACLs for an earlier release lack this topic, and must keep working.
             Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
                 self.warn(format_args!(
                     "this process could copy topics that another file has excluded. Allow it Read on {topic} in the target: {error}"
                 ));
-                Exclusions::default()
+                None
             }
-            stored => stored?,
+            all => all?.remove(config.group.as_bytes()),
+        };
+        let Ok(stored) = last.map_or(Ok(Exclusions::default()), |it| serde_json::from_slice(&it))
+        else {
+            return Err(Error::Invalid(format!(
+                "the record of {} in {topic} is not valid. Delete that key, and start the process with the current file first",
+                config.group
+            )));
         };
         let all = stored.with(config.exclude_version, &config.topics.exclude);
         let is_new = all != stored;
@@ -90,8 +92,7 @@ impl<N: Network + Clone> Flow<N> {
             return Ok(all);
         }
         let topic = config.policy.exclusions();
-        let value = json!({ "version": all.version, "lists": all.lists }).to_string();
-        let record = vec![(config.group.clone(), value)];
+        let record = vec![(config.group.clone(), json!(all).to_string())];
         let factor = config.replication.offsets;
         match write_internal(target, (&topic, factor), record, self.host.wall_clock()).await {
             Err(error) if !error.may_pass() => self.warn(format_args!(
@@ -101,21 +102,4 @@ impl<N: Network + Clone> Flow<N> {
         }
         Ok(all)
     }
-}
-
-async fn stored(
-    target: &mut Cluster<impl Network>,
-    topic: &str,
-    group: &str,
-) -> Result<Exclusions, Error> {
-    let last = read_internal(target, topic).await?.remove(group.as_bytes());
-    let unreadable = || {
-        Error::Invalid(format!(
-            "the record of {group} in {topic} is not valid. Delete that key, and start the process with the current file first"
-        ))
-    };
-    last.map_or_else(
-        || Ok(Exclusions::default()),
-        |value| Exclusions::parse(&value).ok_or_else(unreadable),
-    )
 }

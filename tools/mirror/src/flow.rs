@@ -276,20 +276,13 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// A field rule has dropped records of this batch. A command that only tries the rule logs nothing.
+    /// A field rule has dropped records of this batch.
     pub(crate) fn log_drops(&self, topic: &str, index: i32, batch: &Bytes) {
-        if self.share.get().is_some() && self.is_news(format!("drops of {topic}")) {
+        if self.is_news(format!("drops of {topic}")) {
             let first = self.host.first_drop(topic, batch).unwrap_or_default();
             self.log(format_args!(
                 "warning: the field rule drops records of {topic}-{index}, {first}"
             ));
-        }
-    }
-
-    pub(crate) fn log_wait_for_schema(&self, topic: &str) {
-        let text = format!("{topic} waits for a schema of the registry");
-        if self.share.get().is_some() && self.is_news(text.clone()) {
-            self.log(text);
         }
     }
 

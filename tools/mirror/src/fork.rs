@@ -9,7 +9,7 @@ use flowstone_client::{Acl, Cluster, Configs, Error, IsolationLevel, Network, Ne
 use flowstone_plan::{Access, Rule};
 
 use crate::compare::Pair;
-use crate::deletion::{delete_records, delete_topic, keep_starts, new_topic_soon};
+use crate::deletion::{delete_topic, keep_starts, new_topic_soon};
 use crate::failback::{Forks, forks, has_records};
 use crate::filling::Filling;
 use crate::flow::{Clients, Flow};
@@ -71,9 +71,15 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     async fn perform(&mut self, action: Action, is_recreating: bool) -> Result<bool, Error> {
         let name = self.name;
         match action {
-            Action::Close => self.close(is_recreating).await?,
+            Action::Close => {
+                self.ends =
+                    (0..).zip(close(&mut self.clients.1, name, &self.saving).await?).collect();
+            }
             Action::Compare => return self.needs_fork().await,
-            Action::CreateFork => self.clients.1.create_topic(&self.new_fork_topic()).await?,
+            Action::CreateFork => {
+                let new = like(self.original(), &self.fork_name, &self.configs, &self.saving);
+                self.clients.1.create_topic(&new).await?;
+            }
             Action::Save => self.save().await?,
             Action::DeleteOriginal => self.delete_original().await?,
             Action::Recreate => {
@@ -100,19 +106,6 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
 
     fn original(&self) -> &Topic {
         self.surveyed().target.as_ref().expect("these steps come before its deletion")
-    }
-
-    fn new_fork_topic(&self) -> NewTopic {
-        like(self.original(), &self.fork_name, &self.configs, &self.saving)
-    }
-
-    async fn close(&mut self, is_recreating: bool) -> Result<(), Error> {
-        if self.may_recreate && !is_recreating && !self.surveyed().is_half_returned() {
-            self.clients.1.validate_topic(&self.new_fork_topic()).await?;
-        }
-        let ends = close(&mut self.clients.1, self.name, &self.saving).await?;
-        self.ends = (0..).zip(ends).collect();
-        Ok(())
     }
 
     /// A producer may have written since the plan.
@@ -230,12 +223,9 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let Self { clients: (_, target), fork_name, ends, kept, .. } = self;
         let indices: Vec<i32> = ends.keys().copied().collect();
         // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
-        let stable =
+        let mut stable =
             target.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
         let filled = target.offsets(name, &indices, LATEST).await?;
-        if !(stable.keys().eq(ends.keys()) && filled.keys().eq(ends.keys())) {
-            return Err(Error::Invalid(format!("offsets of {name} are missing in the response")));
-        }
         let mut has_any = false;
         for (((index, from), fork), end) in
             stable.iter().zip(filled.into_values()).zip(ends.values())
@@ -247,8 +237,9 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
                 kept.extend((fork < *end).then_some((*index, (fork, *end))));
             }
         }
-        let trim = async |target: &mut _| delete_records(target, fork_name, &stable).await;
-        target.retry(target.timeout, trim).await?;
+        target
+            .retry(target.timeout, async |it| it.delete_records(fork_name, &mut stable).await)
+            .await?;
         Ok(has_any)
     }
 

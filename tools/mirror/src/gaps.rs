@@ -9,12 +9,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, BatchHeader, ControlType, EndTxnMarker, NO_SEQUENCE, batches};
-use flowstone_client::{Cluster, Error, Network, check};
+use flowstone_client::{Error, Network};
 use flowstone_types::{Offset, ProducerId};
-use flowstone_wire::messages::DescribeProducersRequest;
-use flowstone_wire::messages::describe_producers_request::TopicRequest;
 use flowstone_wire::messages::describe_producers_response::ProducerState;
-use flowstone_wire::topic_name;
 
 use crate::compare::Pair;
 use crate::config::Mode;
@@ -193,7 +190,8 @@ impl<N: Network + Clone> Flow<N> {
         let end = target.write_mirrored(to, &route.mark, 0, &Bytes::new()).await?;
         let mut source = Reader::new(&mut source, &route.source, index);
         let start = source.start().await?;
-        let all = open_transactions(&mut target, to).await?;
+        let copy = target.topic(&route.target).await?;
+        let all = target.producers_in_transactions(&copy, &[index]).await?;
         let (mut markers, mut kept) = (Vec::new(), Vec::new());
         for open in &all {
             if start > end || may_lack_marker(&mut source, open, end).await? {
@@ -248,24 +246,6 @@ async fn may_lack_marker(
         }
     }
     Ok(has_gap)
-}
-
-async fn open_transactions(
-    cluster: &mut Cluster<impl Network>,
-    (topic, index): (&str, i32),
-) -> Result<Vec<ProducerState>, Error> {
-    let leader = cluster.topic(topic).await?.partition(index)?.leader;
-    let wanted =
-        TopicRequest::default().with_name(topic_name(topic)).with_partition_indexes(vec![index]);
-    let request = DescribeProducersRequest::default().with_topics(vec![wanted]);
-    let mut open = Vec::new();
-    for it in
-        cluster.call(leader, |_| request).await?.topics.into_iter().flat_map(|it| it.partitions)
-    {
-        check(|| format!("producers of {topic}-{index}"), it.error_code, None)?;
-        open.extend(it.active_producers.into_iter().filter(|it| it.current_txn_start_offset >= 0));
-    }
-    Ok(open)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use flowstone_client::{Cluster, Error, IsolationLevel, Network};
 
 use crate::flow::Flow;
-use crate::lane::resume::{LATEST, list_offsets};
+use crate::lane::resume::LATEST;
 use crate::state::{Name, Partition};
 
 /// How often the source is asked for its end offsets, whatever the lanes do.
@@ -142,13 +142,8 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         for (leader, names) in by_leader {
-            let ends = list_offsets(
-                source.node(leader).await?,
-                &names,
-                LATEST,
-                IsolationLevel::ReadUncommitted,
-            )
-            .await?;
+            let ends =
+                source.offsets_in(leader, &names, LATEST, IsolationLevel::ReadUncommitted).await?;
             for (name, end) in names.iter().zip(ends) {
                 match (self.state.borrow().partitions.get(name), end) {
                     (Some(partition), Ok(end)) => {

@@ -2,31 +2,28 @@
 //! needed for them, because all state is in the clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_batch::{BatchHeader, Limits, Record, records};
+use flowstone_batch::{Limits, Record, records};
 use flowstone_client::mirror::MirrorState;
-use flowstone_client::{Cluster, Error, Network, Topic, TopicConfigs};
+use flowstone_client::{Cluster, Error, Network, TopicConfigs};
 use flowstone_wire::ErrorCode;
 
 use crate::compare::Pair;
 use crate::config::Mode;
-use crate::flow::Flow;
+use crate::flow::{Flow, RETRY_AFTER};
 use crate::groups::divided;
-use crate::lane::resume::{EARLIEST, LATEST, batches_from};
+use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
 use crate::names::original_of_fork;
 use crate::progress::{Changes, ProgressReader};
-use crate::reader::Reader;
-use crate::state::{ADVICE, Partition};
+use crate::reader::{Reader, ranges};
+use crate::state::ADVICE;
 use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
-use crate::tasks::{join_all, race};
+use crate::tasks::join_all;
 
 /// How long a status waits for the schemas of all field rules.
 const SCHEMAS_WITHIN: Duration = Duration::from_secs(3);
-/// How long a promotion waits for the cluster id of a source that may be lost.
-const SOURCE_ID_WITHIN: Duration = Duration::from_secs(5);
 
 /// How far one partition is copied.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,15 +64,12 @@ impl Surveyed {
         source: &mut Cluster<impl Network>,
     ) -> Result<(), Error> {
         let (name, indices) = (&self.source.name, self.source.led(&self.source.indices()));
-        let starts = source.offsets(name, &indices, EARLIEST).await?;
-        let ends = source.offsets(name, &indices, LATEST).await?;
-        let mut ranges = starts.into_iter().zip(ends.into_values());
-        match ranges
-            .find_map(|((index, start), end)| Some((index, self.fork_of(index, (start, end))?)))
-        {
-            Some((index, at)) => Err(Error::Invalid(self.difference(index, at))),
-            None => Ok(()),
+        for (index, start, end) in ranges(source, name, &indices).await? {
+            if let Some(at) = self.fork_of(index, (start, end)) {
+                return Err(Error::Invalid(self.difference(index, at)));
+            }
         }
+        Ok(())
     }
 
     /// Whether the source's topic is writable.
@@ -113,16 +107,13 @@ impl<N: Network + Clone> Flow<N> {
             target.validate_topic(&new).await?;
         }
         self.check_rights_on_copy(target, &topic.name).await?;
-        let Topic { name, id, .. } = &topic.source;
-        let starts = source.offsets(name, &topic.source.indices(), EARLIEST).await?;
-        for (index, start) in starts {
-            let leader = topic.source.partition(index)?.leader;
-            let batch =
-                batches_from(source.node(leader).await?, (name, *id, index), start, 1).await?;
+        let name = &topic.source.name;
+        for index in topic.source.indices() {
+            let first = Reader::new(source, name, index).next().await?;
             if topic.rule.is_none() {
                 break;
             }
-            if BatchHeader::parse(&batch).is_ok_and(|header| !header.attributes.is_control()) {
+            if let Some((_, batch)) = first.filter(|it| !it.0.attributes.is_control()) {
                 let batch = self.with_schemas(name, || self.host.protect(name, &batch)).await?;
                 if let Some(Ok(record)) =
                     records(&batch, &Limits::default()).ok().and_then(|mut all| all.next())
@@ -226,22 +217,18 @@ impl<N: Network + Clone> Flow<N> {
                 }
                 _ => BTreeMap::new(),
             };
-            let starts = source.offsets(name, &indices, EARLIEST).await?;
-            let ends = source.offsets(name, &indices, LATEST).await?;
-            let route = topic.route();
-            let partitions =
-                starts.into_iter().zip(ends.into_values()).map(|((index, start), end)| {
-                    let stored = progress.get(&(name.clone(), index)).and_then(Option::as_ref);
-                    let own = route.as_ref().map_or(Ok(None), |it| it.own_progress(stored));
-                    let (own, problem) = own.map_or_else(|why| (None, Some(why)), |it| (it, None));
-                    let target_end = target_ends.get(&index).copied().filter(|end| *end > 0);
-                    let promotion = route.as_ref().and_then(|it| it.promotion.get(index as usize));
-                    let shared =
-                        promotion.filter(|_| self.config.mode == Mode::Copy).map(|it| it.1);
-                    let copied = target_end.or(own.map(|it| it.next)).or(shared);
-                    let differs_from = topic.fork_of(index, (start, end));
-                    PartitionStatus { index, start, end, copied, problem, differs_from }
-                });
+            let (ranges, route) = (ranges(source, name, &indices).await?, topic.route());
+            let partitions = ranges.into_iter().map(|(index, start, end)| {
+                let stored = progress.get(&(name.clone(), index)).and_then(Option::as_ref);
+                let own = route.as_ref().map_or(Ok(None), |it| it.own_progress(stored));
+                let (own, problem) = own.map_or_else(|why| (None, Some(why)), |it| (it, None));
+                let target_end = target_ends.get(&index).copied().filter(|end| *end > 0);
+                let promotion = route.as_ref().and_then(|it| it.promotion.get(index as usize));
+                let shared = promotion.filter(|_| self.config.mode == Mode::Copy).map(|it| it.1);
+                let copied = target_end.or(own.map(|it| it.next)).or(shared);
+                let differs_from = topic.fork_of(index, (start, end));
+                PartitionStatus { index, start, end, copied, problem, differs_from }
+            });
             all.push(partitions.collect());
         }
         Ok(all)
@@ -342,14 +329,20 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(), Error> {
         let deadline = self.now().after(SCHEMAS_WITHIN);
         for (topic, partitions) in topics.iter().zip(partitions) {
-            let route = topic.route().filter(|it| it.is_protected && topic.step == Step::Copy);
-            let Some(route) = route else { continue };
-            for status in partitions.iter_mut().filter(|it| it.problem.is_none() && it.lag() > 0) {
-                let mut partition = Partition::new(Rc::clone(&route), status.index, 0);
-                partition.read.offset = status.copied.unwrap_or(status.start);
-                partition.batch_bytes_max = usize::MAX;
-                let leader = source.node(topic.source.partition(status.index)?.leader).await?;
-                status.problem = self.refusal_of_next_batch(leader, partition, deadline).await?;
+            let name = &topic.source.name;
+            let is_protected = topic.rule.is_some() && topic.step == Step::Copy;
+            for status in partitions.iter_mut().filter(|it| is_protected && it.problem.is_none()) {
+                let next = status.copied.unwrap_or(status.start);
+                let mut reader = Reader::new(source, name, status.index);
+                reader.seek(next).isolation = self.config.isolation;
+                if (status.start..status.end).contains(&next)
+                    && let Some((_, batch)) = reader.next().await?
+                {
+                    while self.host.protect(name, &batch) == Ok(None) && self.now() < deadline {
+                        self.sleep(RETRY_AFTER).await;
+                    }
+                    status.problem = self.host.protect(name, &batch).err();
+                }
             }
         }
         Ok(())
@@ -401,7 +394,9 @@ impl<N: Network + Clone> Flow<N> {
         sources.extend(topics.iter().map(|(_, id)| id.clone()));
         let has_one_source = sources.len() == 1;
         if own.is_none() && !topics.is_empty() && !(has_one_source && are_named) {
-            match self.source_id().await {
+            let mut source = self.clients().0;
+            drop(self.in_time(source.refresh(Some(&[]))).await);
+            match source.id {
                 Some(source) => topics.retain(|(_, id)| *id == source),
                 None if has_one_source => {}
                 None => {
@@ -413,12 +408,5 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(topics.into_iter().map(|(name, _)| name).collect())
-    }
-
-    /// `None` if the source does not answer soon.
-    async fn source_id(&self) -> Option<String> {
-        let mut source = self.clients().0;
-        race(async { _ = source.refresh(Some(&[])).await }, self.sleep(SOURCE_ID_WITHIN)).await;
-        source.id
     }
 }

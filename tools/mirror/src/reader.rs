@@ -7,7 +7,7 @@ use flowstone_batch::{BatchError, BatchHeader, batches};
 use flowstone_client::{AbortedTransactions, Cluster, Error, IsolationLevel, Network, check};
 use flowstone_wire::ErrorCode;
 
-use crate::lane::resume::{EARLIEST, fetch_of};
+use crate::lane::resume::{EARLIEST, LATEST, fetch_of};
 use crate::unstable::Unstable;
 
 /// The first fetch at an offset gets one batch. Further fetches grow between these sizes.
@@ -167,6 +167,17 @@ pub fn end_of(header: &BatchHeader) -> i64 {
     header.last_offset().0.saturating_add(1)
 }
 
+/// The index, the start offset and the end offset of each of these partitions.
+pub async fn ranges(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+    indices: &[i32],
+) -> Result<Vec<(i32, i64, i64)>, Error> {
+    let starts = cluster.offsets(topic, indices, EARLIEST).await?;
+    let ends = cluster.offsets(topic, indices, LATEST).await?;
+    Ok(starts.into_iter().map(|(index, start)| (index, start, ends[&index])).collect())
+}
+
 /// The start offset or the end offset of one partition.
 pub async fn offset_of(
     cluster: &mut Cluster<impl Network>,
@@ -174,8 +185,5 @@ pub async fn offset_of(
     index: i32,
     at: i64,
 ) -> Result<i64, Error> {
-    let offset = cluster.offsets(topic, &[index], at).await?.remove(&index);
-    offset.ok_or_else(|| {
-        Error::Invalid(format!("the offsets of {topic}-{index} are missing in the response"))
-    })
+    Ok(cluster.offsets(topic, &[index], at).await?[&index])
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_client::{Cluster, Error, Network, RETRY_EVERY, check};
 use flowstone_wire::messages::describe_groups_response::DescribedGroup;
-use flowstone_wire::messages::{DescribeGroupsRequest, GroupId, ListGroupsRequest};
+use flowstone_wire::messages::{DescribeGroupsRequest, GroupId};
 use flowstone_wire::{ErrorCode, string};
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ const SEE_LOG: &str = "the mirror's log has the reason";
 const WHOLE_TOPIC: i32 = -1;
 /// A coordinator tells no metadata during a rebalance, which takes one heartbeat.
 const STABLE_WITHIN: Duration = Duration::from_secs(2);
-/// No command waits longer for the reports.
+/// No command waits longer for the reports, or for the cluster id of a source that may be lost.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
 impl<N: Network + Clone> Flow<N> {
@@ -131,15 +131,18 @@ impl<N: Network + Clone> Flow<N> {
         let (mut source, mut groups) = (self.clients().0, Vec::new());
         source.refresh(Some(&[])).await?;
         for broker in source.brokers.keys().copied().collect::<Vec<_>>() {
-            let listed = source.call(broker, |_| ListGroupsRequest::default()).await?.groups;
-            for it in listed.iter().filter(|it| it.protocol_type.as_str() == PROTOCOL_TYPE) {
-                groups.push(describe(&mut source, broker, it.group_id.as_str()).await?);
+            let listed = source.groups_of(broker).await?;
+            for it in listed.iter().filter(|it| it.protocol_type == PROTOCOL_TYPE) {
+                groups.push(describe(&mut source, broker, &it.name).await?);
             }
         }
         Ok(groups)
     }
 
-    async fn in_time<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub(crate) async fn in_time<T>(
+        &self,
+        read: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let late = async {
             self.sleep(READ_WITHIN).await;
             Err(Error::Invalid("the group's coordinator has not answered in time".to_owned()))

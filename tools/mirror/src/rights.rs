@@ -14,21 +14,13 @@ use crate::flow::Flow;
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
 
-/// What a client may do with a topic: a bit for each operation.
-#[derive(Clone, Copy)]
-pub(crate) struct Operations(i32);
-
-impl Operations {
-    pub const fn has(self, operation: AclOperation) -> bool {
-        self.0 & (1 << operation.number()) != 0
-    }
-}
-
-/// The topic need not exist. `None` if the cluster does not tell, and an error if the client may not describe the topic.
-pub(crate) async fn operations_on(
+/// The first of these operations that the client may not use on a topic, which need not exist. `None` also if the cluster
+/// does not tell. It is an error if the client may not describe the topic.
+pub(crate) async fn missing_operation(
     cluster: &mut Cluster<impl Network>,
     name: &str,
-) -> Result<Option<Operations>, Error> {
+    needed: &[AclOperation],
+) -> Result<Option<AclOperation>, Error> {
     if cluster.any().await?.version::<MetadataRequest>()? < OPERATIONS_SINCE {
         return Ok(None);
     }
@@ -41,9 +33,9 @@ pub(crate) async fn operations_on(
     if topic.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
         check(|| format!("topic {name}"), topic.error_code, None)?;
     }
+    let has = |it: AclOperation| topic.topic_authorized_operations & (1 << it.number()) != 0;
     // The topic was described, so a broker whose list lacks Describe does not fill that list.
-    let operations = Operations(topic.topic_authorized_operations);
-    Ok(operations.has(AclOperation::Describe).then_some(operations))
+    Ok(needed.iter().copied().find(|it| has(AclOperation::Describe) && !has(*it)))
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -53,9 +45,11 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         name: &str,
     ) -> Result<(), Error> {
-        let Some(operations) = operations_on(target, name).await? else { return Ok(()) };
-        let reads = (self.config.mode == Mode::Exact).then_some(AclOperation::Read);
-        match [AclOperation::Write].into_iter().chain(reads).find(|it| !operations.has(*it)) {
+        let needed: &[_] = match self.config.mode {
+            Mode::Exact => &[AclOperation::Write, AclOperation::Read],
+            Mode::Copy => &[AclOperation::Write],
+        };
+        match missing_operation(target, name, needed).await? {
             Some(missing) => Err(Error::Invalid(self.lacks(missing, &format!("topic {name}")))),
             None => Ok(()),
         }

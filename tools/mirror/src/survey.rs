@@ -10,6 +10,7 @@ use crate::flow::Flow;
 use crate::mark::{Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic};
 use crate::state::{ADVICE, Route};
+use crate::topic_configs::{has_policy, is_compacted, number};
 
 pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
@@ -74,8 +75,8 @@ impl Surveyed {
     }
 
     fn limit(&self, key: &str) -> Option<i64> {
-        let limit = self.source_configs.effective.get(key)?.parse().ok();
-        limit.filter(|it| *it >= 0 && self.has_policy("delete"))
+        let configs = &self.source_configs;
+        number(&configs.effective, key).filter(|it| *it >= 0 && has_policy(configs, "delete"))
     }
 
     /// `None` if the target lacks the topic.
@@ -175,13 +176,6 @@ impl Surveyed {
     fn shares_records(&self) -> bool {
         self.target_mark.names(&self.source)
             || self.target.as_ref().is_some_and(|target| self.source_mark.names(target))
-    }
-
-    pub(crate) fn has_policy(&self, name: &str) -> bool {
-        self.source_configs
-            .effective
-            .get("cleanup.policy")
-            .is_some_and(|policy| policy.contains(name))
     }
 }
 
@@ -288,7 +282,7 @@ impl<N: Network + Clone> Flow<N> {
     /// An unused entry may be the misspelt name of any topic without a rule, so no such topic is copied.
     fn rule_for(&self, topic: &Surveyed) -> Result<Option<String>, String> {
         let name = &topic.source.name;
-        let rule = self.host.rule_for(name, topic.has_policy("compact"))?;
+        let rule = self.host.rule_for(name, is_compacted(&topic.source_configs))?;
         match self.unused_rules().first() {
             Some(unused) if rule.is_none() && name != HEARTBEATS => Err(format!(
                 "it has no field rule, and {unused}. Correct that entry, or create its topic"

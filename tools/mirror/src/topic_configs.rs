@@ -181,7 +181,11 @@ pub fn number(configs: &Configs, key: &str) -> Option<i64> {
 }
 
 pub fn is_compacted(configs: &TopicConfigs) -> bool {
-    configs.effective.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
+    has_policy(configs, "compact")
+}
+
+pub fn has_policy(configs: &TopicConfigs, name: &str) -> bool {
+    configs.effective.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains(name))
 }
 
 #[cfg(test)]

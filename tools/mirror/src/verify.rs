@@ -8,8 +8,9 @@ use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
 use flowstone_protect::Comparison;
 
 use crate::lane::resume::{EARLIEST, LATEST};
-use crate::reader::Reader;
+use crate::reader::{Reader, offset_of};
 use crate::survey::Surveyed;
+use crate::topic_configs::is_compacted;
 
 /// The result for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,7 +45,7 @@ pub async fn verify<N: Network>(
         end,
     });
     // Each cluster compacts at its own time.
-    let is_compacted = topic.has_policy("compact");
+    let is_compacted = is_compacted(&topic.source_configs);
     let has_rule_back = !topic.source_mark.rule.is_empty();
     let promotions = if topic.returns && (topic.rule.is_some() || has_rule_back) {
         Box::pin(promotions(source, (topic, index), end)).await?
@@ -115,7 +116,7 @@ async fn promotions(
     if !topic.is_back {
         return Ok(Vec::new()); // An operator has made it writable again.
     }
-    if topic.has_policy("compact") {
+    if is_compacted(&topic.source_configs) {
         return Ok(vec![last.unwrap_or(end)]); // The control records may be removed.
     }
     let mut all =
@@ -129,13 +130,10 @@ async fn range(
     topic: &str,
     index: i32,
 ) -> Result<(i64, i64), Error> {
-    let start = cluster.offsets(topic, &[index], EARLIEST).await?;
-    let end =
+    let start = offset_of(cluster, topic, index, EARLIEST).await?;
+    let ends =
         cluster.visible_offsets(topic, &[index], LATEST, IsolationLevel::ReadCommitted).await?;
-    let range = start.get(&index).zip(end.get(&index)).map(|(start, end)| (*start, *end));
-    range.ok_or_else(|| {
-        Error::Invalid(format!("the offsets of {topic}-{index} are missing in the response"))
-    })
+    Ok((start, ends[&index]))
 }
 
 struct Side {

@@ -29,8 +29,10 @@ use flowstone_config::TopicTiering;
 
 /// Kafka's resource type of a topic, for configs and for ACLs.
 const TOPIC: i8 = 2;
-/// The source of a config that is set on the topic itself.
-const DYNAMIC_TOPIC_CONFIG: i8 = 1;
+/// Kafka's resource type of a group, for configs.
+const GROUP: i8 = 32;
+/// The sources of a config that is set on a topic or on a group itself.
+const OWN_SOURCES: [i8; 2] = [1, 8];
 /// The value of an ACL filter's field that matches everything.
 const ANY: i8 = 1;
 /// The pattern type of a filter for the literal, prefixed and wildcard ACLs that apply to a name.
@@ -75,6 +77,24 @@ pub struct Committed {
     pub offset: i64,
     /// The consumer's text.
     pub metadata: String,
+}
+
+/// A group as its coordinator lists it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedGroup {
+    /// Its id.
+    pub name: String,
+    /// Such as `consumer` or `connect`.
+    pub protocol_type: String,
+    /// Whether it is a share group.
+    pub is_share: bool,
+    /// A coordinator takes no offsets for a group with members.
+    pub has_members: bool,
+}
+
+/// What messages call a resource of this type.
+const fn kind(resource_type: i8) -> &'static str {
+    if resource_type == GROUP { "group" } else { "topic" }
 }
 
 /// Whether configs have passed a validation.
@@ -128,12 +148,12 @@ impl<N: Network> Cluster<N> {
     ) -> Result<(), Error> {
         let defaults = unlisted(wanted, effective);
         if !defaults.is_empty()
-            && is_accepted(self.ask_for_configs(topic, &defaults, &[], true).await)?
+            && is_accepted(self.ask_for_configs((TOPIC, topic), &defaults, &[], true).await)?
         {
             effective.extend(defaults);
         }
         if let Some(probe) = tiering_probe(wanted, effective)
-            && !is_accepted(self.ask_for_configs(topic, &probe, &[], true).await)?
+            && !is_accepted(self.ask_for_configs((TOPIC, topic), &probe, &[], true).await)?
         {
             effective.remove(TopicTiering::KEY);
         }
@@ -200,24 +220,52 @@ impl<N: Network> Cluster<N> {
         &mut self,
         topics: &[String],
     ) -> Result<BTreeMap<String, Result<TopicConfigs, Error>>, Error> {
-        let resources = topics.iter().map(|topic| {
-            let resource = DescribeConfigsResource::default().with_resource_type(TOPIC);
-            resource.with_resource_name(string(topic)).with_configuration_keys(None)
+        self.configs(TOPIC, topics, None).await
+    }
+
+    /// The same, but only with these keys.
+    pub async fn some_topic_configs(
+        &mut self,
+        topics: &[String],
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, Result<TopicConfigs, Error>>, Error> {
+        self.configs(TOPIC, topics, Some(keys)).await
+    }
+
+    /// The configs that are set on a group.
+    pub async fn group_configs(&mut self, group: &str) -> Result<Configs, Error> {
+        let found = self.configs(GROUP, &[group.to_owned()], None).await?.remove(group);
+        Ok(found.transpose()?.unwrap_or_default().own)
+    }
+
+    async fn configs(
+        &mut self,
+        resource_type: i8,
+        names: &[String],
+        keys: Option<&[&str]>,
+    ) -> Result<BTreeMap<String, Result<TopicConfigs, Error>>, Error> {
+        let resources = names.iter().map(|name| {
+            DescribeConfigsResource::default()
+                .with_resource_type(resource_type)
+                .with_resource_name(string(name))
+                .with_configuration_keys(
+                    keys.map(|keys| keys.iter().map(|it| string(*it)).collect()),
+                )
         });
         let request = DescribeConfigsRequest::default().with_resources(resources.collect());
         let results = self.call_any(|_| request).await?.results.into_iter().map(|result| {
-            let topic = result.resource_name.to_string();
+            let name = result.resource_name.to_string();
             let mut configs = TopicConfigs::default();
             for config in result.configs.iter().filter(|it| !it.read_only && !it.is_sensitive) {
                 let Some(value) = &config.value else { continue };
-                if config.config_source == DYNAMIC_TOPIC_CONFIG {
+                if OWN_SOURCES.contains(&config.config_source) {
                     configs.own.insert(config.name.to_string(), value.to_string());
                 }
                 configs.effective.insert(config.name.to_string(), value.to_string());
             }
-            let what = || format!("configs of topic {topic}");
+            let what = || format!("configs of {} {name}", kind(resource_type));
             let found = check(what, result.error_code, result.error_message.as_deref());
-            (topic, found.map(|()| configs))
+            (name, found.map(|()| configs))
         });
         Ok(results.collect())
     }
@@ -229,12 +277,17 @@ impl<N: Network> Cluster<N> {
         set: &Configs,
         delete: &[String],
     ) -> Result<(), Error> {
-        self.ask_for_configs(topic, set, delete, false).await
+        self.ask_for_configs((TOPIC, topic), set, delete, false).await
+    }
+
+    /// Sets configs of a group.
+    pub async fn set_group_configs(&mut self, group: &str, set: &Configs) -> Result<(), Error> {
+        self.ask_for_configs((GROUP, group), set, &[], false).await
     }
 
     async fn ask_for_configs(
         &mut self,
-        topic: &str,
+        (resource_type, name): (i8, &str),
         set: &Configs,
         delete: &[String],
         validate_only: bool,
@@ -243,15 +296,15 @@ impl<N: Network> Cluster<N> {
         let set = set.iter().map(|(key, value)| config(key).with_value(Some(string(value))));
         let delete = delete.iter().map(|key| config(key).with_config_operation(1).with_value(None));
         let resource = AlterConfigsResource::default()
-            .with_resource_type(TOPIC)
-            .with_resource_name(string(topic))
+            .with_resource_type(resource_type)
+            .with_resource_name(string(name))
             .with_configs(set.chain(delete).collect());
         let request = IncrementalAlterConfigsRequest::default()
             .with_resources(vec![resource])
             .with_validate_only(validate_only);
         self.call_any(|_| request).await?.responses.iter().try_for_each(|it| {
             check(
-                || format!("change of the configs of topic {topic}"),
+                || format!("change of the configs of {} {name}", kind(resource_type)),
                 it.error_code,
                 it.error_message.as_deref(),
             )
@@ -334,10 +387,16 @@ impl<N: Network> Cluster<N> {
     }
 
     /// The groups that one broker coordinates.
-    pub async fn groups_of(&mut self, broker: i32) -> Result<Vec<String>, Error> {
+    pub async fn groups_of(&mut self, broker: i32) -> Result<Vec<ListedGroup>, Error> {
         let response = self.call(broker, |_| ListGroupsRequest::default()).await?;
         check(|| format!("groups of broker {broker}"), response.error_code, None)?;
-        Ok(response.groups.iter().map(|group| group.group_id.to_string()).collect())
+        let groups = response.groups.iter().map(|it| ListedGroup {
+            name: it.group_id.to_string(),
+            protocol_type: it.protocol_type.to_string(),
+            is_share: it.group_type.eq_ignore_ascii_case("share"),
+            has_members: !matches!(it.group_state.as_str(), "Empty" | "Dead"),
+        });
+        Ok(groups.collect())
     }
 
     /// All committed offsets of a group.

@@ -10,12 +10,9 @@ use std::time::Duration;
 use flowstone_types::Instant;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::find_coordinator_response::Coordinator;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::metadata_response::MetadataResponseTopic;
-use flowstone_wire::messages::{
-    BrokerId, FindCoordinatorRequest, ListOffsetsRequest, MetadataRequest,
-};
+use flowstone_wire::messages::{FindCoordinatorRequest, MetadataRequest};
 use flowstone_wire::{ErrorCode, string, topic_name};
 
 use crate::layout::{bracketed, layout, partition_counts};
@@ -374,26 +371,27 @@ impl<N: Network> Cluster<N> {
         let layout = self.topic(topic).await?;
         let mut found = BTreeMap::new();
         for (leader, indices) in layout.by_leader(partitions)? {
-            let asked = indices.iter().map(|index| {
-                ListOffsetsPartition::default().with_partition_index(*index).with_timestamp(at)
-            });
-            let asked = ListOffsetsTopic::default()
-                .with_name(topic_name(topic))
-                .with_partitions(asked.collect());
-            let response = self
-                .call(leader, |_| {
-                    ListOffsetsRequest::default()
-                        .with_replica_id(BrokerId(-1))
-                        .with_isolation_level(isolation as i8)
-                        .with_topics(vec![asked])
-                })
-                .await?;
-            for partition in response.topics.into_iter().flat_map(|topic| topic.partitions) {
-                let what = || format!("offsets of {topic}-{}", partition.partition_index);
-                check(what, partition.error_code, None)?;
-                found.insert(partition.partition_index, partition.offset);
+            let names: Vec<_> = indices.iter().map(|index| (topic.to_owned(), *index)).collect();
+            let offsets = self.offsets_in(leader, &names, at, isolation).await?;
+            for (index, offset) in indices.into_iter().zip(offsets) {
+                found.insert(index, offset?);
             }
         }
         Ok(found)
+    }
+
+    /// [`Connection::offsets`] of one broker. A connection that fails is forgotten.
+    pub async fn offsets_in(
+        &mut self,
+        leader: i32,
+        partitions: &[(String, i32)],
+        at: i64,
+        isolation: IsolationLevel,
+    ) -> Result<Vec<Result<i64, Error>>, Error> {
+        let result = self.node(leader).await?.offsets(partitions, at, isolation).await;
+        if result.as_ref().is_err_and(Error::ends_connection) {
+            self.nodes.remove(&leader);
+        }
+        result
     }
 }

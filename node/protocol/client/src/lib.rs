@@ -11,15 +11,17 @@ mod error;
 mod fetch;
 mod isolation;
 mod layout;
+mod logs;
 pub mod mirror;
 mod partitioner;
 mod produce;
 mod sasl;
+mod share_groups;
 #[cfg(test)]
 mod tests;
 pub mod topic_configs;
 
-pub use admin::{Committed, Configs, GroupOffsets, NewTopic, TopicConfigs};
+pub use admin::{Committed, Configs, GroupOffsets, ListedGroup, NewTopic, TopicConfigs};
 pub use cluster::{Cluster, LAYOUT_AGE_MAX, RETRY_EVERY};
 pub use connection::Connection;
 pub use error::{Error, check, code_name, is_retriable, refusal};

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::mirror::{MirrorState, marking, state_of};
-use flowstone_client::{Cluster, Error, Network, NewTopic, check};
+use flowstone_client::{Cluster, Error, Network, NewTopic};
 use flowstone_wire::ErrorCode;
-use flowstone_wire::messages::ListGroupsRequest;
 
 use super::{
     GAPS, INCOMPLETE, OFFSETS, RestoredAcls, SOURCE, Target, has_members, overrides_at,
@@ -219,10 +218,7 @@ async fn active_groups(cluster: &mut Cluster<impl Network>) -> Result<Vec<String
     cluster.refresh(Some(&[])).await?;
     let mut listed = Vec::new();
     for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        let response = cluster.call(broker, |_| ListGroupsRequest::default()).await?;
-        check(|| format!("groups of broker {broker}"), response.error_code, None)?;
-        listed.extend(response.groups);
+        listed.extend(cluster.groups_of(broker).await?);
     }
-    let active = listed.iter().filter(|it| !matches!(it.group_state.as_str(), "Empty" | "Dead"));
-    Ok(active.map(|it| it.group_id.to_string()).collect())
+    Ok(listed.into_iter().filter(|it| it.has_members).map(|it| it.name).collect())
 }

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flowstone_client::{Cluster, Error, Network, check};
+use flowstone_client::{Cluster, Error, IsolationLevel, Network, check};
+use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use flowstone_wire::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
 use flowstone_wire::{Uuid, topic_name};
 
 use crate::{PartitionKey, Writer};
@@ -42,38 +41,16 @@ pub async fn end_offsets(
     wanted: &[Wanted],
     is_asked: impl Fn(PartitionKey) -> bool,
 ) -> Result<Vec<(PartitionKey, Result<i64, Error>)>, Error> {
-    let (mut asked, mut topics, mut ends) = (BTreeMap::new(), Vec::new(), Vec::new());
-    for topic in wanted {
-        let mut partitions = Vec::new();
-        let keys =
-            topic.indices.iter().map(|&index| PartitionKey { generation: topic.generation, index });
-        for key in keys.filter(|key| is_asked(*key)) {
-            asked.insert((topic.name.clone(), key.index), key);
-            partitions.push(
-                ListOffsetsPartition::default().with_partition_index(key.index).with_timestamp(-1),
-            );
-        }
-        if !partitions.is_empty() {
-            topics.push(
-                ListOffsetsTopic::default()
-                    .with_name(topic_name(&topic.name))
-                    .with_partitions(partitions),
-            );
-        }
+    let asked = wanted.iter().flat_map(|Wanted { generation, name, indices, .. }| {
+        let keys = indices.iter().map(|&index| PartitionKey { generation: *generation, index });
+        keys.filter(|key| is_asked(*key)).map(|key| (key, (name.clone(), key.index)))
+    });
+    let (keys, names): (Vec<_>, Vec<_>) = asked.unzip();
+    if keys.is_empty() {
+        return Ok(Vec::new());
     }
-    if topics.is_empty() {
-        return Ok(ends);
-    }
-    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(topics);
-    for topic in cluster.call(leader, |_| request).await?.topics {
-        for answer in topic.partitions.iter().filter(|it| it.error_code != 0 || it.offset >= 0) {
-            let name = (topic.name.to_string(), answer.partition_index);
-            let checked =
-                check(|| format!("end offset of {}-{}", name.0, name.1), answer.error_code, None);
-            ends.extend(asked.remove(&name).map(|key| (key, checked.map(|()| answer.offset))));
-        }
-    }
-    Ok(ends)
+    let ends = cluster.offsets_in(leader, &names, -1, IsolationLevel::ReadUncommitted).await?;
+    Ok(keys.into_iter().zip(ends).filter(|(_, end)| !matches!(end, Ok(..0))).collect())
 }
 
 /// Fetches from the positions of `writer`.

@@ -178,7 +178,7 @@ async fn groups_of(
     now: i64,
 ) -> Result<(), Error> {
     let mut result = Ok(());
-    for group in cluster.groups_of(broker).await? {
+    for group in cluster.groups_of(broker).await?.into_iter().map(|it| it.name) {
         let offsets = match cluster.group_offsets(broker, &group).await {
             // A share group, or a group that was just deleted.
             Err(error) if error.is(ErrorCode::GroupIdNotFound) => continue,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use flowstone_client::{Error, IsolationLevel, Topic};
 use flowstone_runtime::block_on;
 use flowstone_wire::client::Request;
+use flowstone_wire::messages::describe_producers_response::ProducerState;
 use flowstone_wire::messages::{DescribeClusterRequest, MetadataRequest};
 use flowstone_wire::{Api, RunsOn};
 
@@ -76,6 +77,8 @@ impl Cluster {
         fn topic(name: &str) -> Topic;
         fn topic_soon(name: &str) -> Topic;
         fn coordinator(group: &str) -> i32;
+        fn producers_in_transactions(topic: &Topic, indices: &[i32]) -> Vec<ProducerState>;
+        fn delete_records(topic: &str, left: &mut BTreeMap<i32, i64>) -> ();
     }
 
     /// The offsets for a reader of uncommitted records.

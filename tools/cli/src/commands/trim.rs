@@ -3,17 +3,12 @@
 use std::collections::BTreeMap;
 
 use clap::{ArgGroup, Args};
-use flowstone_wire::messages::DeleteRecordsRequest;
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use flowstone_wire::topic_name;
 use serde_json::json;
 
-use super::change::{Confirm, fail_with_last, report, timeout_ms};
+use super::change::{Confirm, fail_with_last, report};
 use crate::Common;
 use crate::client::{Cluster, until};
-use crate::failure::{Failure, check};
+use crate::failure::Failure;
 use crate::output::Table;
 use crate::time::Time;
 
@@ -90,40 +85,11 @@ impl Trim {
         let mut failures = Vec::new();
         if self.confirm.ask(&table(&new_starts), &consequence)? {
             let mut left = new_starts.clone();
-            let done = until(cluster.timeout, || delete(cluster, &self.topic, &mut left));
+            let done = until(cluster.timeout, || cluster.delete_records(&self.topic, &mut left));
             failures.extend(done.err());
             new_starts.retain(|index, _| !left.contains_key(index));
         }
         report(common, self.confirm.dry_run, &table(&new_starts), ("Partitions", "trimmed"))?;
         fail_with_last(failures)
     }
-}
-
-/// Asks each leader once. The partitions that are trimmed are taken out of `left`.
-fn delete(
-    cluster: &mut Cluster,
-    topic: &str,
-    left: &mut BTreeMap<i32, i64>,
-) -> Result<(), Failure> {
-    cluster.forget(topic);
-    let indices: Vec<i32> = left.keys().copied().collect();
-    let mut result = Ok(());
-    for (leader, indices) in cluster.topic(topic)?.by_leader(&indices)? {
-        let partitions = indices.iter().map(|index| {
-            DeleteRecordsPartition::default().with_partition_index(*index).with_offset(left[index])
-        });
-        let wanted = DeleteRecordsTopic::default().with_name(topic_name(topic));
-        let request = DeleteRecordsRequest::default()
-            .with_topics(vec![wanted.with_partitions(partitions.collect())])
-            .with_timeout_ms(timeout_ms(cluster));
-        for it in cluster.call(leader, |_| request)?.topics.into_iter().flat_map(|it| it.partitions)
-        {
-            match check(|| format!("partition {topic}-{}", it.partition_index), it.error_code, None)
-            {
-                Ok(()) => drop(left.remove(&it.partition_index)),
-                Err(failure) => result = Err(failure),
-            }
-        }
-    }
-    result
 }

@@ -7,15 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use flowstone_types::Uuid;
-use flowstone_wire::messages::describe_producers_request::TopicRequest;
-use flowstone_wire::messages::{CreateTopicsRequest, DescribeProducersRequest};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::undelete::{self, BrokerLogs, Deleted, DeletedTopic};
-use flowstone_wire::{ErrorCode, topic_name};
 use serde_json::json;
 
 use super::change::timeout_ms;
 use crate::Common;
-use crate::client::{Cluster, Topic, until};
+use crate::client::{Cluster, until};
 use crate::failure::{Failure, check};
 use crate::output::{Table, bytes_text, done, time_text};
 
@@ -257,7 +256,7 @@ fn warn_of_the_rest(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
     let (topic, open) = until(cluster.timeout, || {
         cluster.forget(name);
         let topic = cluster.topic_soon(name)?;
-        let open = open_transactions(cluster, &topic)?;
+        let open = cluster.producers_in_transactions(&topic, &topic.indices())?.len();
         Ok((topic, open))
     })?;
     let replicas = topic.partitions.iter().flat_map(|partition| &partition.replicas);
@@ -273,24 +272,6 @@ fn warn_of_the_rest(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
         );
     }
     Ok(())
-}
-
-fn open_transactions(cluster: &mut Cluster, topic: &Topic) -> Result<usize, Failure> {
-    let mut open = 0;
-    for (leader, indexes) in topic.by_leader(&topic.indices())? {
-        let asked = TopicRequest::default()
-            .with_name(topic_name(&topic.name))
-            .with_partition_indexes(indexes);
-        let request = DescribeProducersRequest::default().with_topics(vec![asked]);
-        let response = cluster.call(leader, |_| request)?;
-        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let what = || format!("producers of {}-{}", topic.name, partition.partition_index);
-            check(what, partition.error_code, None)?;
-            let producers = partition.active_producers.iter();
-            open += producers.filter(|it| it.current_txn_start_offset >= 0).count();
-        }
-    }
-    Ok(open)
 }
 
 /// After a deletion: says whether the topic can be undeleted, if it is kept. `id` is the id that the topic had.

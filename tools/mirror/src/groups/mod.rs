@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flowstone_batch::Codec;
-use flowstone_client::{Acks, Cluster, Committed, Configs, Error, GroupOffsets, Network, Producer};
+use flowstone_client::{
+    Acks, Cluster, Committed, Configs, Error, GroupOffsets, ListedGroup, Network, Producer,
+};
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
@@ -158,10 +160,9 @@ impl<N: Network + Clone> Flow<N> {
     ) -> (BTreeMap<String, Translated>, Option<Error>) {
         let (mut all, mut failure) = (BTreeMap::new(), source.refresh(Some(&[])).await.err());
         for broker in source.brokers.keys().copied().collect::<Vec<_>>() {
-            let groups =
-                requests::list(source, broker).await.map_err(|error| failure = Some(error));
+            let groups = source.groups_of(broker).await.map_err(|error| failure = Some(error));
             let wanted = groups.into_iter().flatten().filter(|it| is_wanted(&it.name));
-            for requests::Listed { name: group, is_share, .. } in wanted {
+            for ListedGroup { name: group, is_share, .. } in wanted {
                 let offsets = match requests::offsets(source, broker, &group, is_share).await {
                     Ok(offsets) => offsets,
                     Err(error) => {
@@ -179,7 +180,7 @@ impl<N: Network + Clone> Flow<N> {
                 let offsets: BTreeMap<_, _> = offsets.collect();
                 if !offsets.is_empty() {
                     let share_configs =
-                        if is_share { Some(requests::configs(source, &group).await) } else { None };
+                        if is_share { Some(source.group_configs(&group).await) } else { None };
                     all.insert(group, Translated { offsets, share_configs });
                 }
             }

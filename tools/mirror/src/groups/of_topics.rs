@@ -4,17 +4,19 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_client::{Cluster, Committed, Error, GroupOffsets, Network, Topic, check};
+use flowstone_client::{
+    Cluster, Committed, Error, GroupOffsets, ListedGroup, Network, Topic, check,
+};
 use flowstone_types::CONSUMER_OFFSETS;
 use flowstone_wire::messages::MetadataRequest;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::{ErrorCode, topic_name};
 
-use super::requests::{self, Listed};
+use super::requests;
 
 /// A group, and its offsets in the wanted topics.
 pub struct Group {
-    pub listed: Listed,
+    pub listed: ListedGroup,
     pub offsets: GroupOffsets,
 }
 
@@ -31,7 +33,7 @@ pub async fn groups_in(
         }
         let mut groups = Vec::new();
         for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-            for listed in requests::list(cluster, broker).await? {
+            for listed in cluster.groups_of(broker).await? {
                 let mut offsets =
                     requests::offsets(cluster, broker, &listed.name, listed.is_share).await?;
                 offsets.retain(|(topic, _), _| is_wanted(topic));

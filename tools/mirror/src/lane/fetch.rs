@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, Limits, Selection};
 use flowstone_client::{AbortedTransactions, Connection, Error, Network, check};
-use flowstone_types::Instant;
 use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
@@ -14,7 +13,7 @@ use flowstone_wire::{ErrorCode, by_topic};
 
 use super::Key;
 use super::batches::{Chunk, Chunks, Fetched};
-use super::resume::{fetch_one, lost};
+use super::resume::lost;
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Position, Shared};
@@ -97,28 +96,6 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok((reads, fetched))
-    }
-
-    /// Why a lane would stop this partition at its next batch. A schema of the field rule is waited for until `deadline`.
-    pub(crate) async fn refusal_of_next_batch(
-        &self,
-        source: &Connection<N::Socket>,
-        mut partition: Partition,
-        deadline: Instant,
-    ) -> Result<Option<String>, Error> {
-        let (route, offset) = (&partition.route, partition.read.offset);
-        let name = (&*route.source, route.source_id, partition.index);
-        let data = fetch_one(source, name, offset, 1, self.config.isolation).await?;
-        loop {
-            let generation = partition.generation;
-            match self.take(&mut partition, data.clone()) {
-                Err(Error::Invalid(why)) => return Ok(Some(why)),
-                Ok(_) if partition.generation != generation && self.now() < deadline => {
-                    self.sleep(RETRY_AFTER).await;
-                }
-                _ => return Ok(None),
-            }
-        }
     }
 
     /// `None` if the source has nothing new, or if the partition pauses for a schema or a comparison.
@@ -220,7 +197,7 @@ impl<N: Network + Clone> Flow<N> {
             }
         };
         if read.is_err() && waits.get() {
-            self.log_wait_for_schema(&route.source);
+            self.warn(format_args!("{} waits for a schema of the registry", route.source));
             partition.pause(self.now(), RETRY_AFTER);
             return Ok(None);
         }

@@ -167,14 +167,6 @@ impl Key {
     }
 }
 
-/// The error for a partition that a response leaves out.
-fn unanswered<S: flowstone_client::Socket>(connection: &Connection<S>) -> Error {
-    Error::Malformed {
-        address: connection.address().to_owned(),
-        cause: "a partition is missing".to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,19 +2,14 @@
 //!
 //! The source must still have that offset, and the same records before it. Otherwise the partition stops.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-use flowstone_batch::{BatchHeader, batches};
+use flowstone_batch::BatchHeader;
 use flowstone_client::{Connection, Error, IsolationLevel, Network, Socket, check};
+use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::FetchPartition;
-use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use flowstone_wire::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
-use flowstone_wire::{ErrorCode, Uuid, by_topic};
+use flowstone_wire::{ErrorCode, Uuid};
 
+use super::Key;
 use super::fetch::fetch_request;
-use super::{Key, unanswered};
 use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
@@ -58,9 +53,9 @@ impl<N: Network + Clone> Flow<N> {
         };
         let all = IsolationLevel::ReadUncommitted;
         // The target comes first: its end must not be newer than the source's.
-        let copied = list_offsets(target, &names(Partition::target_name), LATEST, all).await?;
-        let starts = list_offsets(source, &names(Partition::name), EARLIEST, all).await?;
-        let ends = list_offsets(source, &names(Partition::name), LATEST, all).await?;
+        let copied = target.offsets(&names(Partition::target_name), LATEST, all).await?;
+        let starts = source.offsets(&names(Partition::name), EARLIEST, all).await?;
+        let ends = source.offsets(&names(Partition::name), LATEST, all).await?;
         let (copied, starts, ends) = (&copied, &starts, &ends);
         let found = due.iter().enumerate().map(|(at, (shared, _))| async move {
             let range = (starts[at].clone()?, ends[at].clone()?);
@@ -274,45 +269,21 @@ async fn batch_at<S: Socket>(
     partition: (&str, Uuid, i32),
     offset: i64,
 ) -> Result<Option<BatchHeader>, Error> {
-    let header = BatchHeader::parse(&batches_from(leader, partition, offset, 1).await?).ok();
+    let request =
+        |version| fetch_of(version, partition, offset, 1, IsolationLevel::ReadUncommitted);
+    let what = || format!("fetch of {}-{}", partition.0, partition.2);
+    let response = leader.call(request).await?;
+    check(what, response.error_code, None)?;
+    let data = response.responses.into_iter().flat_map(|it| it.partitions).next();
+    let data = data.ok_or_else(|| leader.unanswered())?;
+    if data.error_code != ErrorCode::OffsetOutOfRange as i16 {
+        check(what, data.error_code, None)?;
+    }
+    let header = BatchHeader::parse(&data.records.unwrap_or_default()).ok();
     Ok(header.filter(|header| header.base_offset.0 <= offset && header.count > 0))
 }
 
-/// The whole batches from this offset on: about `bytes`, and at least one. It is empty if there is none.
-pub(crate) async fn batches_from<S: Socket>(
-    leader: &Connection<S>,
-    partition: (&str, Uuid, i32),
-    offset: i64,
-    bytes: i32,
-) -> Result<Bytes, Error> {
-    let data = fetch_one(leader, partition, offset, bytes, IsolationLevel::ReadUncommitted).await?;
-    if data.error_code == ErrorCode::OffsetOutOfRange as i16 {
-        return Ok(Bytes::new());
-    }
-    check(|| format!("fetch of {}-{}", partition.0, partition.2), data.error_code, None)?;
-    let records = data.records.unwrap_or_default();
-    let length: usize =
-        batches(&records).map_while(Result::ok).map(|(_, _, batch)| batch.len()).sum();
-    Ok(records.slice(..length))
-}
-
-/// Fetches one partition without waiting for records. The caller checks the partition's error code.
-pub(super) async fn fetch_one<S: Socket>(
-    leader: &Connection<S>,
-    (topic, id, index): (&str, Uuid, i32),
-    offset: i64,
-    bytes: i32,
-    isolation: IsolationLevel,
-) -> Result<PartitionData, Error> {
-    let response = leader
-        .call(|version| fetch_of(version, (topic, id, index), offset, bytes, isolation))
-        .await?;
-    check(|| format!("fetch of {topic}-{index}"), response.error_code, None)?;
-    let mut partitions = response.responses.into_iter().flat_map(|it| it.partitions);
-    partitions.next().ok_or_else(|| unanswered(leader))
-}
-
-/// The request for that.
+/// The request for about so many bytes of one partition.
 pub(crate) fn fetch_of(
     version: i16,
     (topic, id, index): (&str, Uuid, i32),
@@ -327,40 +298,4 @@ pub(crate) fn fetch_of(
     fetch_request([(Key::new(version, topic, id, index), wanted)])
         .with_max_bytes(bytes)
         .with_isolation_level(isolation as i8)
-}
-
-/// The offsets of partitions that one broker leads, in the same order.
-pub(crate) async fn list_offsets<S: Socket>(
-    leader: &Connection<S>,
-    names: &[Name],
-    at: i64,
-    isolation: IsolationLevel,
-) -> Result<Vec<Result<i64, Error>>, Error> {
-    let key = |(topic, index): &Name| Key::new(0, topic, Uuid::ZERO, *index);
-    let wanted = |name: &Name| {
-        (
-            key(name).0,
-            ListOffsetsPartition::default().with_partition_index(name.1).with_timestamp(at),
-        )
-    };
-    let topics = by_topic(names.iter().map(wanted), |(name, _), partitions| {
-        ListOffsetsTopic::default().with_name(name).with_partitions(partitions)
-    });
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_isolation_level(isolation as i8);
-    let response = leader.call(|_| request.with_topics(topics)).await?;
-    let answers = response.topics.iter().flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .map(|it| (Key((topic.name.clone(), Uuid::ZERO), it.partition_index), it))
-    });
-    let answers: BTreeMap<Key, _> = answers.collect();
-    let answer = |name: &Name| {
-        let answer = answers.get(&key(name)).ok_or_else(|| unanswered(leader))?;
-        check(|| format!("offsets of {}-{}", name.0, name.1), answer.error_code, None)
-            .map(|()| answer.offset)
-    };
-    Ok(names.iter().map(answer).collect())
 }

@@ -10,9 +10,9 @@ use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProdu
 use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
 use flowstone_wire::{ErrorCode, by_topic};
 
+use super::Key;
 use super::batches::Chunk;
 use super::fetch::Read;
-use super::{Key, unanswered};
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Shared, State};
@@ -157,7 +157,7 @@ impl<N: Network + Clone> Flow<N> {
         });
         let answers: BTreeMap<Key, _> = answers.collect();
         let answer = |part: &Part| {
-            let answer = answers.get(&key(part)).ok_or_else(|| unanswered(target))?;
+            let answer = answers.get(&key(part)).ok_or_else(|| target.unanswered())?;
             let what =
                 || format!("write to {}-{}", part.partition.borrow().route.target, answer.index);
             check(what, answer.error_code, answer.error_message.as_deref())

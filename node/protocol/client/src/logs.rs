@@ -1,0 +1,113 @@
+//! What a leader tells about its logs, and the deletion of their oldest records. Each call is one attempt.
+
+use std::collections::BTreeMap;
+
+use flowstone_wire::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use flowstone_wire::messages::describe_producers_request::TopicRequest;
+use flowstone_wire::messages::describe_producers_response::ProducerState;
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use flowstone_wire::messages::{
+    BrokerId, DeleteRecordsRequest, DescribeProducersRequest, ListOffsetsRequest,
+};
+use flowstone_wire::{by_topic, topic_name};
+
+use crate::{Cluster, Connection, Error, IsolationLevel, Network, Socket, Topic, check};
+
+impl<S: Socket> Connection<S> {
+    /// The offsets of partitions that this broker leads, in the same order. [`Cluster::offsets`] describes `at`.
+    pub async fn offsets(
+        &self,
+        partitions: &[(String, i32)],
+        at: i64,
+        isolation: IsolationLevel,
+    ) -> Result<Vec<Result<i64, Error>>, Error> {
+        let asked = partitions.iter().map(|(topic, index)| {
+            (topic, ListOffsetsPartition::default().with_partition_index(*index).with_timestamp(at))
+        });
+        let topics = by_topic(asked, |topic, partitions| {
+            ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(partitions)
+        });
+        let request = ListOffsetsRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_isolation_level(isolation as i8);
+        let response = self.call(|_| request.with_topics(topics)).await?;
+        let answers = response.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|it| ((topic.name.as_str(), it.partition_index), it))
+        });
+        let answers: BTreeMap<_, _> = answers.collect();
+        let answer = |(topic, index): &(String, i32)| {
+            let found = answers.get(&(topic.as_str(), *index)).ok_or_else(|| self.unanswered())?;
+            check(|| format!("offsets of {topic}-{index}"), found.error_code, None)
+                .map(|()| found.offset)
+        };
+        Ok(partitions.iter().map(answer).collect())
+    }
+
+    /// The error for a partition that a response leaves out.
+    pub fn unanswered(&self) -> Error {
+        let cause = "a partition is missing".to_owned();
+        Error::Malformed { address: self.address().to_owned(), cause }
+    }
+}
+
+impl<N: Network> Cluster<N> {
+    /// The producers that have an open transaction in one of these partitions.
+    pub async fn producers_in_transactions(
+        &mut self,
+        topic: &Topic,
+        indices: &[i32],
+    ) -> Result<Vec<ProducerState>, Error> {
+        let (name, mut all) = (&topic.name, Vec::new());
+        for (leader, indices) in topic.by_leader(indices)? {
+            let asked =
+                TopicRequest::default().with_name(topic_name(name)).with_partition_indexes(indices);
+            let request = DescribeProducersRequest::default().with_topics(vec![asked]);
+            let response = self.call(leader, |_| request).await?;
+            for it in response.topics.into_iter().flat_map(|it| it.partitions) {
+                check(
+                    || format!("producers of {name}-{}", it.partition_index),
+                    it.error_code,
+                    None,
+                )?;
+                all.extend(it.active_producers);
+            }
+        }
+        all.retain(|it| it.current_txn_start_offset >= 0);
+        Ok(all)
+    }
+
+    /// Deletes the records before the offset that `left` has for their partition. The partitions that are done are taken out of
+    /// `left`, also if another partition fails.
+    pub async fn delete_records(
+        &mut self,
+        topic: &str,
+        left: &mut BTreeMap<i32, i64>,
+    ) -> Result<(), Error> {
+        self.forget(topic);
+        let indices: Vec<i32> = left.keys().copied().collect();
+        let timeout_ms = i32::try_from(self.timeout.as_millis() * 9 / 10).unwrap_or(i32::MAX);
+        let mut result = Ok(());
+        for (leader, indices) in self.topic(topic).await?.by_leader(&indices)? {
+            let partitions = indices.iter().map(|index| {
+                DeleteRecordsPartition::default()
+                    .with_partition_index(*index)
+                    .with_offset(left[index])
+            });
+            let wanted = DeleteRecordsTopic::default().with_name(topic_name(topic));
+            let request = DeleteRecordsRequest::default()
+                .with_topics(vec![wanted.with_partitions(partitions.collect())])
+                .with_timeout_ms(timeout_ms);
+            let response = self.call(leader, |_| request).await?;
+            for it in response.topics.into_iter().flat_map(|it| it.partitions) {
+                let index = it.partition_index;
+                match check(|| format!("partition {topic}-{index}"), it.error_code, None) {
+                    Ok(()) => drop(left.remove(&index)),
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        result
+    }
+}
