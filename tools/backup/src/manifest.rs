@@ -27,6 +27,12 @@ pub struct Manifest {
     pub topics: BTreeMap<u32, Topic>,
     /// All ACLs of the source.
     pub acls: BTreeSet<Acl>,
+    /// When the source was last found without any of its topics, and its ACLs before that. It may have lost its disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_acls: Option<(i64, BTreeSet<Acl>)>,
+    /// The topic id of `__consumer_offsets`, if the source has listed that topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offsets_topic_id: Option<String>,
 }
 
 /// One topic from its creation to its deletion.
@@ -171,6 +177,9 @@ pub struct Partition {
     pub began: Option<i64>,
     /// The leader epoch of the last batch, by which the source tells whether it still has that batch.
     pub leader_epoch: Option<i32>,
+    /// The end and the identity of the last batch. A source that is restored from a snapshot uses its epochs again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_batch: Option<(i64, u32)>,
     /// Offsets that the source had deleted before they were read.
     pub missed: i64,
     /// The latest time up to which the backup has all records. `None` during the first copy.

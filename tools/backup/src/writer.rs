@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_batch::{BatchError, batches, crc_ok};
+use flowstone_client::batch_identity;
 
 use crate::archive::json_line;
 use crate::{
@@ -145,6 +146,33 @@ impl Writer {
                 Presence::Deleted => topic.ended = Some(now),
             }
         }
+        Ok(())
+    }
+
+    /// Before [`Self::see_cluster`]: refuses a cluster that has the backup's id, but neither its `__consumer_offsets` nor one of its
+    /// topics. If only the topics are gone, an operator may have deleted them, so the ACLs are only set aside.
+    pub(crate) fn see_origin(
+        &mut self,
+        offsets_topic_id: Option<String>,
+        is_gone: impl Fn(&Topic) -> bool,
+        now: i64,
+    ) -> Result<(), Error> {
+        let manifest = &mut self.manifest;
+        let mut current = manifest.topics.values().filter(|it| it.ended.is_none()).peekable();
+        if current.peek().is_some() && current.all(is_gone) {
+            if manifest
+                .offsets_topic_id
+                .as_ref()
+                .is_some_and(|it| Some(it) != offsets_topic_id.as_ref())
+            {
+                let found = "a cluster with that id which has lost all its topics".to_owned();
+                return Err(Error::OtherCluster { backup: manifest.cluster_id.clone(), found });
+            }
+            if !manifest.acls.is_empty() {
+                manifest.former_acls = Some((now, manifest.acls.clone()));
+            }
+        }
+        manifest.offsets_topic_id = offsets_topic_id;
         Ok(())
     }
 
@@ -311,6 +339,7 @@ impl Writer {
             let is_first = last.is_none();
             let partition = self.manifest.partition_mut(key);
             partition.knows_transactions |= is_first;
+            partition.last_batch = batch_identity(&header).map(|it| (end, it));
             let open = &mut partition.open_transactions;
             if header.attributes.is_control() {
                 open.remove(&header.producer_id.0);

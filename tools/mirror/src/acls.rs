@@ -19,11 +19,11 @@ use flowstone_wire::{ErrorCode, string};
 use crate::acl_steps::{AclSteps, ClusterAcls, Copying, Scope};
 use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
-use crate::flow::{Clients, Flow, STOPPED_FOR};
+use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::groups::following;
 use crate::rights::missing_operation;
+use crate::state::{Partition, State};
 use crate::survey::{Step, Surveyed};
-use crate::tasks::race;
 
 impl Surveyed {
     /// How the target's topic gets its ACLs. `None` if it keeps all of its own.
@@ -54,7 +54,10 @@ impl<N: Network + Clone> Flow<N> {
         let mut clients = self.clients();
         let mut seen = 0;
         loop {
-            race(self.until(|state| state.partitions.len() > seen), self.sleep(every)).await;
+            let due = self.now().after(every);
+            while self.now() < due && settled(&self.state.borrow()) <= seen {
+                self.sleep(RETRY_AFTER).await;
+            }
             let mut routes: Vec<_> = self
                 .state
                 .borrow()
@@ -62,9 +65,14 @@ impl<N: Network + Clone> Flow<N> {
                 .values()
                 .map(|it| it.borrow().route.clone())
                 .collect();
-            seen = routes.len();
+            seen = settled(&self.state.borrow());
             routes.dedup_by_key(|it| it.target_id);
-            let topics = routes.iter().filter_map(|it| it.acls.clone()).collect();
+            let mut topics: Vec<_> = routes.iter().filter_map(|it| it.acls.clone()).collect();
+            for topic in &mut topics {
+                if topic.scope == Scope::All && !self.state.borrow().follows(&topic.source) {
+                    topic.scope = Scope::Narrowing;
+                }
+            }
             let synced = Box::pin(self.change_acls(&mut clients, topics, true)).await;
             let routed = routes.iter().map(|it| &it.target).collect();
             let narrowed = Box::pin(self.narrow_acls(&mut clients, &routed)).await;
@@ -226,6 +234,12 @@ impl<N: Network + Clone> Flow<N> {
         }
         Ok(())
     }
+}
+
+/// Grows when a partition follows its source, or is stopped. A new round of the ACLs is then due.
+fn settled(state: &State) -> usize {
+    let weight = |it: &Partition| if it.follows() { 2 } else { usize::from(it.problem.is_some()) };
+    state.partitions.values().map(|it| weight(&it.borrow())).sum()
 }
 
 pub(crate) async fn read_acls(cluster: &mut Cluster<impl Network>) -> Result<ClusterAcls, Error> {

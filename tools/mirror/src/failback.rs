@@ -62,6 +62,11 @@ impl Surveyed {
         self.step == Step::Return || (self.step == Step::Create && self.returns)
     }
 
+    /// Whether a return would replace a topic that a drill has left in use.
+    pub fn returns_after_drill(&self) -> bool {
+        self.source_mark.is_drill && self.step == Step::Return && !self.is_half_returned()
+    }
+
     /// Whether the target's topic is a mirror topic of the topic that was promoted in its place.
     pub fn has_returned(&self) -> bool {
         self.step == Step::Copy && self.returns

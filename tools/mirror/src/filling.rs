@@ -85,7 +85,7 @@ impl<'a, N: Network + Clone> Filling<'a, N> {
 
     async fn flush(&mut self) -> Result<(), Error> {
         let records = &std::mem::take(&mut self.waiting).into();
-        let mut from = Position { offset: self.first, epoch: -1 };
+        let mut from = Position::at(self.first);
         // After a damaged batch, only the next call has the error.
         while let (chunks, after) =
             (Fetched { records, from, protect: None }).exact().map_err(Error::Invalid)?

@@ -24,7 +24,7 @@ const METRICS: [(&str, &str); 11] = [
     ),
     (
         "refused_topics",
-        "Selected topics that cannot be copied, or whose configs cannot, or that grow after a promotion. The log says why.",
+        "Selected topics that cannot be copied, or whose configs cannot, or that grow or wait for a return after a promotion. The log says why.",
     ),
     ("group_offsets_age_seconds", "Time since the offsets of all groups were copied."),
     ("lag_records", "Offsets of the source that the target lacks."),

@@ -60,6 +60,9 @@ pub struct Mark {
     pub is_original: bool,
     /// Only 0.3.0 sets it: the digests of the topic's ALLOWs that its promoted copy had lost, or `*` for all.
     pub revoked: BTreeSet<String>,
+    /// Its promotion has left the source in use.
+    #[serde(rename = "drill")]
+    pub is_drill: bool,
     /// A field rule may have changed records between the two topics.
     #[serde(rename = "protected")]
     pub is_protected: bool,
@@ -219,6 +222,7 @@ mod tests {
             promoted_acls: None,
             keeps_more: true,
             is_original: true,
+            is_drill: false,
             revoked: ["0a".to_owned()].into(),
             is_protected: true,
             rule: "r".to_owned(),

@@ -397,7 +397,14 @@ impl<N: Network + Clone> Flow<N> {
             let mut source = self.clients().0;
             drop(self.in_time(source.refresh(Some(&[]))).await);
             match source.id {
-                Some(source) => topics.retain(|(_, id)| *id == source),
+                Some(source) => {
+                    for (name, id) in topics.extract_if(.., |(_, id)| *id != source) {
+                        self.warn(format_args!(
+                            "{name} is left out: it is a mirror topic of {id}, and {} has the cluster id {source}. If that site has lost its data, name the topic in `flowstone mirror promote --force`",
+                            config.source.alias
+                        ));
+                    }
+                }
                 None if has_one_source => {}
                 None => {
                     return Err(Error::Invalid(format!(

@@ -210,6 +210,10 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 }
                 altered => altered?,
             }
+            (self.note)(format!(
+                "{name} in {} is read-only now. To call off an interrupted promotion, set flowstone.mirror.state=promoted on it",
+                self.flow.config.source.alias
+            ));
             match close(&mut source, name, &mark).await {
                 // Without Write, the check after the promotion finds a record that was under way.
                 Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {}
@@ -240,12 +244,13 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                     .alter_topic_configs(&name, &set, &delete.into_keys().collect::<Vec<_>>())
                     .await
             };
-            if source.retry(source.timeout, restore).await.is_err() || !state.is_writable() {
-                (self.note)(format!(
-                    "{name} in {} stays read-only. Run the command again",
-                    self.flow.config.source.alias
-                ));
-            }
+            let is_restored = source.retry(source.timeout, restore).await.is_ok();
+            let outcome = if is_restored && state.is_writable() {
+                "is writable again"
+            } else {
+                "stays read-only. Run the command again"
+            };
+            (self.note)(format!("{name} in {} {outcome}", self.flow.config.source.alias));
         }
     }
 
@@ -292,11 +297,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             let promoted = self.promote_one(&mut target, name, acls.as_ref()).await;
             let is_untouched =
                 promoted.as_ref().is_err_and(|it| it.is(ErrorCode::TopicAuthorizationFailed));
-            if !is_untouched && let Some((source, _)) = self.fenced.remove(name) {
-                (self.note)(format!(
-                    "{source} in {} is read-only now",
-                    self.flow.config.source.alias
-                ));
+            if !is_untouched {
+                self.fenced.remove(name);
             }
             self.promoted.insert(name.clone(), promoted.map_err(|error| (name.clone(), error))?);
         }
@@ -336,6 +338,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 base_configs: Some(base_of(configs)),
                 promoted_acls: acls.and_then(|it| it.digests(name)),
                 keeps_more: false,
+                is_drill: self.is_drill,
                 is_protected: mark.is_protected
                     || !mark.rule.is_empty()
                     || topic.map_or(has_rule, Surveyed::is_protected),

@@ -5,6 +5,8 @@ use flowstone_client::Outgoing;
 use flowstone_types::Timestamp;
 use serde_json::{Value, json};
 
+use crate::state::Position;
+
 const CONNECTOR: &str = "MirrorSourceConnector";
 const VERSION: i16 = 0;
 
@@ -15,6 +17,8 @@ pub struct Progress {
     pub next: i64,
     /// The source's leader epoch of the batch before `next`, or -1.
     pub epoch: i32,
+    /// The identity of that batch, if it is known.
+    pub batch: Option<u32>,
     /// The target's offset after the last record, or -1.
     pub target_end: i64,
     /// The ids of the topics in the source and in the target.
@@ -39,11 +43,19 @@ impl Progress {
         Some((fields["topic"].as_str()?.to_owned(), fields["partition"].as_i64()?.try_into().ok()?))
     }
 
+    /// Where the copy continues.
+    pub const fn position(&self) -> Position {
+        Position { offset: self.next, epoch: self.epoch, batch: self.batch }
+    }
+
     /// Its value.
     pub fn value(&self) -> Vec<u8> {
         let mut value = json!({ "offset": self.next - 1, "leader_epoch": self.epoch, "target_end": self.target_end });
         if let Some((source, target)) = &self.topic_ids {
             (value["source_id"], value["target_id"]) = (json!(source), json!(target));
+        }
+        if let Some(batch) = self.batch {
+            value["batch"] = json!(batch);
         }
         if !self.rule.is_empty() {
             value["rule"] = json!(self.rule);
@@ -58,6 +70,7 @@ impl Progress {
         Some(Self {
             next: value["offset"].as_i64()?.checked_add(1)?.max(0),
             epoch: value["leader_epoch"].as_i64().and_then(|it| it.try_into().ok()).unwrap_or(-1),
+            batch: value["batch"].as_u64().and_then(|it| it.try_into().ok()),
             target_end: value["target_end"].as_i64().unwrap_or(-1),
             topic_ids: text("source_id").zip(text("target_id")),
             rule: text("rule").unwrap_or_default(),
@@ -112,10 +125,18 @@ mod tests {
         let theirs = Progress::parse(br#"{"offset":41}"#).unwrap();
         assert_eq!(
             theirs,
-            Progress { next: 42, epoch: -1, target_end: -1, topic_ids: None, rule: String::new() }
+            Progress {
+                next: 42,
+                epoch: -1,
+                batch: None,
+                target_end: -1,
+                topic_ids: None,
+                rule: String::new()
+            }
         );
         let ours = Progress {
             epoch: 2,
+            batch: Some(7),
             target_end: 50,
             topic_ids: Some(("a".into(), "b".into())),
             rule: "r".into(),

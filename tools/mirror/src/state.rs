@@ -45,6 +45,20 @@ pub struct State {
     pub transaction: Transaction,
 }
 
+impl State {
+    /// The partitions of a source's topic that this process has.
+    pub fn of_topic(&self, topic: &str) -> impl Iterator<Item = &Shared> + use<'_> {
+        self.partitions.range((topic.to_owned(), 0)..=(topic.to_owned(), i32::MAX)).map(|it| it.1)
+    }
+
+    /// Whether it has some, and all follow the source. Otherwise the source may be restored or created again, so the copy gets
+    /// no config that deletes records, and no new reader.
+    pub fn follows(&self, topic: &str) -> bool {
+        self.of_topic(topic).next().is_some()
+            && self.of_topic(topic).all(|it| it.borrow().follows())
+    }
+}
+
 /// The transactional producer of `mode = copy`.
 #[derive(Default)]
 pub struct Transaction {
@@ -138,6 +152,15 @@ pub struct Position {
     pub offset: i64,
     /// The leader epoch of the batch before it, or -1. The source uses it to report a truncation.
     pub epoch: i32,
+    /// The identity of that batch, if it is known. A source that is restored from a snapshot uses its epochs again.
+    pub batch: Option<u32>,
+}
+
+impl Position {
+    /// Nothing is known of the batch before it.
+    pub const fn at(offset: i64) -> Self {
+        Self { offset, epoch: -1, batch: None }
+    }
 }
 
 pub struct Partition {
@@ -220,7 +243,7 @@ impl Partition {
             generation: 0,
             problem: None,
             rule: String::new(),
-            read: Position { offset: 0, epoch: -1 },
+            read: Position::at(0),
             sent_end: 0,
             copied: None,
             began: None,
@@ -239,6 +262,11 @@ impl Partition {
     pub fn pause(&mut self, now: Instant, pause: Duration) {
         self.generation += 1;
         self.resume_at = Some(now.after(pause).max(self.resume_at.unwrap_or(now)));
+    }
+
+    /// Whether its last comparison has shown that the source continues the copy.
+    pub const fn follows(&self) -> bool {
+        self.resume_at.is_none() && self.problem.is_none()
     }
 
     /// Whether the lane of these leaders may fetch it.

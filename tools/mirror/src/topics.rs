@@ -111,7 +111,9 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(), Error> {
         let (name, partitions) = (&topic.name, topic.source.partitions.len());
         match &topic.step {
-            Step::Return => Ok(()),
+            Step::Return => Err(Error::Invalid(format!(
+                "it was promoted in place of {name}, and is not copied until `flowstone mirror return`. After a drill, delete it instead"
+            ))),
             Step::Promoted => topic.check_source_is_quiet(source).await,
             Step::Refused(why) => Err(Error::Invalid(why.clone())),
             Step::Unknown(error) => Err(error.clone()),
@@ -125,7 +127,8 @@ impl<N: Network + Clone> Flow<N> {
                     target.create_partitions(name, partitions as i32).await?;
                     self.change(|state| state.is_stale = true);
                 }
-                let differences = self.sync_configs(target, topic, true).await?;
+                let may_shorten = self.state.borrow().follows(&topic.source.name);
+                let differences = self.sync_configs(target, topic, may_shorten).await?;
                 let logged =
                     self.change(|it| it.differences.insert(name.clone(), differences.clone()));
                 for new in
@@ -164,12 +167,11 @@ impl<N: Network + Clone> Flow<N> {
             following.has(key, source, &configs) && self.config.configs.selects(key)
         });
         target.add_unlisted_defaults(&topic.name, &wanted, &mut configs.effective).await?;
-        let (state, name) = (self.state.borrow(), &topic.source.name);
-        let partitions = state.partitions.range((name.clone(), 0)..=(name.clone(), i32::MAX));
-        let refused = partitions.map(|(_, it)| it.borrow().refused).reduce(|a, b| Refused {
-            bytes: a.bytes.max(b.bytes),
-            timestamp: a.timestamp || b.timestamp,
-        });
+        let state = self.state.borrow();
+        let refused =
+            state.of_topic(&topic.source.name).map(|it| it.borrow().refused).reduce(|a, b| {
+                Refused { bytes: a.bytes.max(b.bytes), timestamp: a.timestamp || b.timestamp }
+            });
         Ok(decide(&self.config, source, &configs, following, refused.unwrap_or_default()))
     }
 
@@ -230,13 +232,10 @@ impl<N: Network + Clone> Flow<N> {
         let mut new = NewTopic {
             name: topic.name.clone(),
             partitions: topic.source.partitions.len() as i32,
-            replication_factor: replication_factor(
-                target,
-                self.config.replication.topics,
-                replicas,
-            ),
+            replication_factor: replicas as i16,
             configs,
         };
+        fit_replicas(target, &mut new, self.config.replication.topics).await?;
         let effective = match target.topic_defaults(&new, &topic.source_configs.own).await {
             // The target's policy may demand configs.
             Err(error) if error.is(ErrorCode::PolicyViolation) => Configs::new(),
@@ -350,9 +349,24 @@ fn any_of<'a>(partitions: &'a BTreeMap<Name, Shared>, topic: &str) -> Option<&'a
     (name.0 == topic).then_some(partition)
 }
 
-/// The factor of the file. Otherwise the default, if the cluster has so many brokers.
-fn replication_factor(cluster: &Cluster<impl Network>, set: Option<i16>, default: usize) -> i16 {
-    set.unwrap_or(default.min(cluster.brokers.len()).max(1) as i16)
+/// Gives a new topic the factor that the file has `set`. Otherwise it lowers the topic's factor until the controller takes it:
+/// the metadata does not list the brokers that are down.
+async fn fit_replicas(
+    cluster: &mut Cluster<impl Network>,
+    new: &mut NewTopic,
+    set: Option<i16>,
+) -> Result<(), Error> {
+    new.replication_factor = set.unwrap_or(new.replication_factor);
+    while set.is_none() && new.replication_factor as usize > cluster.brokers.len().max(1) {
+        match cluster.validate_topic(new).await {
+            Err(error) if error.is(ErrorCode::InvalidReplicationFactor) => {
+                new.replication_factor -= 1;
+            }
+            Err(error) if error.may_pass() => return Err(error),
+            _ => break,
+        }
+    }
+    Ok(())
 }
 
 /// Creates one of MirrorMaker 2's compacted topics, unless it exists. Returns its layout.
@@ -370,11 +384,9 @@ pub(crate) async fn internal_topic(
     // The last segment is never compacted, and each start reads it.
     let configs = [("cleanup.policy", "compact"), ("segment.bytes", "16777216")];
     let configs = Configs::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    let replication_factor = replication_factor(cluster, factor, 3);
-    match cluster
-        .create_topic(&NewTopic { name: name.to_owned(), partitions, replication_factor, configs })
-        .await
-    {
+    let mut new = NewTopic { name: name.to_owned(), partitions, replication_factor: 3, configs };
+    fit_replicas(cluster, &mut new, factor).await?;
+    match cluster.create_topic(&new).await {
         Err(error) if !error.is(ErrorCode::TopicAlreadyExists) => Err(error),
         _ => cluster.topic_soon(name).await,
     }

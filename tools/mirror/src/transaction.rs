@@ -380,6 +380,7 @@ fn progress_of(shared: &Shared) -> Option<(Shared, Progress)> {
     let progress = Progress {
         next: producing.acked.offset,
         epoch: producing.acked.epoch,
+        batch: producing.acked.batch,
         target_end: producing.target_end,
         topic_ids: Some(partition.route.topic_ids()),
         rule: partition.rule.clone(),

@@ -29,6 +29,7 @@ pub use fetch::{Fetched, Fetcher, OffsetReset};
 pub use flowstone_plan::Acl;
 pub use isolation::{AbortedTransactions, IsolationLevel};
 pub use layout::{Broker, Partition, Topic, addresses};
+pub use logs::batch_identity;
 pub use partitioner::partition_of;
 pub use produce::{Acks, Header, Outgoing, Producer};
 pub use sasl::SaslError;

@@ -2,20 +2,74 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_batch::BatchHeader;
 use flowstone_wire::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use flowstone_wire::messages::describe_producers_request::TopicRequest;
 use flowstone_wire::messages::describe_producers_response::ProducerState;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::{
-    BrokerId, DeleteRecordsRequest, DescribeProducersRequest, ListOffsetsRequest,
+    BrokerId, DeleteRecordsRequest, DescribeProducersRequest, FetchRequest, ListOffsetsRequest,
 };
-use flowstone_wire::{by_topic, topic_name};
+use flowstone_wire::{ErrorCode, Uuid, by_topic, topic_name};
 
 use crate::{Cluster, Connection, Error, IsolationLevel, Network, Socket, Topic, check};
 
+/// First version of Fetch that names topics by their id.
+const TOPIC_IDS_SINCE: i16 = 13;
+/// A broker that is short of memory has no records for a fetch that cannot wait.
+const BATCH_WAIT_MS: i32 = 500;
+
+/// A number that tells a batch from another one at the same offsets, as in a log that was restored and has grown again.
+/// It says nothing about the records. `None` if compaction has changed the batch.
+pub fn batch_identity(header: &BatchHeader) -> Option<u32> {
+    let is_whole =
+        header.count - 1 == header.last_offset_delta && header.delete_horizon().is_none();
+    let fields = [
+        header.base_offset.0,
+        header.count.into(),
+        header.producer_id.0,
+        header.base_sequence.into(),
+        header.base_timestamp.0,
+    ];
+    // FNV-1a. Backups and offsets topics store its result.
+    let mix = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    is_whole.then(|| fields.into_iter().flat_map(i64::to_be_bytes).fold(0x811c_9dc5, mix))
+}
+
 impl<S: Socket> Connection<S> {
+    /// The header of the batch that has this offset. `None` if retention or compaction has removed it.
+    pub async fn batch_at(
+        &self,
+        (topic, id, index): (&str, Uuid, i32),
+        offset: i64,
+    ) -> Result<Option<BatchHeader>, Error> {
+        let partition = FetchPartition::default().with_partition(index).with_fetch_offset(offset);
+        let asked =
+            FetchTopic::default().with_partitions(vec![partition.with_partition_max_bytes(1)]);
+        let request = FetchRequest::default().with_min_bytes(1).with_max_bytes(1);
+        let response = self.call(|version| {
+            request.with_max_wait_ms(BATCH_WAIT_MS).with_topics(vec![
+                if version >= TOPIC_IDS_SINCE {
+                    asked.with_topic_id(id)
+                } else {
+                    asked.with_topic(topic_name(topic))
+                },
+            ])
+        });
+        let (response, what) = (response.await?, || format!("fetch of {topic}-{index}"));
+        check(what, response.error_code, None)?;
+        let data = response.responses.into_iter().flat_map(|it| it.partitions).next();
+        let data = data.ok_or_else(|| self.unanswered())?;
+        if data.error_code != ErrorCode::OffsetOutOfRange as i16 {
+            check(what, data.error_code, None)?;
+        }
+        let header = BatchHeader::parse(&data.records.unwrap_or_default()).ok();
+        Ok(header.filter(|header| header.base_offset.0 <= offset && header.count > 0))
+    }
+
     /// The offsets of partitions that this broker leads, in the same order. [`Cluster::offsets`] describes `at`.
     pub async fn offsets(
         &self,

@@ -85,6 +85,10 @@ impl Options {
         (archive, manifest): (&Archive, &Manifest),
         host: &dyn Host,
     ) -> Result<Vec<Restored>, CommandError> {
+        let former =
+            manifest.former_acls.as_ref().filter(|it| self.until.is_some_and(|at| at < it.0));
+        let former = former.map(|(_, acls)| Manifest { acls: acls.clone(), ..manifest.clone() });
+        let manifest = former.as_ref().unwrap_or(manifest);
         let chosen = self.chosen(manifest, host)?;
         cluster.any().await?;
         let segments = Segments::new(archive, manifest);
@@ -151,6 +155,11 @@ impl Options {
                     None => "which is an unfinished restore of this backup",
                 };
                 host.warn(format!("--all omits generation {generation} of {name}, {why}"));
+            }
+            if chosen.is_empty() && !manifest.topics.is_empty() {
+                return Err(CommandError::Failed(
+                    "--all omits all topics. Name the topics, or give --until a time at which the cluster had them".to_owned(),
+                ));
             }
             for topic in chosen.iter().map(|it| &manifest.topics[it]) {
                 if self.until.is_some_and(|time| !topic.has_begun(time)) {

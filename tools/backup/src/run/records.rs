@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_batch::gap_batch;
-use flowstone_client::{Error, Network, RETRY_EVERY, check};
+use flowstone_client::{Error, Network, RETRY_EVERY, batch_identity, check};
 use flowstone_types::{Offset, Timestamp};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::fetch_response::PartitionData;
@@ -23,6 +23,8 @@ pub(super) struct Goal {
     time: i64,
     /// Set by a fetch, which also shows that the source's log continues the backup.
     is_reached: bool,
+    /// Whether the source has shown the backup's last batch, since this goal was set and since a fetch has last failed.
+    is_compared: bool,
 }
 
 impl<N: Network> Session<'_, N> {
@@ -48,6 +50,9 @@ impl<N: Network> Session<'_, N> {
             let Some(fetched) =
                 self.problems.note_request(Subject::Broker(leader), fetched, is_timeout)
             else {
+                for goal in self.goals.values_mut() {
+                    goal.is_compared = false;
+                }
                 self.resting.insert(leader, self.now().after(self.elapsed(began) * 4));
                 continue;
             };
@@ -90,7 +95,8 @@ impl<N: Network> Session<'_, N> {
             match end {
                 Ok(offset) => {
                     self.writer.see_source_end(key, offset, time);
-                    self.goals.insert(key, Goal { offset, time, is_reached: false });
+                    self.goals
+                        .insert(key, Goal { offset, time, is_reached: false, is_compared: false });
                     self.host.report(Event::Planned(self.lag(key)));
                 }
                 Err(error) => _ = self.problems.note(Subject::Partition(key), Err(error)),
@@ -186,6 +192,9 @@ impl<N: Network> Session<'_, N> {
         }
         check(|| format!("fetch of {name}"), data.error_code, None)?;
         let fetched = data.records.as_deref().unwrap_or_default();
+        if !fetched.is_empty() && Box::pin(self.has_other_last_batch(key, &topic)).await? {
+            return Err(self.end_generation(key.generation, &lost()));
+        }
         if self.writer.may_miss_tombstones(key, fetched, now) {
             let why = format!(
                 "{name}: the backup was behind for longer than delete.retention.ms, so it may lack tombstones after offset {position}"
@@ -212,6 +221,27 @@ impl<N: Network> Session<'_, N> {
             self.writer.see_log_start(key, data.log_start_offset, keep_ms, now);
         }
         Ok(())
+    }
+
+    /// Whether the source has another batch in the place of the backup's last one.
+    async fn has_other_last_batch(
+        &mut self,
+        key: PartitionKey,
+        topic: &str,
+    ) -> Result<bool, Error> {
+        let goal = self.goals.get_mut(&key).expect("only a partition with a goal takes records");
+        if let Some((end, last)) = self.writer.manifest().partition(key).last_batch
+            && !goal.is_compared
+        {
+            let layout = self.cluster.topic(topic).await?;
+            let leader = self.cluster.node(layout.partition(key.index)?.leader).await?;
+            let found = leader.batch_at((topic, layout.id, key.index), end - 1).await?;
+            if found.as_ref().and_then(batch_identity).is_some_and(|it| it != last) {
+                return Ok(true);
+            }
+        }
+        goal.is_compared = true;
+        Ok(false)
     }
 
     /// Notes up to which time the backup has all records of a partition.

@@ -100,7 +100,15 @@ pub fn topics(
         None if all.contains_key(name) => Presence::Listed,
         _ => Presence::Hidden,
     };
-    writer.see_cluster(cluster.id.as_deref().unwrap_or("unknown"), presence, now)?;
+    let id = cluster.id.as_deref().unwrap_or("unknown");
+    if [id, ""].contains(&writer.manifest().cluster_id.as_str()) {
+        let id_of = |name: &str| all.get(name).map(|it| flowstone_wire::hyphenated(it.id));
+        let is_gone = |it: &Topic| {
+            presence(&it.name) == Presence::Deleted || id_of(&it.name).is_some_and(|id| id != it.id)
+        };
+        writer.see_origin(id_of("__consumer_offsets"), is_gone, now)?;
+    }
+    writer.see_cluster(id, presence, now)?;
     let chosen = || all.values().filter(|topic| !topic.internal && is_chosen(&topic.name));
     let seen = chosen().map(|topic| Topic {
         name: topic.name.clone(),

@@ -84,8 +84,9 @@ impl Broker {
                     fetch.min_bytes > 0 && fetch.max_wait_ms > 0,
                     "it waits for records that exist"
                 );
-                let (end, batches) =
-                    self.fetches.borrow_mut().pop_front().unwrap_or((4, Vec::new()));
+                // A fetch of one byte only compares the last batch.
+                let next = (fetch.max_bytes > 1).then(|| self.fetches.borrow_mut().pop_front());
+                let (end, batches) = next.flatten().unwrap_or((4, Vec::new()));
                 let data = PartitionData::default()
                     .with_high_watermark(end)
                     .with_records(Some(batches.into()));

@@ -96,9 +96,10 @@ pub fn plan_table(plan: &[Difference]) -> Table {
     table
 }
 
-/// The same for people. It is empty unless the plan needs consent or revives something.
+/// The same for people. It is empty unless the plan needs consent, or loses or revives something.
 pub fn plan_text(plan: &[Difference]) -> String {
-    let is_notable = needs_consent(plan) || plan.iter().any(|row| row.effect == Effect::Revives);
+    let is_notable = needs_consent(plan)
+        || plan.iter().any(|row| matches!(row.effect, Effect::Loses | Effect::Revives));
     if is_notable { plan_table(plan).to_text() + "\n" } else { String::new() }
 }
 

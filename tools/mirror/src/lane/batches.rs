@@ -8,7 +8,7 @@ use flowstone_batch::{
     BatchBuilder, BatchError, BatchHeader, Codec, Limits, Record, Selection, TimestampType,
     batches, crc_ok, gap_batch, records,
 };
-use flowstone_client::AbortedTransactions;
+use flowstone_client::{AbortedTransactions, batch_identity};
 use flowstone_types::{Offset, Timestamp};
 
 use crate::state::Position;
@@ -122,7 +122,7 @@ impl Fetched<'_> {
             if !aborted.is_visible(header, &batch).map_err(unreadable(header))? {
                 return Ok(());
             }
-            let (header, batch) = self.protected(header, batch)?;
+            let (end, (header, batch)) = (end_of(header), self.protected(header, batch)?);
             let is_as_produced = header.count > 0
                 && header.count - 1 == header.last_offset_delta
                 && header.base_offset.0 >= self.from.offset
@@ -133,18 +133,12 @@ impl Fetched<'_> {
                 let (records, timestamp) = (header.count.into(), header.max_timestamp);
                 let runs = vec![Run { source: header.base_offset.0, target: 0, count: records }];
                 merger.close();
-                merger.chunks.push(Chunk {
-                    bytes: batch,
-                    records,
-                    end: end_of(&header),
-                    timestamp,
-                    runs,
-                });
+                merger.chunks.push(Chunk { bytes: batch, records, end, timestamp, runs });
                 return Ok(());
             }
             decode_whole(&batch, |record| {
                 if record.offset.0 >= self.from.offset {
-                    merger.push(&header, record);
+                    merger.push(&header, record, end);
                 }
             })
             .map_err(unreadable(&header))
@@ -194,7 +188,8 @@ impl Fetched<'_> {
 }
 
 fn end_of(header: &BatchHeader) -> Position {
-    Position { offset: header.last_offset().0.saturating_add(1), epoch: header.leader_epoch.0 }
+    let offset = header.last_offset().0.saturating_add(1);
+    Position { offset, epoch: header.leader_epoch.0, batch: batch_identity(header) }
 }
 
 fn unreadable(header: &BatchHeader) -> impl Fn(BatchError) -> String {
@@ -237,7 +232,8 @@ struct Merger {
 }
 
 impl Merger {
-    fn push(&mut self, header: &BatchHeader, record: &Record) {
+    /// `after` is the end of the record's batch in the source.
+    fn push(&mut self, header: &BatchHeader, record: &Record, after: Position) {
         let codec = header.attributes.codec().expect("its records were read");
         let (key, value, headers) = (
             record.key.as_deref(),
@@ -252,8 +248,7 @@ impl Merger {
         {
             self.close();
         }
-        let end =
-            Position { offset: record.offset.0.saturating_add(1), epoch: header.leader_epoch.0 };
+        let end = Position { offset: record.offset.0.saturating_add(1), ..after };
         // A batch stores differences of timestamps, which must not overflow.
         let timestamp = record.timestamp.clamp(Timestamp::NONE, Timestamp(i64::MAX - 1));
         let (batch, _, chunk) = self.open.get_or_insert_with(|| {
@@ -294,7 +289,7 @@ mod tests {
     }
 
     fn fetched<'a>(records: &'a Bytes, offset: i64, protect: Option<Protect<'a>>) -> Fetched<'a> {
-        Fetched { records, from: Position { offset, epoch: -1 }, protect }
+        Fetched { records, from: Position::at(offset), protect }
     }
 
     fn values(chunk: &Chunk) -> String {

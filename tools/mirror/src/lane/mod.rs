@@ -78,6 +78,10 @@ impl<N: Network + Clone> Flow<N> {
                 }
                 // The writes of a new connection must not overtake those of this one.
                 self.until(|_| unanswered.get() == 0).await;
+                // The source may come back with another log, so each partition is compared again.
+                for partition in self.partitions_of_lane(leaders) {
+                    partition.borrow_mut().pause(self.now(), Duration::ZERO);
+                }
                 if self.partitions_of_lane(leaders).is_empty() {
                     return;
                 }

@@ -3,10 +3,10 @@
 //! The source must still have that offset, and the same records before it. Otherwise the partition stops.
 
 use flowstone_batch::BatchHeader;
-use flowstone_client::{Connection, Error, IsolationLevel, Network, Socket, check};
+use flowstone_client::{Connection, Error, IsolationLevel, Network, batch_identity};
+use flowstone_wire::Uuid;
 use flowstone_wire::messages::FetchRequest;
 use flowstone_wire::messages::fetch_request::FetchPartition;
-use flowstone_wire::{ErrorCode, Uuid};
 
 use super::Key;
 use super::fetch::fetch_request;
@@ -15,6 +15,7 @@ use crate::config::Mode;
 use crate::flow::Flow;
 use crate::groups::following;
 use crate::reader::Reader;
+use crate::records::Progress;
 use crate::state::{ADVICE, Name, Partition, Position, Producing, Shared};
 use crate::tasks::join_all;
 use crate::translation::{Run, Translation};
@@ -59,7 +60,7 @@ impl<N: Network + Clone> Flow<N> {
         let (copied, starts, ends) = (&copied, &starts, &ends);
         let found = due.iter().enumerate().map(|(at, (shared, _))| async move {
             let range = (starts[at].clone()?, ends[at].clone()?);
-            let end = Position { offset: copied[at].clone()?, epoch: -1 };
+            let end = Position::at(copied[at].clone()?);
             if is_exact {
                 let (route, index) = (shared.borrow().route.clone(), shared.borrow().index);
                 let passes = self.accepts_gaps || route.next_record(index, end.offset) >= range.0;
@@ -76,6 +77,7 @@ impl<N: Network + Clone> Flow<N> {
                 }
                 Ok((range, found?))
             } else {
+                Box::pin(self.check_last_batch(shared, range, source)).await?;
                 Ok::<_, Error>((range, end))
             }
         });
@@ -98,6 +100,30 @@ impl<N: Network + Clone> Flow<N> {
                 Err(error) if error.ends_connection() => return Err(error),
                 Err(error) => self.fail(partition, &error),
             }
+        }
+        Ok(())
+    }
+
+    /// `mode = copy`: fails if the source has another batch than the one that was copied last.
+    async fn check_last_batch(
+        &self,
+        shared: &Shared,
+        (start, end): Range,
+        source: &Connection<N::Socket>,
+    ) -> Result<(), Error> {
+        let (route, name) = (shared.borrow().route.clone(), shared.borrow().name());
+        let stored = route.own_progress(self.state.borrow().transaction.progress.get(&name));
+        let acked = shared.borrow().producing.as_ref().map(|it| it.acked);
+        if let Some(Position { offset, batch: Some(copied), .. }) =
+            acked.or(stored.ok().flatten().map(|it| it.position()))
+            && (start + 1..=end).contains(&offset)
+            && let Some(found) =
+                source.batch_at((&name.0, route.source_id, name.1), offset - 1).await?
+            && batch_identity(&found).is_some_and(|it| it != copied)
+        {
+            return Err(Error::Invalid(format!(
+                "the source has lost records that are copied, and has other records before offset {offset}. {ADVICE}"
+            )));
         }
         Ok(())
     }
@@ -126,9 +152,8 @@ impl<N: Network + Clone> Flow<N> {
             let progress = partition.route.own_progress(stored.as_ref()).map_err(Error::Invalid)?;
             // An original has the records from before the promotion.
             let promotion = partition.route.promotion.get(partition.index as usize).copied();
-            let start = Position { offset: promotion.map_or(range.0, |it| it.1), epoch: -1 };
-            let copied =
-                progress.as_ref().map_or(start, |it| Position { offset: it.next, epoch: it.epoch });
+            let start = Position::at(promotion.map_or(range.0, |it| it.1));
+            let copied = progress.as_ref().map_or(start, Progress::position);
             // MirrorMaker 2's progress names neither the topics' ids nor the target's offset. The first commit adds them.
             let is_own = progress.as_ref().is_some_and(|it| it.topic_ids.is_some());
             let target_end =
@@ -146,7 +171,7 @@ impl<N: Network + Clone> Flow<N> {
             let acked = if progress.is_none() && self.config.starts_at_end {
                 let (topic, index, end) = (&partition.route.source, partition.index, range.1);
                 self.log(format_args!("{topic}-{index} begins at its end, offset {end}, because auto.offset.reset = latest"));
-                Position { offset: range.1, epoch: -1 }
+                Position::at(range.1)
             } else {
                 copied
             };
@@ -204,7 +229,7 @@ impl<N: Network + Clone> Flow<N> {
             )),
             None => {}
         }
-        Ok(Position { offset: start, epoch: -1 })
+        Ok(Position::at(start))
     }
 }
 
@@ -227,13 +252,10 @@ async fn target_position<N: Network + Clone>(
         let partition = shared.borrow();
         (partition.route.clone(), partition.index, partition.copied)
     };
-    if let Some(known) = copied.filter(|it| it.offset == end && it.epoch >= 0) {
-        return Ok(known); // The source compares the epoch.
-    }
-    let mut position = Position { offset: end, epoch: -1 };
+    let mut position = copied.filter(|it| it.offset == end).unwrap_or(Position::at(end));
     if range.0 < end && end <= range.1 {
-        let original = batch_at(source, (&route.source, route.source_id, index), end - 1).await?;
-        let copy = batch_at(target, (&route.target, route.target_id, index), end - 1).await?;
+        let original = source.batch_at((&route.source, route.source_id, index), end - 1).await?;
+        let copy = target.batch_at((&route.target, route.target_id, index), end - 1).await?;
         let is_same = |(a, b): (BatchHeader, BatchHeader)| {
             is_same_batch(&a, &b) && (route.may_differ || a.crc == b.crc)
         };
@@ -247,7 +269,8 @@ async fn target_position<N: Network + Clone>(
                 return Err(Error::Invalid(lost(from, end)));
             }
         }
-        position.epoch = original.map_or(-1, |it| it.leader_epoch.0);
+        position.epoch =
+            original.filter(|_| position.epoch < 0).map_or(position.epoch, |it| it.leader_epoch.0);
     }
     Ok(position)
 }
@@ -261,26 +284,6 @@ pub(crate) fn is_same_batch(a: &BatchHeader, b: &BatchHeader) -> bool {
         |it: &BatchHeader| it.count - 1 == it.last_offset_delta && it.delete_horizon().is_none();
     identity(a) == identity(b)
         && (!is_whole(a) || !is_whole(b) || a.base_timestamp == b.base_timestamp)
-}
-
-/// The header of the batch that has this offset. `None` if retention or compaction has removed it.
-async fn batch_at<S: Socket>(
-    leader: &Connection<S>,
-    partition: (&str, Uuid, i32),
-    offset: i64,
-) -> Result<Option<BatchHeader>, Error> {
-    let request =
-        |version| fetch_of(version, partition, offset, 1, IsolationLevel::ReadUncommitted);
-    let what = || format!("fetch of {}-{}", partition.0, partition.2);
-    let response = leader.call(request).await?;
-    check(what, response.error_code, None)?;
-    let data = response.responses.into_iter().flat_map(|it| it.partitions).next();
-    let data = data.ok_or_else(|| leader.unanswered())?;
-    if data.error_code != ErrorCode::OffsetOutOfRange as i16 {
-        check(what, data.error_code, None)?;
-    }
-    let header = BatchHeader::parse(&data.records.unwrap_or_default()).ok();
-    Ok(header.filter(|header| header.base_offset.0 <= offset && header.count > 0))
 }
 
 /// The request for about so many bytes of one partition.

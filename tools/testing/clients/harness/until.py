@@ -17,3 +17,8 @@ def until(true, seconds=HANG_SECONDS, what="it", pause=0.05):
         if time.monotonic() > deadline:
             raise AssertionError(f"{what} did not come true within {seconds} s; last: {result!r}")
         time.sleep(pause)
+
+
+def eventually(true, seconds=HANG_SECONDS):
+    """The same for a check that starts a process or a client, and so costs more than a longer pause."""
+    return until(true, seconds, pause=0.3)

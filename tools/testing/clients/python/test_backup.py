@@ -8,6 +8,7 @@ import shutil
 import struct
 import subprocess
 import threading
+import time
 
 import pytest
 from confluent_kafka import Consumer, Producer
@@ -18,7 +19,7 @@ from harness.command import Command
 from harness.places import REPO
 from harness.requests import fetch
 from harness.site import Site
-from harness.until import until
+from harness.until import eventually
 from harness.wire import Connection
 
 pytestmark = pytest.mark.skipif(brokers.chosen() is not brokers.Flowstone, reason="a restore needs Flowstone")
@@ -86,7 +87,7 @@ def batches(broker, topic, partition=0):
 
 def delete(command, topic):
     do(command, f"topics delete {topic}")
-    until(lambda: topic not in do(command, "topics list").split())
+    eventually(lambda: topic not in do(command, "topics list").split())
 
 
 @contextlib.contextmanager
@@ -94,7 +95,7 @@ def denied(user, operation, topic):
     """The user has every right on the topic but this one."""
 
     def acls(count):
-        until(lambda: len(user(f"acls list --topic {topic}")) == count)
+        eventually(lambda: len(user(f"acls list --topic {topic}")) == count)
 
     allow, deny = f"--operation All --topic {topic}", f"--deny --operation {operation} --topic {topic}"
     for acl in (allow, deny):
@@ -158,7 +159,7 @@ def test_a_deleted_topic_is_restored_and_its_group_continues(node, admin, name, 
     assert [row["end"] for row in admin(f"backup restore {place} {name} --yes")] == [8, 0]
     assert batches(node, name)[: len(before)] == before
     assert admin(f"topics describe {name}")[0]["configs"]["max.message.bytes"] == "2000000"
-    until(lambda: admin(f"acls list --topic {name}") == acls)
+    eventually(lambda: admin(f"acls list --topic {name}") == acls)
     produce(admin, name, ["new"])
     assert values(admin, name, f"--group {name} --isolation-level read_committed") == ["c", "committed", "new"]
 
@@ -202,7 +203,7 @@ def test_a_restore_continues_after_the_backup_has_copied_its_beginning(admin, na
     admin.fails(f"backup restore {place} {name}", 5)
     do(admin, f"backup run {place} --once --topics {name}")
     aside.rename(second)
-    assert f"generation 2 of {name}, which is an unfinished restore" in admin.fails(f"backup restore {place} --all", 0)
+    assert f"generation 2 of {name}, which is an unfinished restore" in admin.fails(f"backup restore {place} --all", 1)
     admin(f"backup restore {place} {name}")
     assert values(admin, name) == ["a", "b"]
 
@@ -220,7 +221,7 @@ def test_a_restore_of_all_topics_checks_everything_first_and_can_be_repeated(nod
     restore = f"backup restore {place} --all --skip-existing"
     member = Consumer({"bootstrap.servers": node.bootstrap, "group.id": name})
     member.subscribe([third])
-    until(lambda: member.poll(0.05) or member.assignment())
+    eventually(lambda: member.poll(0.05) or member.assignment())
     assert f"the group {name} has members" in admin.fails(restore, 1)
     member.close()
     assert not {first, second} & set(do(admin, "topics list").split())
@@ -253,7 +254,7 @@ def test_a_backup_that_could_not_read_the_acls_is_not_complete(admin, new_broker
     user = Command(new_broker(settings=settings).start().bootstrap, "--timeout", "60s")
     do(user, f"topics create {name} -p 1")
     do(user, "acls add --principal User:ANONYMOUS --operation ClusterAction --cluster")
-    until(lambda: user.run("acls list").returncode != 0)
+    eventually(lambda: user.run("acls list").returncode != 0)
     problems_of(user, f"backup run {place}")
     assert f"the ACLs of {name} could not be read" in admin.fails(f"backup verify {place}", 1)
     assert [row["complete"] for row in admin(f"backup list {place}")["topics"]] == [False]
@@ -263,10 +264,10 @@ def test_a_backup_that_could_not_read_the_acls_is_not_complete(admin, new_broker
 
 def test_a_restore_ends_at_a_time_and_keeps_old_records(admin, name, place):
     do(admin, f"topics create {name} -p 1")
-    produce(admin, name, [json.dumps({"value": str(time), "timestamp": time}) for time in (1000, 2000, 3000)], "-f json")
+    produce(admin, name, [json.dumps({"value": str(at), "timestamp": at}) for at in (1000, 2000, 3000)], "-f json")
     assert len(values(admin, name, f"--from beginning --group {name}")) == 3
     do(admin, f"backup run {place} --once --topics {name}")
-    admin(f"backup restore {place} {name} --as {name}-old --until 2500")
+    assert "loses" in admin.fails(f"backup restore {place} {name} --as {name}-old --until 2500", 0)
     assert values(admin, f"{name}-old") == ["1000", "2000"]
     assert admin(f"topics describe {name}-old")[0]["configs"]["retention.ms"] == "-1"
     offsets = admin(f"groups describe {name}")["offsets"]
@@ -296,7 +297,7 @@ def test_a_running_backup_is_killed_and_continued(admin, name, place):
         running = start()
         try:
             produce(admin, name, [end - 2, end - 1])
-            until(lambda end=end: row().get("end") == end)
+            eventually(lambda end=end: row().get("end") == end)
         finally:
             stop(running)
             status = running.wait()
@@ -389,10 +390,10 @@ def test_a_key_whose_tombstone_has_expired_is_not_restored(open_node, user, name
     write("anna", "value")
     do(user, f"{run} --once")
     write("anna", None)
-    until(lambda: write("other", "value") or keys(name) == {"other"})
+    eventually(lambda: write("other", "value") or keys(name) == {"other"})
     if meanwhile == "other_policy":
         do(user, f"configs set --topic {name} cleanup.policy=delete")
-        until(lambda: user(f"topics describe {name}")[0]["configs"]["cleanup.policy"] == "delete")
+        eventually(lambda: user(f"topics describe {name}")[0]["configs"]["cleanup.policy"] == "delete")
     if meanwhile == "no_configs":
         with denied(user, "DescribeConfigs", name):
             problem = problems_of(user, run)
@@ -433,13 +434,13 @@ def test_a_slow_first_copy_is_in_doubt_if_the_source_has_lost_one_of_its_records
     server.objects, location = Held(), bucket_of(server, monkeypatch)
     for value in (None, None):
         write("gone", value)
-    until(lambda: write("other", "value") or len(keys()) == 1, pause=0.2)
+    eventually(lambda: write("other", "value") or len(keys()) == 1)
     with subprocess.Popen([*user.words, *f"backup run {location} --once --topics {name}".split()], stderr=subprocess.PIPE, text=True) as running:
         try:
-            until(lambda: any(target.endswith(".log") for _, target, _ in server.requests))
+            eventually(lambda: any(target.endswith(".log") for _, target, _ in server.requests))
             if is_deleted:
                 write("anna", None)
-                until(lambda: write("other", "value") or not keys(), pause=0.2)
+                eventually(lambda: write("other", "value") or not keys())
         finally:
             is_open.set()
         assert ("may lack tombstones" in running.communicate()[1], running.returncode) == (is_deleted, 0)
@@ -458,7 +459,7 @@ def test_a_bucket_that_removes_or_keeps_objects_is_named(user, name, request, mo
     assert ['["old"] delete or archive' in it for it in user(f"backup verify {location}")["warnings"]] == [True]
     do(user, f"topics create {name}-other -p 1")
     delete(user, name)
-    until(lambda: "the bucket keeps deleted objects" in user.fails(f"{run} --expire-after 1ms", 0))
+    eventually(lambda: "the bucket keeps deleted objects" in user.fails(f"{run} --expire-after 1ms", 0))
 
 
 def test_a_restore_at_a_time_asks_if_compaction_has_removed_unread_records(open_node, user, name, place):
@@ -472,7 +473,7 @@ def test_a_restore_at_a_time_asks_if_compaction_has_removed_unread_records(open_
     write(("anna", "one", 1))
     do(user, run)
     write(("anna", "two", 3), ("anna", "three", 5), ("bob", "one", 6))
-    until(lambda: values(user, name) == ["three", "one"], pause=0.3)
+    eventually(lambda: values(user, name) == ["three", "one"])
     do(user, run)
     write(("bob", "two", 8))
     do(user, run)
@@ -520,7 +521,8 @@ def test_a_cluster_without_topics_is_backed_up(new_broker, place):
     assert "the cluster has no topics" in command.fails(f"backup run {place} --once", 0)
 
 
-def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker):
+@pytest.mark.parametrize("written", ["x", "xyz"])
+def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place, new_broker, written):
     broker = new_broker().start()
     command = Command(broker.bootstrap, "--timeout", "60s")
     do(command, f"topics create {name} -p 1")
@@ -534,12 +536,41 @@ def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place,
     shutil.rmtree(broker.data)
     old.rename(broker.data)
     broker.start()
-    produce(command, name, ["x"])
+    # The longer log has the backup's leader epoch, and a batch that begins at the backup's end.
+    for part in filter(None, (written[:2], written[2:])):
+        produce(command, name, part)
     done = command.run(f"backup run {place} --once")
     assert (done.returncode, "has lost records" in done.stderr) == (0, True), done.stderr
-    for generation, expected in ((1, ["a", "b", "c"]), (2, ["a", "x"])):
+    for generation, expected in ((1, ["a", "b", "c"]), (2, ["a", *written])):
         command(f"backup restore {place} {name} --generation {generation} --as copy-{generation}")
         assert values(command, f"copy-{generation}") == expected
+
+
+@pytest.mark.parametrize("has_groups", [False, True])
+def test_a_cluster_that_starts_empty_with_its_id_erases_no_acl(name, place, new_broker, has_groups):
+    broker = new_broker(settings={"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"})
+    command, run = Command(broker.bootstrap, "--timeout", "60s"), f"backup run {place} --once"
+    broker.start().stop()
+    empty = brokers.copy_of(broker.data, broker.folder / "empty")
+    broker.start()
+    do(command, f"topics create {name} -p 1")
+    produce(command, name, ["a"])
+    values(command, name, "--from beginning" + f" --group {name}" * has_groups)
+    do(command, "acls add --principal User:shop --operation Write --transactional-id shop")
+    do(command, run)
+    before = time.time_ns() // 1_000_000
+    broker.stop()
+    shutil.rmtree(broker.data)
+    empty.rename(broker.data)
+    broker.start()
+    done = command.run(run)
+    assert (done.returncode != 0, "has lost all its topics" in done.stderr) == (has_groups, has_groups), done.stderr
+    restore = f"backup restore {place} --all --all-acls --yes"
+    if not has_groups:
+        assert "--all omits all topics" in command.fails(restore, 1)
+        restore += f" --until {before}"
+    do(command, restore)
+    assert (values(command, name), [row["principal"] for row in command("acls list")]) == (["a"], ["User:shop"])
 
 
 def test_each_entry_of_the_topic_lists_is_accounted_for(admin, name, place):
@@ -575,7 +606,7 @@ def test_an_aborted_record_stays_aborted_if_its_marker_was_missed(node, admin, n
     transactions.write(producer, name, "next")
     producer.commit_transaction(120)
     committed = "--from beginning --isolation-level read_committed"
-    until(lambda: "next" in values(admin, name, committed))
+    eventually(lambda: "next" in values(admin, name, committed))
     do(admin, f"topics trim {name} -p 0 --before 9 --yes")
     admin.fails(run, 1)
     do(admin, f"backup restore {place} {name} --as {name}-copy")
@@ -633,7 +664,7 @@ def test_a_backup_of_743f2ae5_is_restored_whole(admin, place):
             assert json.loads(found).items() >= json.loads(wanted).items()
     assert admin("topics describe stock")[0]["configs"]["cleanup.policy"] == "compact"
     assert [row["committed"] for row in admin("groups describe readers")["offsets"]] == [5]
-    until(lambda: [row["principal"] for row in admin("acls list --topic orders")] == ["User:billing"])
+    eventually(lambda: [row["principal"] for row in admin("acls list --topic orders")] == ["User:billing"])
 
 
 def test_a_continuous_backup_merges_small_objects(admin, name, place):
@@ -644,7 +675,7 @@ def test_a_continuous_backup_merges_small_objects(admin, name, place):
         do(admin, f"{run} --once")
     with subprocess.Popen([*admin.words, *f"{run} --interval 10ms".split()], stdout=subprocess.DEVNULL) as running:
         try:
-            until(lambda: len(list(place.glob(f"topics/{name}/1/0/*"))) == 1)
+            eventually(lambda: len(list(place.glob(f"topics/{name}/1/0/*"))) == 1)
         finally:
             running.terminate()
     do(admin, f"backup restore {place} {name} --as {name}-copy")
@@ -695,7 +726,7 @@ def test_a_restore_gets_past_a_frozen_broker_with_all_replicas(run_folder, name,
     site.set_up(list(site.hosts.values()))
     command = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
     try:
-        until(lambda: command.run(f"topics create {name} -p 3 -r 3").returncode == 0)
+        eventually(lambda: command.run(f"topics create {name} -p 3 -r 3").returncode == 0)
         produce(command, name, ["a", "b"])
         assert values(command, name, f"--from beginning --group {name} -n 1") == ["a"]
         do(command, f"backup run {place} --once")
@@ -726,10 +757,10 @@ def test_a_backup_follows_leaders_and_a_killed_restore_continues(run_folder, nam
 
     def write(start):
         do(command, f"produce {name} -K :", "".join(f"{number}:{number}\n" for number in range(start, start + 500)))
-        until(lambda: records() == start + 500)
+        eventually(lambda: records() == start + 500)
 
     try:
-        until(lambda: command.run(f"topics create {name} -p 12 -r 3").returncode == 0)
+        eventually(lambda: command.run(f"topics create {name} -p 12 -r 3").returncode == 0)
         running = start(f"backup run {place} --interval 200ms")
         write(0)
         site.brokers[0].kill()
@@ -742,7 +773,7 @@ def test_a_backup_follows_leaders_and_a_killed_restore_continues(run_folder, nam
 
         restore = f"backup restore {place} {name} --as copy"
         running = start(restore)
-        until(lambda: command.run("consume copy --from beginning --exit").stdout)
+        eventually(lambda: command.run("consume copy --from beginning --exit").stdout)
         running.kill()
         do(command, restore)
         for partition in range(12):
@@ -762,7 +793,7 @@ def test_the_last_manifest_and_a_restore_do_without_a_broker_that_has_just_died(
     site.set_up(list(site.hosts.values()))
     command = Command(site.brokers[-1].bootstrap, "--timeout", "60s")
     try:
-        until(lambda: command.run(f"topics create {name} -p 12 -r 3").returncode == 0)
+        eventually(lambda: command.run(f"topics create {name} -p 12 -r 3").returncode == 0)
         produce(command, name, ["a"])
         assert values(command, name, f"--from beginning --group {name}") == ["a"]
         words = [*command.words, *f"backup run {place} --interval 1h --no-acls".split()]
@@ -770,7 +801,7 @@ def test_the_last_manifest_and_a_restore_do_without_a_broker_that_has_just_died(
             try:
                 assert "Wrote manifest" in running.stdout.readline()
                 do(command, f"configs set --topic {name} segment.ms=7777777")
-                until(lambda: "segment.ms" in command(f"topics describe {name}")[0]["configs"])
+                eventually(lambda: "segment.ms" in command(f"topics describe {name}")[0]["configs"])
                 site.brokers[0].kill()
                 assert any("cannot be reached" in line for line in running.stderr)
             finally:

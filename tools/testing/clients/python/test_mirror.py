@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient
 from harness import broker as brokers
 from harness import transactions
 from harness.certificates import Authority
@@ -24,7 +25,8 @@ from harness.mirror import Link, Mirror, Node, committed, produce
 from harness.places import REPO
 from harness.registry import USER_INFO, Registry
 from harness.secured import HOSTS, Secured, is_kafka
-from harness.until import until
+from harness.site import Site
+from harness.until import eventually
 
 pytestmark = pytest.mark.skipif(is_kafka(), reason="both clusters are Flowstone")
 Sites = tuple[Node, Node]
@@ -73,23 +75,23 @@ def test_failover_and_return(sites: Sites, new_mirror: NewMirror, name: str) -> 
     assert [(row["state"], row["longest_cut_hours"]) for row in mirror.rows("plan")] == [("new", 2)]
     assert "no topic is a read-only mirror topic" in mirror.fails("promote --to b --all", 2)
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert transactions.read(b.bootstrap, copy) == ["one", "two"]
     assert [row["equal_records"] for row in mirror.rows("verify")] == [2, 0]
     assert "read-only mirror topic" in b.cli.fails(f"produce {copy}", 4, "local\n")
     assert "mirror promote" in b.cli.fails(f"configs delete --topic {copy} flowstone.mirror.state", 4)
     committed(a, f"{name}-readers", name, 2)
-    until(lambda: committed(b, f"{name}-readers", copy) == 2)
+    eventually(lambda: committed(b, f"{name}-readers", copy) == 2)
 
     with b.link.cut():
         produce(a, name, ["three"])
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert [row["missing"] for row in mirror.rows(f"promote --to b {copy}")] == [0, 0]
-    until(lambda: b.cli.run(f"produce {copy} -p 0", "four\n").returncode == 0)
+    eventually(lambda: b.cli.run(f"produce {copy} -p 0", "four\n").returncode == 0)
     assert [row["state"] for row in mirror.rows("return --to a --all")] == ["mirrored"]
     assert mirror.stop() == 0
     mirror.start()
-    until(lambda: transactions.read(a.bootstrap, name) == ["one", "two", "three", "four"])
+    eventually(lambda: transactions.read(a.bootstrap, name) == ["one", "two", "three", "four"])
     assert [row["equal_records"] for row in mirror.rows("verify")] == [4, 0]
 
 
@@ -118,12 +120,12 @@ def test_a_promotion_is_no_loss_of_the_source(sites: Sites, new_mirror: NewMirro
     with contextlib.closing(StallingLink(b.link.target)) as bootstrap:
         mirror = new_mirror({"mode": "exact", "b.bootstrap.servers": f"127.0.0.1:{bootstrap.port}", "b.request.timeout.ms": "600000"})
         mirror.start()
-        until(mirror.has_caught_up)
+        eventually(mirror.has_caught_up)
         # The mirror gets no new metadata, and compares the logs when the promoted topic refuses a write.
         bootstrap.stall()
         mirror.rows("promote --all --keep-source-writable")
         produce(a, name, ["two"])
-        until(lambda: mirror.has_logged("is stopped"))
+        eventually(lambda: mirror.has_logged("is stopped"))
     assert not mirror.has_logged("has lost records")
 
 
@@ -132,7 +134,7 @@ def test_a_return_opens_no_connection_for_each_topic(sites: Sites, new_mirror: N
     for number in range(12):
         a.cli(f"topics create {name}-{number}")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     mirror.stop()
     mirror.rows("promote --to b --all")
     before = len(a.link.clients) + len(b.link.clients)
@@ -151,12 +153,12 @@ def test_copies_of_a_dead_letter_topic_take_dead_letters(sites: Sites, new_mirro
     a.cli(f"topics create {name}-later")
     mirror = new_mirror({"mode": "exact", "refresh.topics.interval.seconds": "1"})
     mirror.start()
-    until(lambda: mirror.has_logged(f"created topic a.{name}-later") and is_enabled(f"a.{name}"))
+    eventually(lambda: mirror.has_logged(f"created topic a.{name}-later") and is_enabled(f"a.{name}"))
     a.cli(f"configs set --topic {name}-later {key}=true")
-    until(lambda: is_enabled(f"a.{name}-later"))
+    eventually(lambda: is_enabled(f"a.{name}-later"))
     a.cli.run(f"backup run {tmp_path} --once --topics {name}").check_returncode()
     b.cli.run(f"backup restore {tmp_path} {name} --no-groups").check_returncode()
-    until(lambda: is_enabled(name))
+    eventually(lambda: is_enabled(name))
 
 
 def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -167,21 +169,21 @@ def test_a_forced_promotion_forks(sites: Sites, new_mirror: NewMirror, name: str
     producer = transactions.begin(a.bootstrap, name)
     transactions.write(producer, name, "open")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert mirror.stop() == 0
     produce(a, name, ["not copied"])
     assert "lacks 1 offsets" in mirror.fails("promote --to b --all --wait 1ms", 1)
     assert [(row["promoted_at"], row["missing"]) for row in mirror.rows("promote --to b --all --force")] == [(2, 1)]
-    until(lambda: b.cli.run(f"produce {copy}", "new\n").returncode == 0)
+    eventually(lambda: b.cli.run(f"produce {copy}", "new\n").returncode == 0)
     assert transactions.read(b.bootstrap, copy) == ["one", "new"]
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --dry-run")] == [("forked", 2, 3)]
     assert "nothing was changed" in mirror.fails("return --to a --all", 1)
     producer.commit_transaction()
-    until(lambda: transactions.read(a.bootstrap, name) == ["one", "open", "not copied"])
+    eventually(lambda: transactions.read(a.bootstrap, name) == ["one", "open", "not copied"])
     assert [(row["state"], row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [("mirrored", 2, 4)]
     assert transactions.read(a.bootstrap, f"mm2-fork.{name}.internal") == ["open", "not copied"]
     mirror.start()
-    until(lambda: transactions.read(a.bootstrap, name) == ["one", "new"])
+    eventually(lambda: transactions.read(a.bootstrap, name) == ["one", "new"])
 
 
 def test_a_return_is_refused_while_the_original_has_an_open_transaction(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -192,7 +194,7 @@ def test_a_return_is_refused_while_the_original_has_an_open_transaction(sites: S
     producer = transactions.begin(a.bootstrap, name)
     transactions.write(producer, f"{name}-open", "open")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert f"{name}-open-0 has an open transaction" in mirror.fails("promote --to b --all --wait 1ms", 1)
     mirror.rows("promote --to b --all --keep-source-writable")
     rows = mirror.rows("return --to a --all --dry-run")
@@ -201,7 +203,7 @@ def test_a_return_is_refused_while_the_original_has_an_open_transaction(sites: S
         assert f"{name}-open-0 has an open transaction from offset 1 on" in mirror.fails(f"return --to a --all {option}", status)
     assert mirror.rows("return --to a --all --dry-run") == rows
     producer.commit_transaction()
-    until(lambda: transactions.read(a.bootstrap, f"{name}-open") == ["one", "open"])
+    eventually(lambda: transactions.read(a.bootstrap, f"{name}-open") == ["one", "open"])
     assert [(row["fork"], row["end"]) for row in mirror.rows("return --to a --all --yes")] == [(None, None), (2, 3)]
     assert transactions.read(a.bootstrap, f"mm2-fork.{name}-open.internal") == ["open"]
 
@@ -214,14 +216,14 @@ def test_a_return_keeps_protected_fields(sites: Sites, new_mirror: NewMirror, na
     produce(a, name, values[:2])
     a.cli.run(f"produce {name} -p 1", values[0] + "\n")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     mirror.rows("promote --to b --all --keep-source-writable")
     produce(a, name, values[2:])
-    until(lambda: b.cli.run(f"produce a.{name} -p 0", "new\n").returncode == 0)
+    eventually(lambda: b.cli.run(f"produce a.{name} -p 0", "new\n").returncode == 0)
     assert [(row["partition"], row["fork"], row["fork_topic"]) for row in mirror.rows("return --to a --all --yes")] == [(0, 2, saved)]
     assert mirror.stop() == 0
     mirror.start()
-    until(lambda: transactions.read(a.bootstrap, name) == [*values[:2], "new"])
+    eventually(lambda: transactions.read(a.bootstrap, name) == [*values[:2], "new"])
     assert transactions.read(a.bootstrap, name, 1) == values[:1]
     assert [transactions.read(a.bootstrap, saved, partition) for partition in (0, 1)] == [values[2:], []]
     assert "min.insync.replicas" in a.cli.run(f"configs describe --topic {name}").stdout
@@ -233,7 +235,7 @@ def test_mode_copy_does_not_double_the_records_of_a_promoted_topic(sites: Sites,
     a.cli(f"topics create {name}")
     produce(a, name, ["one"])
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     mirror.rows("promote --to b --all")
     # The flow back lacks its mode, or the first flow has lost it.
     for keys in ({"a->b.mode": "exact", "b->a.enabled": "true"}, {}):
@@ -250,7 +252,7 @@ def test_a_full_batch_may_grow_by_its_field_rule(sites: Sites, new_mirror: NewMi
     produce(a, name, [json.dumps({"id": number, "notes": "n" * 2000}) for number in range(1000)], {"linger.ms": 60_000})
     mirror = new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": mode, "emit.heartbeats.enabled": "false"})
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert [json.loads(value)["id"] for value in transactions.read(b.bootstrap, f"a.{name}")] == list(range(1000))
 
 
@@ -260,10 +262,10 @@ def test_offsets_that_the_target_has_lost_are_copied_again(sites: Sites, new_mir
     produce(a, name, ["one"])
     committed(a, group, name, 1)
     new_mirror({"mode": "exact"}).start()
-    until(lambda: group in b.cli.run("groups list").stdout and committed(b, group, f"a.{name}") == 1)
+    eventually(lambda: group in b.cli.run("groups list").stdout and committed(b, group, f"a.{name}") == 1)
     # Their expiry has the same effect.
     b.cli(f"groups delete {group}")
-    until(lambda: committed(b, group, f"a.{name}") == 1)
+    eventually(lambda: committed(b, group, f"a.{name}") == 1)
 
 
 def test_the_offsets_of_many_groups_are_copied(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -273,7 +275,7 @@ def test_the_offsets_of_many_groups_are_copied(sites: Sites, new_mirror: NewMirr
     for group in groups:
         committed(a, group, name, 1)
     mirror.start()
-    until(lambda: set(groups) <= set(b.cli.run("groups list").stdout.split()))
+    eventually(lambda: set(groups) <= set(b.cli.run("groups list").stdout.split()))
     assert mirror.stop() == 0
     for group in groups:
         committed(a, group, name, 2)
@@ -286,7 +288,7 @@ def test_records_that_wait_for_a_slow_target_share_a_request(sites: Sites, new_m
     a.cli(f"topics create {name}")
     produce(a, name, ["first"])
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
 
     def produce_requests() -> int:
         return sum(len(re.findall(rb"\x00\x00\x00[\x09-\x0d]....\x00\x10flowstone-mirror", stream, re.DOTALL)) for stream in b.link.recorded())
@@ -300,7 +302,7 @@ def test_records_that_wait_for_a_slow_target_share_a_request(sites: Sites, new_m
             time.sleep(0.006)
     finally:
         b.go_on()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert 0 < produce_requests() - before <= 40
 
 
@@ -327,10 +329,10 @@ def test_copied_acls_allow_nobody_to_write(with_acls: list[brokers.Broker], name
     for principal, operation in (("ANONYMOUS", "All"), ("writer", "Write"), ("reader", "Describe")):
         a(f"acls add --principal User:{principal} --operation {operation} --topic {name}")
     b(f"acls add --principal User:ANONYMOUS --operation All --topic a.{name}")
-    until(lambda: len(a(f"acls list --topic {name}")) == 3)
+    eventually(lambda: len(a(f"acls list --topic {name}")) == 3)
     mirror.start()
     try:
-        until(lambda: any(row["principal"] == "User:reader" for row in b(f"acls list --topic a.{name}")))
+        eventually(lambda: any(row["principal"] == "User:reader" for row in b(f"acls list --topic a.{name}")))
     finally:
         mirror.stop(signal.SIGKILL)
     copied = sorted((row["principal"], row["operation"].lower()) for row in b(f"acls list --topic a.{name}"))
@@ -362,7 +364,7 @@ def test_a_mirror_continues_when_it_closes_an_open_copy(
         target.start()
         produce(source, topic, ["one"])
         earlier.start()
-        until(earlier.has_caught_up)
+        eventually(earlier.has_caught_up)
         earlier.stop()
         assert "for the source's clients and for itself" in mirror.fails("plan", 0)
         if other:
@@ -370,10 +372,10 @@ def test_a_mirror_continues_when_it_closes_an_open_copy(
         mirror.start()
         own = [other] if other else ["CN=Mirror,O=Acme", "Mirror", "mirror", "ANONYMOUS", "anna"]
         expected = {f"User:{it}" for it in own}
-        until(lambda: {row["principal"] for row in b("acls list")} == expected)
+        eventually(lambda: {row["principal"] for row in b("acls list")} == expected)
         assert {row["name"] for row in b("acls list")} <= {f"a.{topic}"}
         produce(source, topic, ["two"])
-        until(lambda: transactions.read(target.bootstrap, f"a.{topic}") == ["one", "two"])
+        eventually(lambda: transactions.read(target.bootstrap, f"a.{topic}") == ["one", "two"])
         assert not mirror.has_logged("is stopped")
         assert not any(b"mm2-trial" in file.read_bytes() for file in target.data.glob("__cluster_metadata-0/*.log"))
     finally:
@@ -410,10 +412,10 @@ def test_a_mirror_does_not_lock_itself_out_while_its_identity_provider_is_down(w
     try:
         target.start()
         mirror.start()
-        until(mirror.has_caught_up)
+        eventually(mirror.has_caught_up)
         issuer.close()
         a(f"acls add --principal User:ANONYMOUS --operation All --topic {name}")
-        assert {row["principal"] for row in until(lambda: b("acls list"))} == {"User:mirror", "User:ANONYMOUS"}
+        assert {row["principal"] for row in eventually(lambda: b("acls list"))} == {"User:mirror", "User:ANONYMOUS"}
     finally:
         mirror.stop(signal.SIGKILL)
         target.close()
@@ -425,7 +427,7 @@ def test_the_status_shows_a_topic_that_the_mirror_cannot_create(with_acls: list[
     a(f"topics create {name}")
     mirror.start()
     try:
-        until(lambda: [row["state"] for row in mirror.rows("status")] == ["stopped"], pause=0.3)
+        eventually(lambda: [row["state"] for row in mirror.rows("status")] == ["stopped"])
         assert "INVALID_REPLICATION_FACTOR" in mirror.fails("status", 0)
         assert name not in b.run("topics list").stdout
     finally:
@@ -442,22 +444,37 @@ def test_the_status_shows_each_stop_and_a_mirror_that_does_not_run(with_acls: li
 
     mirror.start()
     try:
-        until(mirror.has_caught_up)
+        eventually(mirror.has_caught_up)
         b(f"acls add --principal User:ANONYMOUS --operation All --topic a.{name}")
         b(f"acls add {deny}")
-        until(lambda: len(b(f"acls list --topic a.{name}")) == 2)
+        eventually(lambda: len(b(f"acls list --topic a.{name}")) == 2)
         produce(with_acls[0], name, ["refused"])
-        until(lambda: states() == [("stopped", 1), ("mirrored", 0)], pause=0.3)
+        eventually(lambda: states() == [("stopped", 1), ("mirrored", 0)])
         assert "TOPIC_AUTHORIZATION_FAILED" in mirror.fails("status", 0)
     finally:
         mirror.stop()
     assert "no mirror runs" in mirror.fails("status", 0)
 
 
+def test_a_copy_gets_a_replica_on_a_broker_that_is_down(with_acls: list[brokers.Broker], name: str, new_site: Callable[..., Site]) -> None:
+    up, down = new_site(["broker,controller", "broker"], {}).brokers
+    a, b = (Command(node.bootstrap, *PATIENT) for node in (with_acls[0], up))
+    eventually(lambda: len(b("cluster brokers")) == 2)
+    down.stop()
+    a(f"topics create {name}")
+    mirror = mirror_with_acls([with_acls[0], up], name, "exact")
+    mirror.start()
+    try:
+        eventually(mirror.has_caught_up)
+    finally:
+        mirror.stop(signal.SIGKILL)
+    assert len(AdminClient({"bootstrap.servers": up.bootstrap}).list_topics(timeout=120).topics[f"a.{name}"].partitions[0].replicas) == 2
+
+
 def test_a_plan_names_a_limit_of_the_size(with_acls: list[brokers.Broker], name: str) -> None:
     a, mirror = Command(with_acls[0].bootstrap, *PATIENT), mirror_with_acls(with_acls, name, "exact")
     a(f"topics create {name} -c retention.bytes=1000000")
-    until(lambda: "has grown by retention.bytes=1000000" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
+    eventually(lambda: "has grown by retention.bytes=1000000" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
 
 
 def test_two_files_copy_no_topic_in_a_ring(with_acls: list[brokers.Broker], name: str) -> None:
@@ -467,10 +484,10 @@ def test_two_files_copy_no_topic_in_a_ring(with_acls: list[brokers.Broker], name
     produce(with_acls[0], name, ["once"])
     there.start()
     try:
-        until(there.has_caught_up)
+        eventually(there.has_caught_up)
         assert f"topic {name}: the running mirror with the group {name} in a would copy it back" in back.fails("plan", 1)
         back.start()
-        until(lambda: back.has_logged("this flow waits"))
+        eventually(lambda: back.has_logged("this flow waits"))
         assert [transactions.read(node.bootstrap, name) for node in with_acls] == [["once"]] * 2
     finally:
         for mirror in (back, there):
@@ -480,12 +497,12 @@ def test_two_files_copy_no_topic_in_a_ring(with_acls: list[brokers.Broker], name
 def test_a_plan_names_the_rights_that_the_target_refuses(with_acls: list[brokers.Broker], name: str) -> None:
     (a, b), mirror = (Command(node.bootstrap, *PATIENT) for node in with_acls), mirror_with_acls(with_acls, name, "copy")
     a(f"topics create {name}")
-    until(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
+    eventually(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
     b(f"acls add --principal User:ANONYMOUS --operation Create --operation Describe --topic a.{name}")
     b(f"acls add --principal User:other --operation All --group {name}")
     b(f"acls add --principal User:other --operation All --transactional-id {name}-MirrorSourceConnector-0")
     missing = [f"Write on the topic a.{name}", f"Read on the group {name}", f"Write on the transactional id {name}-MirrorSourceConnector-0"]
-    until(lambda: all(right in mirror.cli.run(f"plan -c {mirror.file}").stderr for right in missing))
+    eventually(lambda: all(right in mirror.cli.run(f"plan -c {mirror.file}").stderr for right in missing))
     assert [row["state"] for row in mirror.rows("plan", 1)] == ["refused"]
 
 
@@ -495,15 +512,15 @@ def test_exclusions_that_cannot_be_read_are_a_warning(with_acls: list[brokers.Br
     mirror = mirror_with_acls(with_acls, name, "exact", {"replication.policy.separator": "_"})
     a(f"topics create {name}")
     b("acls add --principal User:other --operation All --topic mm2-exclusions_internal")
-    until(lambda: "Allow it Read on mm2-exclusions_internal" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
-    until(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
+    eventually(lambda: "Allow it Read on mm2-exclusions_internal" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
+    eventually(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
 
 
 def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers.Broker], name: str) -> None:
     a, mirror = Command(with_acls[0].bootstrap, *PATIENT), mirror_with_acls(with_acls, name, "exact", {"topics": f"{name}, {name}-absent"})
     a(f"topics create {name}")
     a(f"acls add --principal User:other --operation All --topic {name}")
-    until(lambda: f"lacks Read on the topic {name} in a" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
+    eventually(lambda: f"lacks Read on the topic {name} in a" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
     assert [row["state"] for row in mirror.rows("plan", 1)] == ["hidden", "missing"]
     assert f"lacks Read on the topic {name} in a" in mirror.fails("status", 0)
 
@@ -516,16 +533,16 @@ def test_a_promotion_and_a_return_do_not_pass_over_a_missing_right(with_acls: li
         a(f"topics create {topic} --partitions 1")
     mirror.start()
     try:
-        until(lambda: [row["state"] for row in mirror.rows("status")] == ["mirrored"] * 2)
+        eventually(lambda: [row["state"] for row in mirror.rows("status")] == ["mirrored"] * 2)
     finally:
         mirror.stop(signal.SIGKILL)
     b(f"acls add --principal User:ANONYMOUS --operation Read --operation Write --operation DescribeConfigs --topic a.{second}")
-    until(lambda: len(b(f"acls list --topic a.{second}")) == 3)
+    eventually(lambda: len(b(f"acls list --topic a.{second}")) == 3)
     assert [row["topic"] for row in mirror.rows("promote --to b --all", 4)] == [f"a.{first}"]
     b(f"acls add --principal User:ANONYMOUS --operation AlterConfigs --topic a.{second}")
-    until(lambda: mirror.cli.run(f"promote --to b --all -c {mirror.file}").returncode == 0)
+    eventually(lambda: mirror.cli.run(f"promote --to b --all -c {mirror.file}").returncode == 0)
     a(f"acls add --principal User:ANONYMOUS --operation Read --topic {second}")
-    until(lambda: a(f"acls list --topic {second}"))
+    eventually(lambda: a(f"acls list --topic {second}"))
     assert f"the state of {second} cannot be read" in mirror.fails("return --to a --all", 4)
 
 
@@ -536,7 +553,7 @@ def test_a_record_that_is_written_during_a_return_is_saved(sites: Sites, new_mir
         a.cli(f"topics create {topic}")
         produce(a, topic, ["one"])
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     mirror.rows("promote --to b --all --keep-source-writable")
     produce(a, forked, ["before the plan"])
     words = [*mirror.cli.words, *f"return --to a --all -c {mirror.file}".split()]
@@ -552,7 +569,7 @@ def test_a_promotion_of_all_topics_names_those_without_a_copy(sites: Sites, new_
     a, mirror = sites[0], new_mirror({"mode": "exact"})
     a.cli(f"topics create {name}")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert mirror.stop() == 0
     a.cli(f"topics create {name}-new")
     produce(a, f"{name}-new", ["one"])
@@ -564,7 +581,7 @@ def test_a_promotion_of_all_topics_includes_those_that_it_waited_for(sites: Site
     a, mirror = sites[0], new_mirror({"mode": "exact"})
     a.cli(f"topics create {name} --partitions 1")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert mirror.stop() == 0
     a.cli(f"topics create {name}-new --partitions 1")
     produce(a, f"{name}-new", ["one"])
@@ -581,12 +598,12 @@ def test_a_promotion_waits_for_new_partitions_or_names_them(sites: Sites, new_mi
     a, mirror = sites[0], new_mirror({"mode": "exact"})
     a.cli(f"topics create {name} --partitions 1")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert mirror.stop() == 0
     a.cli(f"topics alter {name} --partitions 2")
-    until(lambda: [row["topic"] for row in mirror.rows("status")].count(name) == 2)
+    eventually(lambda: [row["topic"] for row in mirror.rows("status")].count(name) == 2)
     assert f"lacks the new partitions of a.{name}" in mirror.fails("promote --to b --all --wait 1ms", 1)
-    until(lambda: a.cli.run(f"produce {name} -p 1", "one\n").returncode == 0)
+    eventually(lambda: a.cli.run(f"produce {name} -p 1", "one\n").returncode == 0)
     assert [(row["promoted_at"], row["missing"]) for row in mirror.rows("promote --to b --all --force")] == [(0, 0), (None, 1)]
 
 
@@ -596,10 +613,10 @@ def test_another_default_of_the_retention_is_named(sites: Sites, new_mirror: New
     a.cli("configs set --brokers log.retention.ms=-1")
     try:
         mirror.start()
-        until(lambda: mirror.has_logged("retention.ms=604800000 instead of -1"))
+        eventually(lambda: mirror.has_logged("retention.ms=604800000 instead of -1"))
         assert mirror.stop() == 0
         new_mirror({"mode": "exact", "use.defaults.from": "source"}).start()
-        until(lambda: b.cli(f"topics describe a.{name}")[0]["configs"].get("retention.ms") == "-1")
+        eventually(lambda: b.cli(f"topics describe a.{name}")[0]["configs"].get("retention.ms") == "-1")
     finally:
         a.cli("configs delete --brokers log.retention.ms")
 
@@ -611,7 +628,7 @@ def test_a_misspelt_rule_lets_no_topic_leave_in_clear(sites: Sites, new_mirror: 
     misspelt = new_mirror(rule | {"a->b.protect.r.topics": f"{name}-other, {name}-ordres"})
     assert [row["state"] for row in misspelt.rows("plan", 1)] == ["refused", "refused", "new"]
     misspelt.start()
-    until(lambda: misspelt.has_logged(f"copying {name}-other") and misspelt.metric("refused_topics") == 2)
+    eventually(lambda: misspelt.has_logged(f"copying {name}-other") and misspelt.metric("refused_topics") == 2)
     assert misspelt.has_logged(f"`{name}-ordres` of protect.r.topics matches no selected topic")
     assert f"{name}-orders" not in b.cli.run("topics list").stdout.lower()
     one_case = new_mirror(rule | {"a->b.protect.r.topics": f"{name}-Orders"})
@@ -630,7 +647,7 @@ def test_a_registry_that_hangs_holds_up_only_its_topics(sites: Sites, new_mirror
             # A few bytes keep the lookup from reaching its timeout.
             lookup.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
             produce(a, f"{name}-other", ["plain"])
-            until(lambda: lookup.send(b" ") and b.cli.run(f"consume a.{name}-other --from beginning --exit").stdout == "plain\n")
+            eventually(lambda: lookup.send(b" ") and b.cli.run(f"consume a.{name}-other --from beginning --exit").stdout == "plain\n")
         assert transactions.read(b.bootstrap, f"a.{name}") == []
 
 
@@ -643,7 +660,7 @@ def test_the_registry_is_not_asked_for_each_batch_with_an_unknown_schema(sites: 
         rule |= {"schema.registry.url": registry.url, "schema.registry.basic.auth.user.info": USER_INFO}
         mirror = new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact"})
         mirror.start()
-        until(mirror.has_caught_up)
+        eventually(mirror.has_caught_up)
     # All flows wait during a request.
     assert registry.requests < batches / 4
 
@@ -659,12 +676,12 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     produce(a, f"{name}-other", ["plain"])
     assert [row["sample"] for row in mirror.rows("plan")] == ['{"id":1}', None]
     mirror.start()
-    until(lambda: mirror.has_logged(f"{name}-0 is stopped") and mirror.metric("stopped") == 1)
-    until(lambda: transactions.read(b.bootstrap, f"a.{name}-other") == ["plain"] and transactions.read(b.bootstrap, f"a.{name}"))
+    eventually(lambda: mirror.has_logged(f"{name}-0 is stopped") and mirror.metric("stopped") == 1)
+    eventually(lambda: transactions.read(b.bootstrap, f"a.{name}-other") == ["plain"] and transactions.read(b.bootstrap, f"a.{name}"))
     assert [json.loads(value) for value in transactions.read(b.bootstrap, f"a.{name}")] == [{"id": 1}]
-    until(lambda: [(row["state"], row["lag"]) for row in mirror.rows("status --rules")] == [("stopped", 1), ("mirrored", 0)])
+    eventually(lambda: [(row["state"], row["lag"]) for row in mirror.rows("status --rules")] == [("stopped", 1), ("mirrored", 0)])
     # Without the flag, no record is read: the command may run at the target.
-    until(lambda: f"{name}-0 is stopped: the mirror's log has the reason" in mirror.fails("status", 0))
+    eventually(lambda: f"{name}-0 is stopped: the mirror's log has the reason" in mirror.fails("status", 0))
     cause = mirror.fails("status --rules", 0)
     assert f"{name}-0 is stopped" in cause
     assert "SECRET" not in cause
@@ -695,9 +712,9 @@ def test_no_secret_of_a_million_records_leaves(sites: Sites, new_mirror: NewMirr
         producer.produce(name, value, key="SECRET", headers={"user": "SECRET"}, partition=0)
     assert producer.flush(600) == 0
     mirror.start()
-    until(lambda: mirror.has_logged(name))
-    until(lambda: mirror.metric("dropped_records_total") == count // 1000, 1200)
-    until(lambda: b.cli.run(f"consume a.{name} --from -1 --exit").stdout == f'{{"id":{count - 1}}}\n')
+    eventually(lambda: mirror.has_logged(name))
+    eventually(lambda: mirror.metric("dropped_records_total") == count // 1000, 1200)
+    eventually(lambda: b.cli.run(f"consume a.{name} --from -1 --exit").stdout == f'{{"id":{count - 1}}}\n')
     assert b.cli.run(f"consume a.{name} --from 2 -n 1 --decrypt {keys}").stdout == '{"id":2,"notes":{"SECRET":1}}\n'
     b.stop()
     stored = [file.read_bytes() for file in b.data.rglob("*") if file.is_file()]
@@ -725,7 +742,7 @@ def test_protobuf_is_protected_by_the_schemas_of_a_registry(sites: Sites, new_mi
         rule |= {"schema.registry.unknown.wait.ms": "0"}
         rule |= {"schema.registry.url": registry.url, "schema.registry.basic.auth.user.info": USER_INFO}
         new_mirror({f"a->b.protect.{key}": value for key, value in rule.items()} | {"mode": "exact", "emit.heartbeats.enabled": "false"}).start()
-        record = json.loads(until(lambda: b.cli.run(f"consume a.{name} --from beginning --exit -f json").stdout))
+        record = json.loads(eventually(lambda: b.cli.run(f"consume a.{name} --from beginning --exit -f json").stdout))
     assert (record["offset"], record["value"]) == (1, "\0\0\0\0\x07\x02\x02\x08*\x12\x0a\x1a\x08****1234")
 
 
@@ -736,21 +753,21 @@ def test_a_gap_stops_the_partition(sites: Sites, new_mirror: NewMirror, name: st
     a.cli(f"topics create {name}")
     produce(a, name, ["one"])
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert mirror.stop() == 0
     produce(a, name, ["lost", "two"])
     a.cli(f"topics trim {name} --before 2 --yes")
     mirror.start()
-    until(lambda: mirror.has_logged("has deleted offsets 1 to 1"))
+    eventually(lambda: mirror.has_logged("has deleted offsets 1 to 1"))
     assert [row["state"] for row in mirror.rows("status")] == ["gap"]
     assert mirror.stop() == 0
     mirror.start("--accept-gap")
-    until(lambda: transactions.read(b.bootstrap, f"a.{name}") == ["one", "two"])
+    eventually(lambda: transactions.read(b.bootstrap, f"a.{name}") == ["one", "two"])
     assert mirror.stop() == 0
     a.cli(f"topics delete {name}")
     a.cli(f"topics create {name}")
     mirror.start()
-    until(lambda: mirror.has_logged("deleted and created again"))
+    eventually(lambda: mirror.has_logged("deleted and created again"))
     assert "deleted and created again" in mirror.fails("status", 0)
 
 
@@ -758,14 +775,14 @@ def test_a_gap_stops_a_partition_that_was_empty(sites: Sites, new_mirror: NewMir
     (a, b), mirror = sites, new_mirror({"mode": "exact"})
     a.cli(f"topics create {name}")
     mirror.start()
-    until(lambda: mirror.has_logged("copying") and mirror.series("lag_records", name))
+    eventually(lambda: mirror.has_logged("copying") and mirror.series("lag_records", name))
     with b.link.cut():
         produce(a, name, ["lost", "one"])
         a.cli(f"topics trim {name} --before 1 --yes")
-    until(lambda: mirror.has_logged("has deleted offsets 0 to 0"))
+    eventually(lambda: mirror.has_logged("has deleted offsets 0 to 0"))
     assert mirror.stop() == 0
     mirror.start()
-    until(lambda: mirror.has_logged(f"{name}-0 begins at offset 1"))
+    eventually(lambda: mirror.has_logged(f"{name}-0 begins at offset 1"))
 
 
 def test_the_progress_of_another_process_aborts_the_transaction(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -775,12 +792,12 @@ def test_the_progress_of_another_process_aborts_the_transaction(sites: Sites, ne
     a.cli(f"topics create {name}")
     produce(a, name, ["one"])
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     key = json.dumps(["MirrorSourceConnector", {"cluster": "a", "partition": 0, "topic": name}])
     b.cli.run(f"produce {offsets} -f json", json.dumps({"key": key, "value": '{"offset":1}'}) + "\n").check_returncode()
     produce(a, name, ["copied by the other process", "three"])
-    until(lambda: mirror.has_logged(f"another process has copied {name}-0 too"))
-    until(mirror.has_caught_up)
+    eventually(lambda: mirror.has_logged(f"another process has copied {name}-0 too"))
+    eventually(mirror.has_caught_up)
     assert transactions.read(b.bootstrap, f"a.{name}") == ["one", "three"]
 
 
@@ -794,10 +811,10 @@ def test_the_progress_of_mirror_maker_gets_the_ids_and_the_offset_of_the_target(
     b.cli.run(f"produce {offsets} -f json", json.dumps({"key": key, "value": '{"offset":0}'}) + "\n").check_returncode()
     committed(a, f"{name}-readers", name, 1)
     mirror.start()
-    until(lambda: committed(b, f"{name}-readers", copy) == 2)
+    eventually(lambda: committed(b, f"{name}-readers", copy) == 2)
     b.cli(f"topics delete {copy} --yes")
-    until(lambda: mirror.has_logged(f"created topic {copy}"))
-    until(mirror.has_caught_up)
+    eventually(lambda: mirror.has_logged(f"created topic {copy}"))
+    eventually(mirror.has_caught_up)
     assert transactions.read(b.bootstrap, copy) == ["one"]
 
 
@@ -807,14 +824,14 @@ def test_a_copy_that_was_created_again_has_each_record_once(sites: Sites, new_mi
     a.cli(f"topics create {name} --partitions 1")
     produce(a, name, ["one"])
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert mirror.process
     mirror.process.send_signal(signal.SIGSTOP)
     b.cli(f"topics delete {copy} --yes")
     b.cli(f"topics create {copy} --partitions 1")
     mirror.process.send_signal(signal.SIGCONT)
     produce(a, name, ["two"])
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert transactions.read(b.bootstrap, copy) == ["one", "two"]
 
 
@@ -824,7 +841,7 @@ def test_a_batch_that_the_target_decompresses_is_split(sites: Sites, new_mirror:
     produce(a, name, values, {"compression.type": "zstd", "linger.ms": 60_000})
     a.cli(f"configs set --topic {name} compression.type=uncompressed max.message.bytes=5000")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert transactions.read(b.bootstrap, f"a.{name}") == values
     assert mirror.has_logged("MESSAGE_TOO_LARGE")
 
@@ -834,12 +851,12 @@ def test_processes_with_different_topics_do_not_share_partitions(sites: Sites, n
     for end in "xy":
         sites[0].cli(f"topics create {name}-{end} --partitions 2")
     first.start()
-    until(lambda: first.has_logged("copying"))
+    eventually(lambda: first.has_logged("copying"))
     second.start()
-    until(lambda: second.has_logged("A second file needs its own group.id"))
-    until(lambda: first.series("records_total", f"{name}-x") == 2)
+    eventually(lambda: second.has_logged("A second file needs its own group.id"))
+    eventually(lambda: first.series("records_total", f"{name}-x") == 2)
     assert first.stop() == 0
-    until(lambda: second.series("records_total", f"{name}-y") == 2)
+    eventually(lambda: second.series("records_total", f"{name}-y") == 2)
 
 
 def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -847,9 +864,10 @@ def test_a_promotion_of_all_topics_leaves_those_of_another_source(sites: Sites, 
     a.cli(f"topics create {name} --partitions 1")
     b.cli(f"topics create {name}-other --partitions 1 --config flowstone.mirror.state=following --config flowstone.mirror.source=other/topic")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert [row["topic"] for row in mirror.rows("promote --to b --all --force")] == [name]
-    assert "no topic is a read-only mirror topic" in mirror.fails("promote --to b --all --force", 2)
+    said = mirror.fails("promote --to b --all --force", 2)
+    assert ("no topic is a read-only mirror topic" in said, f"{name}-other is left out" in said) == (True, True)
     with a.link.cut():
         assert "come from several clusters" in mirror.fails("promote --to b --all --force", 2)
     assert [row["topic"] for row in mirror.rows(f"promote --to b {name}-other --force")] == [f"{name}-other"]
@@ -859,7 +877,7 @@ def test_a_restored_topic_does_not_stop_the_promotion_after_a_loss(sites: Sites,
     (a, b), mirror = sites, new_mirror({"mode": "exact", "replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"})
     a.cli(f"topics create {name} --partitions 1")
     mirror.start()
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     b.cli(f"backup run {tmp_path / 'backup'} --once --topics {name}")
     b.cli(f"backup restore {tmp_path / 'backup'} {name} --as {name}-restored")
     with a.link.cut():
@@ -890,9 +908,9 @@ def test_processes_share_partitions_and_take_over(sites: Sites, new_mirror: NewM
         producer.flush(120)
 
     def copy(*running: Mirror) -> None:
-        until(lambda: all(it.has_logged("copying") and it.series("records_total", name) == partitions // len(running) for it in running))
+        eventually(lambda: all(it.has_logged("copying") and it.series("records_total", name) == partitions // len(running) for it in running))
         before = [it.metric("records_total") for it in running]
-        until(lambda: all(it.metric("records_total") > old + 300 for it, old in zip(running, before, strict=True)))
+        eventually(lambda: all(it.metric("records_total") > old + 300 for it, old in zip(running, before, strict=True)))
 
     writer = threading.Thread(target=write)
     writer.start()
@@ -912,10 +930,10 @@ def test_processes_share_partitions_and_take_over(sites: Sites, new_mirror: NewM
     finally:
         is_over.set()
         writer.join()
-    until(second.has_caught_up)
+    eventually(second.has_caught_up)
     for partition in range(partitions):
         assert transactions.read(b.bootstrap, f"a.{name}", partition) == written
     committed(a, f"{name}-readers", name, len(written) - 10)
-    until(lambda: committed(b, f"{name}-readers", f"a.{name}") > 0)
+    eventually(lambda: committed(b, f"{name}-readers", f"a.{name}") > 0)
     offset = committed(b, f"{name}-readers", f"a.{name}")
     assert b.cli.run(f"consume a.{name} -p 0 --from {offset} -n 1").stdout.strip() == written[-10]

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import shutil
 import signal
 import subprocess
 import tarfile
@@ -12,12 +13,12 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer, ShareConsumer
 from harness import transactions
-from harness.broker import Flowstone
+from harness.broker import Flowstone, copy_of
 from harness.command import PATIENT, Command
 from harness.mirror import Mirror, committed, produce
 from harness.places import free_port
 from harness.secured import is_kafka
-from harness.until import HANG_SECONDS, until
+from harness.until import HANG_SECONDS, eventually
 
 pytestmark = pytest.mark.skipif(is_kafka(), reason="both clusters are Flowstone")
 SETTINGS = {
@@ -99,7 +100,7 @@ def new_mirror(sites: Sites, run_folder: Path, name: str) -> Iterator[NewMirror]
 
 def catch_up(mirror: Mirror, *options: str) -> Mirror:
     mirror.start(*options)
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     mirror.stop()
     return mirror
 
@@ -154,7 +155,7 @@ def test_every_copy_follows_after_a_failback(sites: Sites, new_mirror: NewMirror
         a.cli(f"configs set --topic {topic} retention.ms={retention}")
     mirror.start()
     acls = [("User:former", "deny"), ("User:intern", "allow")]
-    until(lambda: [(b.acls(it), b.configs(it)["retention.ms"]) for it in (old, new)] == [(acls, "7200000"), (acls, "-1")], pause=0.3)
+    eventually(lambda: [(b.acls(it), b.configs(it)["retention.ms"]) for it in (old, new)] == [(acls, "7200000"), (acls, "-1")])
 
 
 def test_only_a_raised_retention_follows_the_records_back(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -169,7 +170,7 @@ def test_only_a_raised_retention_follows_the_records_back(sites: Sites, new_mirr
     assert a.configs(raised) == {"retention.ms": "-1"}
     b.cli(f"configs set --topic {cut} retention.ms=7200000")
     mirror.start()
-    until(lambda: mirror.has_logged(f"{cut}: the target has retention.ms=86400000 instead of 7200000"))
+    eventually(lambda: mirror.has_logged(f"{cut}: the target has retention.ms=86400000 instead of 7200000"))
     assert a.configs(cut) == a.configs(archive) == {"retention.ms": "86400000"}
 
 
@@ -225,7 +226,7 @@ def test_the_original_of_0_3_0_is_the_first_site_whatever_its_number(sites: Site
     mirror.rows("return --to b --all")
     a.cli(f"configs set --topic {topic} retention.ms=7200000")
     mirror.start()
-    until(lambda: b.configs(topic)["retention.ms"] == "7200000")
+    eventually(lambda: b.configs(topic)["retention.ms"] == "7200000")
 
 
 def test_no_acl_flows_back_in_mode_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -240,11 +241,11 @@ def test_no_acl_flows_back_in_mode_copy(sites: Sites, new_mirror: NewMirror, nam
     b.cli(f"topics create {new}")
     back = new_mirror(IDENTITY | COPY | {"a->b.enabled": "false", "b->a.enabled": "true", "b.consumer.auto.offset.reset": "latest"})
     back.start()
-    until(lambda: back.has_logged(f"copying {old}") and back.has_logged(f"copying {new}"))
+    eventually(lambda: back.has_logged(f"copying {old}") and back.has_logged(f"copying {new}"))
     # The second ACL shows that a whole round of both topics has ended.
     for user in ("one", "two"):
         b.cli(f"acls add --principal User:{user} --operation Read --topic {new}")
-        until(lambda user=user: back.has_logged(f"created the ACL ALLOW User:{user} "))
+        eventually(lambda user=user: back.has_logged(f"created the ACL ALLOW User:{user} "))
     assert a.acls(old) == [("User:clerk", "allow")]
 
 
@@ -421,7 +422,7 @@ def test_a_return_keeps_the_log_start_and_the_groups_of_the_original(sites: Site
     mirror.start()
     for offset in (3, 2):
         committed(b, moved, name, offset)
-        until(lambda offset=offset: moved in a.cli.run("groups list").stdout.split() and committed(a, moved, name) == offset)
+        eventually(lambda offset=offset: moved in a.cli.run("groups list").stdout.split() and committed(a, moved, name) == offset)
     assert committed(a, stayed, name) == 3
 
 
@@ -475,9 +476,10 @@ def test_a_fork_with_equal_batch_headers_is_reported_and_saved(sites: Sites, new
     assert [row["fork"] for row in mirror.rows("return --to a --all --dry-run")] == [1]
     assert [row["state"] for row in mirror.rows("status --to b")] == ["forked"]
     mirror.start()
-    until(lambda: mirror.has_logged("records from offset 1 on that the promoted topic lacks") and mirror.metric("refused_topics") == 1)
+    eventually(lambda: mirror.has_logged("records from offset 1 on that the promoted topic lacks") and mirror.metric("refused_topics") == 2)
+    assert mirror.has_logged("is not copied until `flowstone mirror return`")
     mirror.rows("return --to a --all --yes")
-    until(mirror.has_caught_up)
+    eventually(mirror.has_caught_up)
     assert (a.read(name), a.read(f"mm2-fork.{name}.internal")) == (["one", "b1", "b2", "b3"], ["a1", "a2", "a3"])
 
 
@@ -495,7 +497,7 @@ def test_a_copy_with_other_records_is_not_promoted(sites: Sites, new_mirror: New
     assert "other records than its source from offset 1 on" in mirror.fails("promote --to b --all", 1)
     assert [(row["state"], row["lag"]) for row in mirror.rows("status")] == [("forked", 2)]
     mirror.start()
-    until(lambda: mirror.has_logged("the source has lost records that are copied, from offset 1 to 2"))
+    eventually(lambda: mirror.has_logged("the source has lost records that are copied, from offset 1 to 2"))
     assert [row["missing"] for row in mirror.rows("promote --to b --all --force")] == [2]
     assert [row["fork"] for row in mirror.rows("return --to a --all --dry-run")] == [1]
 
@@ -507,12 +509,12 @@ def test_only_a_promotion_that_succeeds_makes_the_source_read_only(sites: Sites,
     committed(a, name, name, 0)
     b.cli(f"acls add --principal User:other --operation All --group {name}")
     assert "GROUP_AUTHORIZATION_FAILED" in mirror.fails("promote --to b --all", 1)
-    until(lambda: a.cli(f"topics describe {name}")[0]["configs"] == {})
+    eventually(lambda: a.cli(f"topics describe {name}")[0]["configs"] == {})
     b.cli(f"acls add --principal User:ANONYMOUS --operation All --group {name}")
-    mirror.rows("promote --to b --all")
+    assert "To call off an interrupted promotion" in mirror.fails("promote --to b --all", 0)
     assert "read-only" in a.cli.fails(f"produce {name}", 4, "forgotten\n")
     a.cli(f"configs set --topic {name} flowstone.mirror.state=promoted")
-    until(lambda: a.cli.run(f"produce {name}", "wanted\n").returncode == 0)
+    eventually(lambda: a.cli.run(f"produce {name}", "wanted\n").returncode == 0)
 
 
 def test_only_a_running_mirror_moves_a_group_backwards(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -522,7 +524,7 @@ def test_only_a_running_mirror_moves_a_group_backwards(sites: Sites, new_mirror:
     mirror.start()
     for offset in (3, 2):
         committed(a, name, name, offset)
-        until(lambda offset=offset: name in b.cli.run("groups list").stdout.split() and committed(b, name, name) == offset)
+        eventually(lambda offset=offset: name in b.cli.run("groups list").stdout.split() and committed(b, name, name) == offset)
     mirror.stop()
     for group in (name, f"connect-{name}"):
         committed(a, group, name, 1)
@@ -556,6 +558,56 @@ def test_a_drill_needs_no_force_while_the_source_grows(sites: Sites, new_mirror:
     assert b.read(name) == ["one", "two"]
 
 
+def test_a_return_after_a_drill_asks(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all --keep-source-writable")
+    assert f"get the records of a drill: {name}." in mirror.fails("return --to a --all", 1)
+    a.write(name, "still in use")
+
+
+def test_a_stopped_copy_takes_no_shorter_retention_and_no_reader(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), topic = sites, f"{name}-x"
+    allow_all(sites, name)
+    a.cli(f"topics create {topic} -c retention.ms=-1")
+    a.write(topic, "only copy")
+    mirror = catch_up(new_mirror(IDENTITY | COPY))
+    a.cli(f"topics delete {topic}")
+    a.cli(f"topics create {topic} -c segment.ms=7200000")
+    a.cli(f"acls add --principal User:new --operation Read --topic {topic}")
+    a.cli(f"acls add --principal User:new --operation Delete --deny --topic {topic}")
+    mirror.start()
+    eventually(lambda: all(mirror.has_logged(it) for it in ("deleted and created again", "segment.ms", "created the ACL DENY")))
+    assert (b.configs(topic), b.acls(topic)) == ({"retention.ms": "-1", "segment.ms": "7200000"}, [("User:new", "deny")])
+
+
+@pytest.mark.parametrize("keys", [{}, COPY], ids=["exact", "copy"])
+def test_a_source_that_returns_to_a_snapshot_stops_the_copy(sites: Sites, new_mirror: NewMirror, name: str, tmp_path: Path, keys: dict[str, str]) -> None:
+    """The restored node uses its leader epoch again, and has passed the copy's end before the mirror reaches it."""
+    a, b = Site(tmp_path).start(), sites[1]
+    mirror = new_mirror(IDENTITY | {"a.bootstrap.servers": a.bootstrap, "b->a.enabled": "false"} | keys)
+    try:
+        a.cli(f"topics create {name}")
+        a.write(name, "one")
+        a.stop()
+        snapshot = copy_of(a.data, tmp_path / "snapshot")
+        a.start().write(name, "lost")
+        mirror.start()
+        eventually(mirror.has_caught_up)
+        assert mirror.process
+        mirror.process.send_signal(signal.SIGSTOP)
+        a.stop()
+        shutil.rmtree(a.data)
+        snapshot.rename(a.data)
+        a.start().write(name, "new", "newer", timestamp=TODAY + 1)
+        mirror.process.send_signal(signal.SIGCONT)
+        eventually(lambda: mirror.has_logged("the source has lost records that are copied") or len(b.read(name)) > 2)
+        assert b.read(name) == ["one", "lost"]
+    finally:
+        a.close()
+
+
 def test_a_return_takes_a_topic_that_the_mirror_has_just_created(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     a, forked, lost = sites[0], f"{name}-forked", f"{name}-lost"
     for topic in (forked, lost):
@@ -567,9 +619,9 @@ def test_a_return_takes_a_topic_that_the_mirror_has_just_created(sites: Sites, n
     words = [*mirror.cli.words, *f"return --to a --all -c {mirror.file}".split()]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as asking:
         assert asking.stderr
-        until(lambda: lost in asking.stderr.readline())
+        eventually(lambda: lost in asking.stderr.readline())
         mirror.start()
-        until(lambda: mirror.has_logged(f"created topic {lost}"))
+        eventually(lambda: mirror.has_logged(f"created topic {lost}"))
         asking.communicate("y\n")
     assert asking.returncode == 0
 
@@ -582,7 +634,7 @@ def test_a_share_group_continues_where_it_was(sites: Sites, new_mirror: NewMirro
         member = ShareConsumer({"bootstrap.servers": site.bootstrap, "group.id": name})
         member.subscribe([name])
         try:
-            return until(lambda: list(member.poll(0.1)))[0].value()
+            return eventually(lambda: list(member.poll(0.1)))[0].value()
         finally:
             member.close()
 
@@ -590,7 +642,7 @@ def test_a_share_group_continues_where_it_was(sites: Sites, new_mirror: NewMirro
     a.write(name, "done", "waiting")
     a.cli(f"configs set --group {name} share.auto.offset.reset=earliest")
     assert first_value(a) == b"done"
-    until(lambda: a.cli.run(f"groups reset-offsets {name} --all-topics --to-offset 1 --execute").returncode == 0)
+    eventually(lambda: a.cli.run(f"groups reset-offsets {name} --all-topics --to-offset 1 --execute").returncode == 0)
     catch_up(new_mirror(IDENTITY)).rows("promote --to b --all")
     assert "earliest" in b.cli.run(f"configs describe --group {name}").stdout
     assert first_value(b) == b"waiting"
@@ -605,7 +657,7 @@ def test_a_return_neither_revives_nor_loses_a_key(sites: Sites, new_mirror: NewM
     mirror.rows("promote --to b --all --force")
     b.write(name, "deleted=", "last=1")
     a.write(forked, "kept=2", "last=2")
-    until(lambda: b.table(name) == ["kept=1", "last=1"] and "kept=1" not in a.table(forked), pause=0.3)
+    eventually(lambda: b.table(name) == ["kept=1", "last=1"] and "kept=1" not in a.table(forked))
     mirror.rows("return --to a --all --yes")
     catch_up(mirror)
     assert (a.table(name), a.table(forked)) == (["kept=1", "last=1"], ["kept=1", "deleted=1"])
@@ -620,7 +672,7 @@ def test_an_original_has_all_its_keys_before_the_mirror_has_caught_up(sites: Sit
     mirror.rows("promote --to b --all --force")
     a.write(name, "here=2", "last=1")
     b.write(name, "there=2", "deleted=", "last=2")
-    until(lambda: "here=1" not in a.table(name) and b.table(name) == ["here=1", "kept=1", "there=2", "last=2"], pause=0.3)
+    eventually(lambda: "here=1" not in a.table(name) and b.table(name) == ["here=1", "kept=1", "there=2", "last=2"])
     mirror.rows("return --to a --all --yes")
     mirror.rows("promote --to a --all --force")
     assert (a.table(name), a.table(f"mm2-fork.{name}.internal")) == (["here=1", "there=1", "kept=1"], ["here=2", "last=1"])
@@ -635,11 +687,11 @@ def test_only_an_expired_tombstone_stops_a_compacted_partition(sites: Sites, new
     mirror = catch_up(new_mirror(IDENTITY | keys))
     a.write(name, "key=", "last=1")
     a.write(changed, "key=2", "key=3", "last=1")
-    until(lambda: (a.table(name), a.table(changed)) == (["last=1"], ["key=3", "last=1"]), pause=0.3)
+    eventually(lambda: (a.table(name), a.table(changed)) == (["last=1"], ["key=3", "last=1"]))
     mirror.start()
-    until(lambda: "key=3" in b.table(changed))
+    eventually(lambda: "key=3" in b.table(changed))
     assert b.table(name) == ["key=1"]
-    until(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 0"))
+    eventually(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 0"))
     mirror.stop()
     catch_up(mirror, "--accept-gap")
 
@@ -659,10 +711,10 @@ def test_the_keys_after_an_open_transaction_of_the_copy_are_compared_too(sites: 
     producer.commit_transaction()
     a.write(name, "key=", "last=1")
     a.write(copied, "last=0", "last=1")
-    until(lambda: a.table(name) == a.table(copied) == ["first=1", "last=1"], pause=0.3)
+    eventually(lambda: a.table(name) == a.table(copied) == ["first=1", "last=1"])
     mirror.start()
-    until(lambda: "last=1" in b.table(copied))
-    until(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 1"))
+    eventually(lambda: "last=1" in b.table(copied))
+    eventually(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 1"))
 
 
 def test_an_aborted_record_does_not_hide_a_deleted_key(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -671,14 +723,14 @@ def test_an_aborted_record_does_not_hide_a_deleted_key(sites: Sites, new_mirror:
     a.write(name, "key=1")
     mirror = catch_up(new_mirror(IDENTITY))
     a.write(name, "key=", "last=1")
-    until(lambda: a.table(name) == ["last=1"], pause=0.3)
+    eventually(lambda: a.table(name) == ["last=1"])
     a.cli(f"configs set --topic {name} max.compaction.lag.ms=7200000 min.compaction.lag.ms=3600000")
     producer = transactions.begin(a.bootstrap, name)
     producer.produce(name, "aborted", "key", partition=0)
     assert producer.flush(HANG_SECONDS) == 0
     producer.abort_transaction()
     mirror.start()
-    until(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 0"))
+    eventually(lambda: mirror.has_logged(f"{name}-0 is stopped: the source has deleted the key at offset 0"))
 
 
 def test_an_accepted_gap_aborts_open_transactions(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -691,7 +743,7 @@ def test_an_accepted_gap_aborts_open_transactions(sites: Sites, new_mirror: NewM
     producer.begin_transaction()
     transactions.write(producer, name, "committed")
     producer.commit_transaction()
-    until(lambda: a.read(name))
+    eventually(lambda: a.read(name))
     a.cli(f"topics trim {name} --before 2 --yes")
     catch_up(mirror, "--accept-gap")
     assert b.read(name) == ["committed"]
@@ -758,7 +810,7 @@ def test_no_config_of_a_return_deletes_records(sites: Sites, new_mirror: NewMirr
     difference = f"instead of {config.split('=')[1]}"
     assert difference in mirror.fails("return --to b --all", 0)
     mirror.start()
-    until(lambda: mirror.has_logged(difference))
+    eventually(lambda: mirror.has_logged(difference))
     assert b.configs(name) == {"retention.ms": "-1"}
 
 
@@ -820,7 +872,7 @@ def test_the_copy_of_a_deleted_topic_loses_a_revoked_reader(sites: Sites, new_mi
     a.cli(f"acls remove {reader} --yes")
     a.cli(f"acls add --principal User:new --operation Read --topic {name}")
     mirror.start()
-    until(lambda: b.acls(name) == [])
+    eventually(lambda: b.acls(name) == [])
 
 
 def test_a_return_with_a_fork_keeps_the_offsets_of_all_groups(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -830,7 +882,7 @@ def test_a_return_with_a_fork_keeps_the_offsets_of_all_groups(sites: Sites, new_
     a.cli(f"configs set --group {queue} share.auto.offset.reset=earliest")
     member = ShareConsumer({"bootstrap.servers": a.bootstrap, "group.id": queue})
     member.subscribe([name])
-    until(lambda: list(member.poll(0.1)))
+    eventually(lambda: list(member.poll(0.1)))
     mirror = catch_up(new_mirror(IDENTITY))
     mirror.rows("promote --to b --all --force")
     a.write(name, "forked")
@@ -838,7 +890,7 @@ def test_a_return_with_a_fork_keeps_the_offsets_of_all_groups(sites: Sites, new_
     committed(a, ahead, name, 3)
     assert f"the group {queue} has members" in mirror.fails("return --to a --all --yes", 2)
     member.close()
-    until(lambda: a.cli.run(f"groups reset-offsets {queue} --all-topics --to-offset 1 --execute").returncode == 0)
+    eventually(lambda: a.cli.run(f"groups reset-offsets {queue} --all-topics --to-offset 1 --execute").returncode == 0)
     mirror.rows("return --to a --all --yes")
     assert [committed(a, group, name) for group in (behind, ahead)] == [1, 2]
     assert [row["committed"] for row in a.cli(f"groups describe {queue}")["offsets"] if row["topic"] == name] == [1]
@@ -857,7 +909,7 @@ def test_a_revocation_follows_the_records_back(sites: Sites, new_mirror: NewMirr
     assert a.acls(name) == b.acls(name) == []
     a.cli(f"acls add {reader}")
     mirror.start()
-    assert until(lambda: b.acls(name)) == [("User:former", "allow")]
+    assert eventually(lambda: b.acls(name)) == [("User:former", "allow")]
 
 
 def test_an_acl_that_is_revoked_while_no_mirror_runs_is_removed(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -869,7 +921,7 @@ def test_an_acl_that_is_revoked_while_no_mirror_runs_is_removed(sites: Sites, ne
     b.cli(f"acls add --principal User:analyst --operation Read --topic {name}")
     mirror = new_mirror(IDENTITY)
     mirror.start()
-    until(lambda: f'"key":"{name}"' in b.cli.run("consume mm2-acls.internal --from beginning --exit -f json").stdout)
+    eventually(lambda: f'"key":"{name}"' in b.cli.run("consume mm2-acls.internal --from beginning --exit -f json").stdout)
     mirror.stop()
     a.cli(f"acls remove {reader} --yes")
     mirror.rows("promote --to b --all")
@@ -913,7 +965,7 @@ def test_a_topic_that_is_deleted_after_its_promotion_stays_deleted(sites: Sites,
         b.cli(f"topics delete {topic}")
     b.cli(f"topics create {new}")
     mirror.start()
-    until(lambda: all(mirror.has_logged(f"{topic} in a is the read-only original") for topic in (gone, new)))
+    eventually(lambda: all(mirror.has_logged(f"{topic} in a is the read-only original") for topic in (gone, new)))
     assert gone not in b.cli.run("topics list").stdout
     said = mirror.fails("return --to a --all", 1)
     assert (gone in said, new in said, "so keep it" in said) == (True, True, True)
@@ -936,10 +988,10 @@ def test_copied_acls_allow_no_more_than_the_source(sites: Sites, new_mirror: New
     a.cli(f"acls add --principal User:intern --operation All --deny --topic {name[:-1]} --prefixed")
     a.cli(f"acls add {everybody}")
     new_mirror({}).start()
-    until(lambda: ("User:*", "allow") in b.acls(copy))
+    eventually(lambda: ("User:*", "allow") in b.acls(copy))
     assert b.acls(copy) == [("User:*", "allow"), ("User:intern", "deny")]
     a.cli(f"acls remove {everybody} --yes")
-    until(lambda: b.acls(copy) == [("User:intern", "deny")])
+    eventually(lambda: b.acls(copy) == [("User:intern", "deny")])
 
 
 def test_a_copy_loses_a_deny_that_the_source_has_lifted(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -995,12 +1047,12 @@ def test_mode_copy_takes_stored_records_that_the_configs_refuse(sites: Sites, ne
         a.write(f"{name}-{kind}", "a=first", large, "b=last", timestamp=1_700_000_000_000)
         a.cli(f"configs set --topic {name}-{kind} {limit} min.compaction.lag.ms={10**15}")
     mirror.start()
-    until(lambda: [row["lag"] for row in mirror.rows("status")][1:] == [0, 0], pause=0.3)
+    eventually(lambda: [row["lag"] for row in mirror.rows("status")][1:] == [0, 0])
     assert b.read(f"{name}-old") == b.read(f"{name}-large") == ["first", large, "last"]
-    until(lambda: mirror.has_logged(f"--skip {name}-keyless:0:1`"))
+    eventually(lambda: mirror.has_logged(f"--skip {name}-keyless:0:1`"))
     mirror.stop()
     catch_up(mirror, "--skip", f"{name}-keyless:0:1")
-    until(lambda: b.read(f"{name}-keyless") == ["first", "last"])
+    eventually(lambda: b.read(f"{name}-keyless") == ["first", "last"])
 
 
 def test_a_group_before_the_first_copied_record_begins_with_that_record(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -1010,7 +1062,7 @@ def test_a_group_before_the_first_copied_record_begins_with_that_record(sites: S
     committed(a, name, name, 1)
     a.cli(f"topics trim {name} --before 2 --yes")
     new_mirror(IDENTITY | COPY | {"sync.group.offsets.enabled": "true"}).start()
-    until(lambda: name in b.cli.run("groups list").stdout.split())
+    eventually(lambda: name in b.cli.run("groups list").stdout.split())
     assert committed(b, name, name) == 0
 
 
@@ -1025,11 +1077,11 @@ def test_an_old_file_does_not_undo_an_exclusion(sites: Sites, new_mirror: NewMir
     assert "topics.exclude.version = 1" in stale.fails("plan", 1)
     a.write(name, "two")
     stale.start()
-    until(lambda: stale.has_logged("has excluded it") and b.read(f"a.{name}") == ["one", "two"])
+    eventually(lambda: stale.has_logged("has excluded it") and b.read(f"a.{name}") == ["one", "two"])
     stale.stop()
     assert secret not in b.cli.run("topics list").stdout
     new_mirror(keys | {"topics.exclude.version": "1"}).start()
-    until(lambda: secret in b.cli.run("topics list").stdout)
+    eventually(lambda: secret in b.cli.run("topics list").stdout)
 
 
 def masking(topic: str, keys: dict[str, str] | None = None) -> dict[str, str]:
@@ -1106,7 +1158,7 @@ def test_the_advice_is_to_keep_the_only_clear_records(sites: Sites, new_mirror: 
     b.cli(f"topics delete {name}")
     b.cli(f"topics create {name}")
     mirror.start()
-    until(lambda: mirror.has_logged("Keep the target's topic"))
+    eventually(lambda: mirror.has_logged("Keep the target's topic"))
 
 
 @pytest.mark.parametrize(("leaks", "retries"), [(False, False), (True, False), (True, True)])
@@ -1137,7 +1189,7 @@ def test_a_return_compares_keys_after_their_rule(sites: Sites, new_mirror: NewMi
     mirror.rows("return --to a --all")
     catch_up(mirror).rows("promote --to a --all")
     a.write(name, "k={}", "k={}", "z={}")
-    until(lambda: a.table(name) == ["k={}", "z={}"], pause=0.3)
+    eventually(lambda: a.table(name) == ["k={}", "z={}"])
     assert [row["state"] for row in mirror.rows("return --to b --all")] == ["mirrored"]
 
 
@@ -1147,10 +1199,10 @@ def test_a_dropped_record_is_no_deleted_key(sites: Sites, new_mirror: NewMirror,
     a.write(name, "dropped=text", "old={}", "k={}")
     mirror = catch_up(new_mirror(masking(name, {"r.key": "keep", "r.on-error": "drop"})))
     a.write(name, "old={}", "old=text", "y={}")
-    until(lambda: "old={}" not in a.table(name), pause=0.3)
+    eventually(lambda: "old={}" not in a.table(name))
     catch_up(mirror).rows("promote --to b --all")
     b.write(name, "k={}", "k={}", "z={}")
-    until(lambda: b.table(name) == ["old={}", "y={}", "k={}", "z={}"], pause=0.3)
+    eventually(lambda: b.table(name) == ["old={}", "y={}", "k={}", "z={}"])
     assert "keeps the key at offset 0, which its source lacks" in mirror.fails("return --to a --all", 0)
     catch_up(mirror)
     assert {"dropped=text", "z={}"} <= set(a.table(name))

@@ -47,7 +47,7 @@ pub(crate) fn progress(data: &[u8]) {
 pub(crate) fn fetched(data: &[u8]) {
     let mut input = Input(data);
     let how = input.byte();
-    let from = Position { offset: (how & 7).into(), epoch: -1 };
+    let from = Position::at((how & 7).into());
     let fetched = Fetched { records: &with_right_crcs(input.0, false), from, protect: None };
     if let Ok((chunks, end)) = fetched.exact() {
         assert!(end.offset >= from.offset);

@@ -123,7 +123,7 @@ fn the_mirror_does_not_hold_what_a_batch_inflates_to() {
     for _ in 0..6_000 {
         batch.push(Timestamp(0), None, Some(&[0; 4 << 10]), &[]);
     }
-    let from = Position { offset: 1, epoch: -1 };
+    let from = Position::at(1);
     let fetched = Fetched { records: &batch.build(), from, protect: None };
     let held = most_held(|| {
         let (chunks, _) = fetched.copy(AbortedTransactions::default(), 1 << 20).unwrap();

@@ -26,7 +26,8 @@ records that were written after the promotion. After a forced promotion, an orig
 the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal. For that, the original is copied,
 deleted and created again, so stop its clients first. After a failure, the same command continues.
 An original gets the configs and ACLs that were changed since the promotion, but never a shorter retention.
-A site that was rebuilt gets the whole topic. The command prints the ACLs that differ, and asks before it deletes a topic.
+A site that was rebuilt gets the whole topic. The command prints the ACLs that differ.
+It asks before it deletes a topic, and after a drill.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
@@ -158,19 +159,31 @@ impl Return {
         Ok(found)
     }
 
-    /// Asks if a topic is deleted and created again.
+    /// Asks if a topic is deleted and created again, or if a drill has promoted its copy.
     fn is_confirmed(&self, wanted: &[Planned<'_>], table: &Table) -> anyhow::Result<bool> {
-        let recreated = wanted.iter().filter(|it| it.plan.recreates());
-        let names: Vec<&str> = recreated.map(|it| &*it.topic.name).collect();
-        if names.is_empty() {
+        let sentence = |is_meant: fn(&Planned<'_>) -> bool, fate: &str, remark: &str| {
+            let topics: Vec<_> = wanted.iter().filter(|it| is_meant(it)).collect();
+            let alias = &topics.first()?.flow.config.target.alias;
+            let names: Vec<&str> = topics.iter().map(|it| &*it.topic.name).collect();
+            Some(format!("These topics in {alias} {fate}: {}. {remark}", names.join(", ")))
+        };
+        let consequences = [
+            sentence(
+                |it| it.topic.returns_after_drill(),
+                "will refuse their producers, and get the records of a drill",
+                "To end a drill, delete the promoted topics instead.",
+            ),
+            sentence(
+                |it| it.plan.recreates(),
+                "will be deleted and created again",
+                "Their records beyond a fork move into the fork topic.",
+            ),
+        ];
+        let consequences: Vec<String> = consequences.into_iter().flatten().collect();
+        if consequences.is_empty() {
             return Ok(!self.confirm.dry_run);
         }
-        let consequence = format!(
-            "These topics in {} will be deleted and created again: {}. Their records beyond a fork move into the fork topic.",
-            wanted[0].flow.config.target.alias,
-            names.join(", ")
-        );
-        self.confirm.ask(table, &consequence)
+        self.confirm.ask(table, &consequences.join("\n"))
     }
 }
 
