@@ -43,7 +43,7 @@ pub async fn damage_batch(run: &Run, step: Step) -> Option<()> {
         if error.is(ErrorCode::CorruptMessage) {
             assert!(!was_healthy, "Honest: the cluster reports no damage: {partition}: {error}");
             was_healthy = monitor::is_healthy(run).await;
-            if !was_healthy && (site.members.len() == 1 || excuse_missing_repair(run)) {
+            if !was_healthy && site.members.len() == 1 {
                 run.tell("restore the segment from a copy");
                 overwrite(run, member, &place, place.byte).await;
             }
@@ -51,12 +51,6 @@ pub async fn damage_batch(run: &Run, step: Step) -> Option<()> {
         run.wait_again(began, format!("a damaged batch stops consumers: {error}")).await;
     }
     Some(())
-}
-
-/// A broker does not copy a damaged batch from another replica, and Apache Kafka does not either. So the operator restores it.
-fn excuse_missing_repair(run: &Run) -> bool {
-    run.ledger.borrow_mut().waive("a damaged batch stays although another replica has it");
-    true
 }
 
 /// The last byte of any batch that a replica serves from a segment before its active one.
