@@ -20,9 +20,11 @@ const TRIAL_WRITES: u32 = 128;
 #[derive(Debug)]
 pub struct Overlap {
     slow_nanos: u64,
-    /// The average latency of a write that began alone; 0 before the first one.
+    /// The average time of a write that began alone; 0 before the first one.
     alone_nanos: u64,
-    /// The same of a write that began beside others.
+    /// The same without the time of its bytes.
+    latency_nanos: u64,
+    /// The average time of a write that began beside others.
     beside_nanos: u64,
     overlapped_writes: u32,
     paused_writes: u32,
@@ -35,6 +37,7 @@ impl Overlap {
         Self {
             slow_nanos: u64::try_from(slow.as_nanos()).unwrap_or(u64::MAX),
             alone_nanos: 0,
+            latency_nanos: 0,
             beside_nanos: 0,
             overlapped_writes: 0,
             paused_writes: 0,
@@ -44,26 +47,31 @@ impl Overlap {
 
     /// Whether writes overlap now.
     pub const fn is_on(&self) -> bool {
-        self.paused_writes == 0 && self.alone_nanos > self.slow_nanos
+        self.paused_writes == 0 && self.latency_nanos > self.slow_nanos
     }
 
     /// The least time between the beginnings of overlapping writes. Writes that begin together end together, and then none is free.
     pub const fn spacing(&self) -> Duration {
-        Duration::from_nanos(self.alone_nanos / GROUPS_MAX as u64)
+        Duration::from_nanos(self.latency_nanos / GROUPS_MAX as u64)
     }
 
     /// Notes a write of `bytes` that took `nanos`.
     pub fn ended(&mut self, nanos: u64, bytes: usize, was_alone: bool) {
-        let nanos = nanos.saturating_sub(bytes as u64 * BYTE_NANOS).max(1);
+        if self.alone_nanos == 0 {
+            self.alone_nanos = nanos.max(1);
+            self.latency_nanos = nanos.saturating_sub(bytes as u64 * BYTE_NANOS);
+        }
         // One stall must not change an average much.
-        let limited = nanos.min(self.alone_nanos.max(self.slow_nanos).saturating_mul(4).max(1));
+        let limited = nanos.min(self.alone_nanos.max(self.slow_nanos).saturating_mul(4)).max(1);
         if was_alone {
-            let before = if self.alone_nanos == 0 { limited } else { self.alone_nanos };
-            self.alone_nanos = (3 * before + limited) / 4;
+            let latency = limited.min(nanos.saturating_sub(bytes as u64 * BYTE_NANOS));
+            self.alone_nanos = (3 * self.alone_nanos + limited) / 4;
+            self.latency_nanos = (3 * self.latency_nanos + latency) / 4;
             self.beside_nanos = self.beside_nanos.max(self.alone_nanos);
         } else if self.is_on() {
             self.beside_nanos = (15 * self.beside_nanos + limited) / 16;
             self.alone_nanos = self.alone_nanos.min(self.beside_nanos);
+            self.latency_nanos = self.latency_nanos.min(self.alone_nanos);
             self.judge();
         }
         if self.paused_writes > 0 {

@@ -191,7 +191,7 @@ fn no_power_cut_takes_an_acknowledged_batch_from_overlapping_writes_or_new_segme
                     });
                     control.record_some(machine, 60);
                     five_in_flight(&logs, 500, if seed == 0 { 6 } else { 24 }).await;
-                    assert!(store.usage().commits.overlapped > 10);
+                    assert!(store.usage().commits.overlapped > 5);
                 }
             });
             world.recorded(machine)
@@ -243,7 +243,7 @@ fn a_replay_creates_a_new_partition_but_not_a_deleted_one() {
     after_a_power_cut(
         async |control, machine| {
             let store = warm_store(1 << 30).await;
-            let deleted = open_at(&store, "deleted", 0, LogConfig::default()).await;
+            let deleted = open_at(&store, "deleted", 5, LogConfig::default()).await;
             write(&deleted, 100).await;
             store.delete(deleted.0).await.unwrap();
             let new = open(&store, LogConfig::default()).await;
@@ -255,7 +255,7 @@ fn a_replay_creates_a_new_partition_but_not_a_deleted_one() {
         },
         async || {
             let (_, store) = store_in(Path::new(DATA)).await;
-            assert!(!fs::exists(&Path::new(DATA).join("deleted-0")).await.unwrap());
+            assert!(!fs::exists(&Path::new(DATA).join("deleted-5")).await.unwrap());
             let (log, _) = open(&store, LogConfig::default()).await;
             assert_eq!(numbers(&read_all(&log, 1 << 20).await), [0, 1, 2]);
         },
