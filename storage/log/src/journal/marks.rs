@@ -1,7 +1,7 @@
 //! What a frame says of partitions, besides its entries. The marks follow the heads of the entries.
 //!
-//! Only frames with marks have version 3. So a release that does not know marks reads every other journal, and does not replay one
-//! with marks wrongly.
+//! Only frames with marks have version 3. So a release that does not know marks reads every other journal. Such a release takes a
+//! last frame with marks for a torn write, so a downgrade needs a clean stop.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
