@@ -43,6 +43,7 @@ GATE_SEEDS = {
     "swarm": 1,
     "tiered": 1,
     "sessions": 0,
+    "loss": 2,
     "recover": 0,
     "restore": 0,
     "repair-changes": 4,

@@ -8,6 +8,7 @@
 //! | `storage`, `follower`, `broker`, `crash-points` | files, indexes and memory, after torn writes and at each moment of a power loss |
 //! | `cluster`, `sessions`, `races` | aimed races, changes of nodes during faults, and the equality of the replicas' files |
 //! | `stalls` | the floor of the ISR, and a producer's wait for an unresponsive follower, a slow disk or a lost site |
+//! | `loss` | the time in which a killed broker is replaced, and that no living broker is, also on slow networks |
 //! | `tiered` | each answer against an untiered log, and each object in the store |
 //! | `recover`, `restore` | that no producer id is used twice, and repairs with absent brokers or an old backup |
 //! | `repair-changes` | the configs, users and ACLs that a plan must name |
@@ -19,6 +20,7 @@ pub mod broker;
 pub mod cluster;
 pub mod follower;
 pub mod groups;
+pub mod loss;
 pub mod share_group;
 pub mod storage;
 pub mod swarm;
@@ -28,7 +30,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 18] = [
+pub const SCENARIOS: [Scenario; 19] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -69,6 +71,11 @@ pub const SCENARIOS: [Scenario; 18] = [
         name: "sessions",
         about: "the same beside partitions without traffic, so that followers rest in their fetch sessions",
         play: cluster::play_with_sessions,
+    },
+    Scenario {
+        name: "loss",
+        about: "brokers and controllers that lose each other: who has ended is replaced, and nobody else",
+        play: loss::play,
     },
     Scenario {
         name: "recover",
