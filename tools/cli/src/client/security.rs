@@ -266,18 +266,18 @@ mod tests {
 
     #[test]
     fn the_files_of_kafkas_tools_are_taken() {
-        assert!(!read("plain", "client.id=me\nacks=all\n").unwrap().has_tls);
+        assert!(read("plain", "client.id=me\nacks=all\n").unwrap().tls().is_none());
         let store = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/golden/stores/trust-jks");
         let text = format!(
             "security.protocol=ssl \r\nssl.truststore.location={store}\r\nssl.truststore.password=trust-secret\r\n"
         );
-        assert!(read("tls", &text).unwrap().has_tls);
+        assert!(read("tls", &text).unwrap().tls().is_some());
         let secrets = std::env::temp_dir().join(format!("store-{}", std::process::id()));
         fs::write(&secrets, "store=trust-secret\n").unwrap();
         let reference = format!("${{file:{}:store}}\nconfig.providers=file", secrets.display());
         let kept_elsewhere = read("elsewhere", &text.replace("trust-secret", &reference));
         fs::remove_file(&secrets).unwrap();
-        assert!(kept_elsewhere.unwrap().has_tls);
+        assert!(kept_elsewhere.unwrap().tls().is_some());
         let refused = read("late", &text.replace("trust-secret", &reference)).err().unwrap();
         assert!(refused.to_string().contains("ssl.truststore.password: cannot read"), "{refused}");
         let refused = read("wrong", &text.replace("-secret", "")).err().unwrap();

@@ -15,6 +15,7 @@ use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{AssignReplicasToDirsRequest, SlowReplica};
 use flowstone_metadata::floor;
 use flowstone_partition::stalls::{DiskSpeed, Timing};
+use flowstone_replicas::partition::Partition;
 use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, sleep};
@@ -184,7 +185,7 @@ fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
 /// left out.
 fn in_sync_on(shard: &Shard, directories: &[Uuid], all_leaders: bool) -> Vec<SlowReplica> {
     if Arc::strong_count(&shard.node.status.acks_0_producers) == 1 {
-        shard.replicas.for_each(|partition| partition.forget_acks_0());
+        shard.replicas.for_each(Partition::forget_acks_0);
     }
     let image = shard.view.image();
     let is_in_sync =
