@@ -83,7 +83,10 @@ def test_a_busy_registry_is_asked_again_and_a_group_skips_no_record(broker, regi
     (tmp_path / "client").write_text(f"schema.registry.url={registry.url}\nbasic.auth.user.info={USER_INFO}\nretries.wait.ms=1\n")
     flowstone = Command(broker.bootstrap, "--command-config", str(tmp_path / "client"), *PATIENT)
     # Apicurio refuses this format for Avro, and Karapace has no GUIDs.
-    registry.schemas = registry.schemas | {"/schemas/ids/2?format=serialized": {"error_code": 400}, f"/schemas/guids/{uuid.UUID(int=2**128 - 1)}": {"error_code": 404}}
+    registry.schemas = registry.schemas | {
+        "/schemas/ids/2?format=serialized": {"error_code": 400},
+        f"/schemas/guids/{uuid.UUID(int=2**128 - 1)}": {"error_code": 404},
+    }
     hashes = [base64.b64encode(bytes([first, 7 if first == 0 else 255]) + 30 * b"\xff").decode() for first in (0, 1)]
     records = [{"value": "text"}, *({"key_base64": key, "value_base64": base64.b64encode(ORDER).decode()} for key in hashes)]
     flowstone(f"topics create {name} -p 1")
