@@ -71,7 +71,7 @@ impl Offload {
             && local_segments(&log, |it| it.segments.len() == 1)
             && expired_end(remote, &config).await? > log.local_start()
         {
-            log.roll_for_upload(wall_clock()).await;
+            log.end_active_segment(wall_clock()).await;
         }
         let sealed_end = local_segments(&log, |it| it.sealed_end(it.end)).filter(|_| may_check);
         let decided = until_decided(remote)?;

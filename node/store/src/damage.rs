@@ -7,6 +7,7 @@
 //! only in doubt: it is served, as in Kafka, and a repair compares it with another replica.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -78,17 +79,32 @@ pub(crate) struct Outcome {
 impl ReadError {
     /// Whether the disk has returned other bytes than it was given, or none.
     fn is_damage(&self) -> bool {
-        matches!(
-            self,
-            Self::Corrupt { .. }
-                | Self::Storage(
-                    StorageError::Damaged { .. } | StorageError::Io { action: Action::Read, .. }
-                )
-        )
+        self.is_missing_file()
+            || matches!(
+                self,
+                Self::Corrupt { .. }
+                    | Self::Storage(
+                        StorageError::Damaged { .. }
+                            | StorageError::Io { action: Action::Read, .. }
+                    )
+            )
+    }
+
+    /// Whether the file of a segment is gone.
+    pub(crate) fn is_missing_file(&self) -> bool {
+        let Self::Storage(StorageError::Io { action: Action::Open, source, .. }) = self else {
+            return false;
+        };
+        source.kind() == ErrorKind::NotFound
     }
 }
 
 impl State {
+    /// Whether reads of the active segment fail. A repair needs a sealed segment.
+    pub fn has_active_damage(&self) -> bool {
+        self.damaged.0.get(&self.core.active().base).is_some_and(|it| it.check.is_some())
+    }
+
     fn stores(&self, offset: Offset) -> bool {
         self.goes_on() && (self.core.local_start()..self.ends.written()).contains(&offset)
     }
@@ -181,7 +197,7 @@ impl Inner {
     }
 
     fn ask_for_repair(&self) {
-        if !self.due_repairs().is_empty() {
+        if self.state.borrow().has_active_damage() || !self.due_repairs().is_empty() {
             self.watcher.repair_due();
         }
     }

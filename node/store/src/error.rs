@@ -255,8 +255,9 @@ fn old_format(version: u8) -> String {
 pub(crate) fn how_to_give_up() -> String {
     let name = flowstone_log::names::CUT_ALLOWED;
     format!(
-        "Restore the partition's directory from a copy, or create an empty file {name} in it to accept the loss of the \
-         damaged records and all after them, then restart"
+        "Restore the partition's directory from a copy, or create an empty file {name} in it to accept the loss of all \
+         records from its oldest damage on, then restart. If another replica has the records, elect that replica first \
+         (\"Damaged files\" in docs/repair.md)"
     )
 }
 

@@ -20,7 +20,7 @@ use flowstone_log::Activity;
 use flowstone_log::compaction::Span;
 use flowstone_log::repair::{Fetched, Hole, Mend, OwnLog, StandIn, Survey, Surveyed, Unfit};
 use flowstone_log::scheduling::Class;
-use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, deadline, now};
+use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, deadline, now, spawn, wall_clock};
 use flowstone_types::{NodeId, Offset};
 use thiserror::Error;
 use tracing::{info, warn};
@@ -63,6 +63,11 @@ impl Log {
     /// damaged bytes, of the batches for them, and of batches that wait for a new segment.
     pub async fn repair(&self, sources: &impl Sources, bytes_max: usize) {
         let log = &self.0;
+        if log.state.borrow().has_active_damage() && !sources.brokers().is_empty() {
+            // The repairs of other logs must not wait for this disk.
+            let log = self.clone();
+            spawn(async move { log.end_active_segment(wall_clock()).await });
+        }
         for span in log.due_repairs() {
             if sources.brokers().is_empty() || log.tasks.has(Activity::Move) {
                 return;

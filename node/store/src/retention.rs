@@ -116,6 +116,7 @@ pub(crate) async fn date(log: &Rc<Inner>, base: Offset) -> Result<(), ReadError>
         Ok(indexes) => indexes.times.last(),
         // What cannot be read tells no time, and must not stay for ever: its file's time counts.
         Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => None,
+        Err(error) if error.is_missing_file() => None,
         Err(error) => return Err(error),
     };
     log.state.borrow_mut().core.dated(base, largest);

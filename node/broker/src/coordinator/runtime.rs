@@ -377,7 +377,8 @@ impl<C: Core> Coordinator<C> {
     async fn replay(&self) -> Option<(C::Loading, Offset)> {
         let (partition, subject) = (self.partition.id.index, C::SUBJECT);
         let may_pass = |error: &ReadError| {
-            matches!(error, ReadError::Storage(_)) || self.partition.may_repair(error)
+            matches!(error, ReadError::Storage(_))
+                || self.partition.while_repairing(error).is_some()
         };
         let mut pause = LOAD_RETRY_MIN;
         loop {

@@ -14,7 +14,6 @@ use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
 use flowstone_runtime::turn_began;
 use flowstone_types::{NodeId, Offset};
-use flowstone_wire::ErrorCode;
 use flowstone_wire::tombstones::ExpiredBelow;
 
 /// What was read from one partition.
@@ -263,12 +262,8 @@ async fn read_records<K>(
                 other => other,
             };
             local.map_err(|error| {
-                // Kafka's consumers give up after CORRUPT_MESSAGE, and try again after this error.
-                if !reader.is_replica() && partition.may_repair(&error) {
-                    NotRead::Refused(Refusal::new(ErrorCode::KafkaStorageError, error.to_string()))
-                } else {
-                    error.into()
-                }
+                let refusal = partition.while_repairing(&error).filter(|_| !reader.is_replica());
+                refusal.map_or_else(|| error.into(), NotRead::Refused)
             })
         };
         match records {

@@ -94,7 +94,10 @@ pub async fn offset_for_timestamp(
 ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, Refusal> {
     match partition.remote() {
         Some(remote) => Box::pin(remote.offset_for_timestamp(timestamp, below, consumer)).await,
-        None => Ok(partition.log.offset_for_timestamp(timestamp, below).await?),
+        None => {
+            let found = partition.log.offset_for_timestamp(timestamp, below).await;
+            found.map_err(|error| partition.while_repairing(&error).unwrap_or_else(|| error.into()))
+        }
     }
 }
 

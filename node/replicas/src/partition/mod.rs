@@ -311,9 +311,12 @@ impl Partition {
         acks::has_followers(&self.shell.replica())
     }
 
-    /// Whether a read has failed on damage that another replica may repair.
-    pub fn may_repair(&self, error: &ReadError) -> bool {
-        matches!(error, ReadError::Corrupt { .. }) && (!self.is_led() || self.has_followers())
+    /// What a client is told if a read has failed on damage that another replica may repair. Kafka's consumers give up after
+    /// CORRUPT_MESSAGE, and try again after this error.
+    pub fn while_repairing(&self, error: &ReadError) -> Option<Refusal> {
+        let may_repair =
+            matches!(error, ReadError::Corrupt { .. }) && (!self.is_led() || self.has_followers());
+        may_repair.then(|| Refusal::new(ErrorCode::KafkaStorageError, error.to_string()))
     }
 
     /// Asks the replica. It is told the log start first, because retention moves it.

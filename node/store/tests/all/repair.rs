@@ -12,7 +12,7 @@ use flowstone_log::repair::Fetched;
 use flowstone_runtime::sim::{DiskOperation, Image, Rng, World};
 use flowstone_runtime::{File, OpenOptions, deadline, fs, now, sleep, spawn, wall_clock};
 use flowstone_store::{Compaction, Log, LogConfig, LogDir, Sources, Store};
-use flowstone_types::{NodeId, Offset};
+use flowstone_types::{NodeId, Offset, Timestamp};
 
 const FIRST: &str = "/data/topic-0/00000000000000000000.log";
 /// The first segment has 15 batches of this size, each with one record.
@@ -156,6 +156,33 @@ fn a_hole_without_a_copy_stays_reported_and_the_others_are_restored() {
         sleep(Duration::from_secs(2)).await;
         node.repair(&copy).await;
         assert!(read_all(&node.log, 1 << 20).await == copy.batches);
+    });
+}
+
+#[test]
+fn damage_in_the_active_segment_ends_that_segment_and_is_restored() {
+    live_in(1, |_, _| async {
+        let (node, copy) = Node::filled(false).await;
+        let active = FIRST.replace("00.log", "15.log");
+        spoil(Path::new(&active), 500, 1, |byte| byte ^ 1).await;
+        assert!(!node.can_read(15).await);
+        for _ in 0..2 {
+            node.repair(&copy).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert!(read_all(&node.log, 1 << 20).await == copy.batches);
+    });
+}
+
+#[test]
+fn a_removed_segment_is_reported_and_does_not_stop_retention() {
+    live_in(1, |_, _| async {
+        let (node, _) = Node::filled(false).await;
+        fs::remove_file(Path::new(FIRST)).await.unwrap();
+        assert!(!node.can_read(0).await);
+        assert_eq!(node.damaged_offsets(), [0]);
+        node.store.retain(Timestamp(wall_clock().0 + 8 * 86_400_000)).await;
+        assert_eq!((node.log.log_start(), node.damaged_offsets()), (node.log.log_end(), vec![]));
     });
 }
 
