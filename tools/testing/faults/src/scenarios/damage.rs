@@ -17,8 +17,8 @@ use crate::client::{Client, create_topic};
 use crate::stage::{Daemon, Launch, Random, Stage, run};
 
 const TOPIC: &str = "damaged";
-/// Of each of two partitions; some 3 MB, in segments of 1 MiB.
-const RECORDS: i64 = 1_600;
+/// Of each of two partitions; over 3 MB, in segments of 1 MiB. The last batches are far behind a roll, so only the journal has them.
+const RECORDS: i64 = 1_800;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The daemon looks once a second at what is due.
