@@ -28,7 +28,8 @@ def block(*words: str) -> str:
 
 
 def of_host(number: int, script: str) -> str:
-    """A step of the first two hosts, with the name, the id and the rack of another."""
+    """A step of the first two hosts, with the name, the id and the rack of another. No host has an encrypted disk."""
+    script = script.replace("flowstone.data.encryption=required\n", "")
     lines = [line if line.startswith("controller.quorum") else re.sub(r"\bn[12]\.", f"n{number}.", line) for line in script.splitlines(keepends=True)]
     return re.sub(r"(node\.id=|broker\.rack=|quorum add )\w", rf"\g<1>{number}", "".join(lines))
 

@@ -16,6 +16,7 @@ from quick_build import HERE, packages, released_packages
 from ssh_hosts import ANSIBLE, SHELL, Hosts, killed_at, name
 
 CREATE_SECRETS = HERE / "ansible/playbooks/roles/flowstone/files/create-secrets"
+ADMIN = "flowstone --command-config secrets/clients/admin.properties"
 PROCESS = "systemctl show --value -p InvocationID flowstone"
 
 pytestmark = pytest.mark.timeout(1800)
@@ -49,9 +50,13 @@ class Fleet:
     def kill(self, playbook, task):
         self.said += self.run(f"{shlex.join(killed_at(task))} {self.command(playbook)}")
 
-    def refusal(self, playbook):
+    def failure(self, playbook):
         said = self.run(f"if {self.command(playbook)}; then exit 1; fi")
         self.said += said
+        return said
+
+    def refusal(self, playbook):
+        said = self.failure(playbook)
         assert "\nchanged: " not in said
         return said
 
@@ -59,7 +64,7 @@ class Fleet:
         return [self.hosts.servers[number].run(script) for number in numbers]
 
     def ask(self, command):
-        return json.loads(self.run(f"flowstone --command-config secrets/clients/admin.properties {command} --json 2>said || {{ cat said; exit 1; }}"))
+        return json.loads(self.run(f"{ADMIN} {command} --json 2>said || {{ cat said; exit 1; }}"))
 
     def voters(self):
         return {it["node"]: it["directory"] for it in self.ask("cluster quorum")["replicas"] if it["role"] != "observer"}
@@ -112,8 +117,17 @@ def test_secrets_are_created_once_and_certificates_are_checked(tmp_path):
     keystore.write_text(right)
     assert "two/hosts/a.example.com/ca.pem" in create("two", "a.example.com")
 
+    assert "replace them yourself: two/hosts/a.example.com/node.pem" in create("--renew", "400", "two", "a.example.com")
+    assert create("--renew", "30", "two", "a.example.com") == []
+
     (tmp_path / "two/users.properties").unlink()
     assert "two/users.properties is missing" in create("two", "a.example.com")
+
+
+def test_a_ca_that_expires_before_its_certificates_is_reported(tmp_path):
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ca.key -out ca.pem -subj /CN=short -days 20"
+    subprocess.run(request.split(), cwd=tmp_path, capture_output=True, check=True)
+    assert "the CA expires on" in subprocess.run([CREATE_SECRETS, tmp_path, "a.example.com"], capture_output=True, text=True, check=True).stderr
 
 
 @pytest.mark.whole
@@ -234,12 +248,98 @@ class TestTheLifeOfACluster:
 
 @pytest.mark.whole
 @needs_hosts
+class TestTheRepairsOfACluster:
+    """Each test continues with the cluster of the one before."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def fleet(cls, tmp_path_factory):
+        with Hosts(tmp_path_factory.mktemp("hosts"), 4) as hosts:
+            fleet = Fleet(hosts)
+            fleet.write(re.sub(".*flowstone_node_id: [23].*\n", "", fleet.inventory) + "    flowstone_wait: 3m\n")
+            yield fleet
+
+    @staticmethod
+    def lose_host(fleet, number):
+        """Ansible keeps its connections open, so they must end too."""
+        fleet.run('for socket in /root/.ansible/cp/*; do ssh -O exit -S "$socket" any || true; done')
+        fleet.each("systemctl stop flowstone login", [number])
+
+    def test_a_single_node_grows_with_its_own_super_users(self, fleet):
+        fleet.play("install")
+        manual.connect(fleet.hosts)
+        fleet.add_host(2, ", flowstone_log_dirs: [/var/lib/flowstone/data, /var/lib/flowstone/second]")
+        fleet.add_host(3)
+        fleet.write(fleet.inventory.replace("hours: 72\n", "hours: 72\n      super.users: User:alice\n"))
+        fleet.run("echo nodes2=$(openssl rand -hex 24) >>secrets/users.properties")
+        fleet.play("add_node")
+        assert fleet.each("grep ^super.users /etc/flowstone/server.properties") == 3 * ["super.users=User:nodes;User:nodes2;User:admin;User:alice\n"]
+        assert fleet.ask("configs describe --brokers min.insync.replicas")[0]["value"] == "2"
+        assert "partitions move orders --replication-factor 3" in fleet.said
+        assert fleet.run("cat secrets/clients/admin.password").strip() not in "".join(fleet.each("cat /etc/flowstone/*"))
+        fleet.run(f"echo more | {ADMIN} produce orders; {ADMIN} partitions move orders --replication-factor 3 --yes --wait; {ADMIN} cluster health --wait 3m")
+
+    def test_a_running_node_restarts_after_it_has_lost_its_second_directory(self, fleet):
+        before = fleet.each(PROCESS)
+        fleet.each("find /var/lib/flowstone/second -mindepth 1 -delete", [2])
+        fleet.play(f"install -e flowstone_lost={name(2)}")
+        assert [old != new for old, new in zip(before, fleet.each(PROCESS), strict=True)] == [False, True, False]
+
+    def test_certificates_are_renewed_beside_a_dead_host(self, fleet):
+        before = fleet.each("cksum /etc/flowstone/node.pem")
+        self.lose_host(fleet, 3)
+        assert f"{name(3)} is unreachable, and keeps its old certificate" in fleet.failure("renew_certificates")
+        assert [old != new for old, new in zip(before, fleet.each("cksum /etc/flowstone/node.pem"), strict=True)] == [True, True, False]
+
+    def test_an_inventory_and_secrets_that_contradict_the_cluster_are_refused(self, fleet):
+        right = fleet.inventory
+        fleet.run("cp -a secrets right; rm secrets/clients/shop.password; sed -i s/^nodes=/nodes=x/ secrets/users.properties")
+        fleet.write(right.replace(f"{name(3)}: {{flowstone_node_id: 3", f"{name(4)}: {{flowstone_node_id: 4").replace("id: 1,", "id: 1, flowstone_host: n1,"))
+        try:
+            said = fleet.refusal("add_node -e flowstone_node_user=nodes3")
+        finally:
+            fleet.run("rm -r secrets; mv right secrets")
+            fleet.write(right)
+        reasons = next(line for line in said.splitlines() if '"msg": "The id, the roles and the flowstone_host' in line)
+        for reason in ("lacks node 3", "shop.password, but that file is missing", "logs in with a password that is not in", "Add nodes3 to"):
+            assert reason in reasons
+
+    def test_a_new_host_takes_the_id_of_the_dead_one_and_the_nodes_change_their_password(self, fleet):
+        before = fleet.voters()
+        fleet.write(fleet.inventory.replace(name(3), name(4)) + "    flowstone_node_user: nodes2\n")
+        fleet.play(f"install -e flowstone_lost={name(4)}")
+        assert {number: directory != before[number] for number, directory in fleet.voters().items()} == {1: False, 2: False, 3: True}
+        fleet.each("grep 'username=.nodes2.*:nodes2}' /etc/flowstone/server.properties; ls -d /var/lib/flowstone/*/orders-*", [1, 2, 4])
+        fleet.run(f"{ADMIN} users delete nodes --yes; {ADMIN} consume orders --from beginning --exit | grep -x hello")
+
+    def test_a_dead_host_is_removed(self, fleet):
+        fleet.run(f"{ADMIN} partitions move orders --replication-factor 2 --yes --wait")
+        self.lose_host(fleet, 4)
+        fleet.play(f"remove_node -e flowstone_remove={name(4)}")
+        assert f"{name(4)} is unreachable, and still has its certificate" in fleet.said
+        assert list(fleet.voters()) == [it["broker"] for it in fleet.ask("cluster brokers")] == [1, 2]
+        fleet.run(f"test ! -e secrets/node-3.formatted; ! grep {name(4)} secrets/prometheus/targets.yml secrets/clients/*")
+
+    def test_an_upgrade_starts_no_stopped_node_and_refuses_instances(self, fleet):
+        fleet.each("systemctl disable --now flowstone", [1])
+        unit = "flowstone@other.service"
+        fleet.each(f"printf '[Service]\\nExecStart=sleep infinity\\n' >/run/systemd/system/{unit}; systemctl daemon-reload; systemctl start {unit}", [2])
+        assert '"msg": "The host runs flowstone@NAME' in fleet.refusal("upgrade")
+        assert fleet.each("systemctl is-active flowstone || systemctl is-enabled flowstone || true", [1]) == ["inactive\ndisabled\n"]
+
+    def test_no_secret_was_printed(self, fleet):
+        assert [it for it in fleet.secrets() if it in fleet.said] == []
+
+
+@pytest.mark.whole
+@needs_hosts
 def test_a_cluster_of_the_last_release_is_upgraded_under_load(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         fleet = Fleet(hosts)
         hosts.run(block("create-secrets").replace("create-secrets", "create-secrets --user shop") + f"cp {released_packages('0.3.0')['flowstone.deb']} old.deb")
         # That release takes passwords only on the command line, and cannot connect with the node's credentials.
-        users = " ".join(f"-S 'SCRAM-SHA-512=[name={line.replace('=', ',password=')}]'" for line in hosts.run("cat secrets/users.properties").split())
+        logins = hosts.run("cat secrets/users.properties; echo admin=$(cat secrets/clients/admin.password)").split()
+        users = " ".join(f"-S 'SCRAM-SHA-512=[name={line.replace('=', ',password=')}]'" for line in logins)
         voters = ",".join(f"{number}@{name(number)}:9093:{number}EXY6aqzQY-32P5TStzaFg" for number in hosts.servers)
         for number in hosts.servers:
             hosts.run(f"scp -r old.deb /usr/share/flowstone/secured.properties secrets/hosts/{name(number)} {name(number)}:")

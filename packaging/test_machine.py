@@ -159,6 +159,8 @@ def test_ansible_encrypts_only_an_empty_disk_and_hands_over_its_key(machine, tmp
     run("mkfs.ext4 -q /dev/nvme0n1")
     assert "/dev/nvme0n1 is not an empty disk" in play()
     run("blkid /dev/nvme0n1 | grep ext4; wipefs --all /dev/nvme0n1")
+    (tmp_path / "secrets").mkdir(exist_ok=True)
+    (tmp_path / "secrets/server-disk1.recovery-key").write_text("of a replaced disk")
 
     said = play(*killed_at("Encrypt the new disks"))
     run("test -e /run/flowstone-disk1.key")
@@ -166,6 +168,7 @@ def test_ansible_encrypts_only_an_empty_disk_and_hands_over_its_key(machine, tmp
     assert " failed=0 " in said, said
     recovery_key = (tmp_path / "secrets/server-disk1.recovery-key").read_text()
     assert recovery_key not in said
+    assert [it.read_text() for it in tmp_path.glob("secrets/server-disk1.recovery-key.????????T??????")] == ["of a replaced disk"]
     run(f"test ! -e /run/flowstone-disk1.key; printf %s {recovery_key} | cryptsetup open --test-passphrase --key-file - /dev/nvme0n1")
     run(f"grep -x flowstone.data.encryption=required {CONFIG}; test -e {DISK}/data/meta.properties; flowstone cluster health")
     run("test -e /etc/sysctl.d/zz-flowstone-host.conf; systemctl is-enabled fstrim.timer")
@@ -173,3 +176,5 @@ def test_ansible_encrypts_only_an_empty_disk_and_hands_over_its_key(machine, tmp
 
     run(f"systemctl stop flowstone; umount {DISK}")
     assert "disk1 is not mounted" in play()
+    run("sed -i '/^disk1 /d' /etc/crypttab")
+    assert "/dev/nvme0n1 is encrypted, and may have the node's data" in play()

@@ -25,6 +25,7 @@ def test_the_manual_leads_to_a_secured_and_monitored_cluster(tmp_path):
         for number in hosts.servers:
             hosts.run(of_host(number, block("scp ")))
             hosts.run(over_ssh(number, of_host(number, block("host tune") + block("--scram-users" if number == 1 else "quorum add"))))
+        hosts.run(block("users set admin"))
         manual.connect(hosts)
         assert hosts.servers[2].run("flowstone cluster quorum").count("voter") == 2
         manual.monitor(hosts, 3)
@@ -32,6 +33,7 @@ def test_the_manual_leads_to_a_secured_and_monitored_cluster(tmp_path):
         assert manual.warnings(hosts, 3) == {"ACLs", "retention", "roles"}
 
         passwords = re.findall("=(.+)", hosts.run("cat secrets/users.properties secrets/hosts/n1*/secrets.properties"))
+        passwords += hosts.run("cat secrets/clients/admin.password").split()
         journal = hosts.servers[1].run("journalctl")
         assert "--scram-users" in journal
         assert [it for it in passwords if it in journal] == []

@@ -24,6 +24,16 @@
     ansible_pipelining: true
   tasks:
     - name: Run certificate.yml
+      when: flowstone_survey is not unreachable
       ansible.builtin.import_role:
         name: flowstone
         tasks_from: certificate.yml
+
+- name: Name the hosts that keep their old certificates
+  hosts: flowstone
+  gather_facts: false
+  tasks:
+    - name: Fail for an unreachable host
+      when: flowstone_survey is unreachable
+      ansible.builtin.fail:
+        msg: "{{ inventory_hostname }} is unreachable, and keeps its old certificate. Repeat the playbook when the host is back."

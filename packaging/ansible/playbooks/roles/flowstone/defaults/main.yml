@@ -23,10 +23,13 @@ flowstone_log_dirs: "{{ flowstone_disks | map('regex_replace', '^(.+)$', '/var/l
 # Runs `flowstone host tune`, and installs chrony if no time service runs.
 flowstone_tune: true
 
-# Keys for server.properties. They override the secured configuration, and null removes a key.
+# Keys for server.properties. They override the secured configuration, and null removes a key. super.users adds to the nodes and admin.
+# Each run also sets the cluster-wide min.insync.replicas to the value in that file.
 flowstone_config: {}
 # SCRAM users, each with a list of options for `flowstone acls add`. The playbooks delete no user and no ACL.
 flowstone_users: {}
+# The user in secrets/users.properties as which the nodes log in.
+flowstone_node_user: nodes
 
 # The longest wait for can-stop, and for a node to be in sync.
 flowstone_wait: 30m

@@ -7,6 +7,17 @@
         + (['systemd-cryptsetup'] if flowstone_found.has_apt and flowstone_found.has_split_cryptsetup else []) }}
     update_cache: true
 
+# The key of a replaced disk must not pass for the key of the new disk.
+- name: Rename the recovery keys of replaced disks
+  delegate_to: localhost
+  vars:
+    ansible_become: false
+    flowstone_key_file: "{{ flowstone_secrets }}/{{ flowstone_host }}-{{ item.key }}.recovery-key"
+  ansible.builtin.command:
+    argv: [mv, "{{ flowstone_key_file }}", "{{ flowstone_key_file }}.{{ now(fmt='%Y%m%dT%H%M%S') }}"]
+    removes: "{{ flowstone_key_file }}"
+  loop: "{{ flowstone_new_disks }}"
+
 # With --yes, the command refuses a disk that is not empty. /run keeps the key off the host's unencrypted disk.
 - name: Encrypt the new disks
   ansible.builtin.command:

@@ -9,7 +9,6 @@
       changed_when: false
 
     - name: List the users
-      when: flowstone_users | length > 0
       ansible.builtin.command: flowstone users list --json
       register: flowstone_listed
       changed_when: false
@@ -17,10 +16,12 @@
     - name: Create the new users
       vars:
         flowstone_password: "{{ flowstone_secrets }}/clients/{{ item }}.password"
+        flowstone_login: "{{ dict(flowstone_logins | map('split', '=', 1)).get(item) }}"
       ansible.builtin.command:
         cmd: flowstone users set {{ item | quote }} {{ flowstone_dry_run }}
-        stdin: "{{ 'any' if ansible_check_mode else lookup('ansible.builtin.file', flowstone_password) }}"
-      loop: "{{ flowstone_users | reject('in', flowstone_listed.stdout | default('[]') | from_json | map(attribute='user') | list) | list }}"
+        stdin: "{{ 'any' if ansible_check_mode else flowstone_login or lookup('ansible.builtin.file', flowstone_password) }}"
+      loop: "{{ (flowstone_node_users + flowstone_client_users)
+        | reject('in', flowstone_listed.stdout | default('[]') | from_json | map(attribute='user') | list) | list }}"
       no_log: true
       changed_when: true
 
@@ -34,9 +35,10 @@
 
     # After the cluster's first start, this key of server.properties has no effect.
     - name: Apply min.insync.replicas
-      when: flowstone_config.get('min.insync.replicas') is not none
       vars:
-        flowstone_minimum: "{{ flowstone_config['min.insync.replicas'] }}"
+        flowstone_minimum: >-
+          {{ lookup('ansible.builtin.template', 'properties.j2', template_vars={'flowstone_file': 'server.properties'})
+            | regex_findall('(?m)^min[.]insync[.]replicas=(.+)') | first | default(1) }}
       block:
         - name: Read the cluster's min.insync.replicas
           ansible.builtin.command: flowstone configs describe --brokers min.insync.replicas --json

@@ -10,6 +10,8 @@
   ansible.builtin.import_tasks: guard.yml
 
 - name: Create the secrets
+  vars:
+    flowstone_secrets_options: "{{ flowstone_users | map('quote') | map('regex_replace', '^', '--user ') | join(' ') }}"
   ansible.builtin.import_tasks: secrets.yml
 
 - name: Install the package
@@ -29,9 +31,8 @@
 - name: Trust the CA
   ansible.builtin.import_tasks: trust.yml
 
-# The cluster's metadata has these passwords too, so a changed file would lock a node out. Only a new node gets one.
-- name: Copy the passwords of the super users
-  when: "'users.properties' in flowstone_stale and not (flowstone_found.formatted and 'users.properties' in flowstone_found.sums)"
+- name: Copy the password of the nodes
+  when: "'users.properties' in flowstone_stale"
   ansible.builtin.copy:
     content: "{{ flowstone_texts['users.properties'] }}"
     dest: /etc/flowstone/users.properties

@@ -42,6 +42,7 @@
     # The host may be gone for good.
     - name: Stop the node
       ignore_unreachable: true
+      any_errors_fatal: false
       ansible.builtin.systemd_service:
         name: flowstone
         state: stopped
@@ -71,3 +72,10 @@
 
 - name: Update the targets of Prometheus and the files of clients
   ansible.builtin.import_tasks: secrets.yml
+
+- name: Warn of the secrets on an unreachable host
+  when: flowstone_stopped is unreachable
+  ansible.builtin.debug:
+    msg: >-
+      {{ inventory_hostname }} is unreachable, and still has its certificate and the passwords of the nodes and the metrics.
+      Erase its system disk, or change the nodes' password as authentication.md in the manual describes.

@@ -3,7 +3,7 @@
 - name: Update a running node
   when: flowstone_found.is_running
   vars:
-    flowstone_restarts: "{{ flowstone_config_is_stale or flowstone_found.is_outdated }}"
+    flowstone_restarts: "{{ flowstone_config_is_stale or flowstone_found.is_outdated or flowstone_new_dirs | length > 0 }}"
   block:
     - name: Install the certificate
       ansible.builtin.import_tasks: certificate.yml

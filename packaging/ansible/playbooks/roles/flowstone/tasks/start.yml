@@ -4,7 +4,7 @@
   ansible.builtin.systemd_service:
     name: flowstone
     state: "{{ 'restarted' if flowstone_restarts else 'started' }}"
-    enabled: true
+    enabled: "{{ omit if flowstone_upgrades | default(false) else true }}"
 
 - name: Wait until the node is in sync
   when: not ansible_check_mode

@@ -8,6 +8,15 @@ flowstone_cluster_id: "{{ lookup('ansible.builtin.file', flowstone_secrets ~ '/c
 # This file lists the directories that the node has formatted. An empty directory does not prove that it is new: its disk may be missing.
 flowstone_record: "{{ flowstone_secrets }}/node-{{ flowstone_node.id }}.formatted"
 flowstone_recorded_dirs: "{{ lookup('ansible.builtin.file', flowstone_record).split(',') if flowstone_record is file else [] }}"
+# The users with which nodes may log in, as USER=PASSWORD.
+flowstone_logins: >-
+  {{ lookup('ansible.builtin.file', flowstone_secrets ~ '/users.properties').splitlines() | select('match', '[^#=]+=') | list
+    if (flowstone_secrets ~ '/users.properties') is file else ['nodes='] }}
+flowstone_node_users: "{{ flowstone_logins | map('regex_replace', '=.*', '') | list }}"
+flowstone_client_users: "{{ ['admin'] + flowstone_users | list }}"
+flowstone_super_users: >-
+  {{ (flowstone_node_users + ['admin']) | map('regex_replace', '^', 'User:') | list
+    + (flowstone_config.get('super.users') or '').split(';') | map('trim') | select | list }}
 
 flowstone_nodes: "{{ groups.flowstone | map('extract', hostvars, 'flowstone_node') | list }}"
 flowstone_brokers: "{{ flowstone_nodes | selectattr('roles', 'contains', 'broker') | list }}"
@@ -44,7 +53,8 @@ flowstone_keys: >-
   {{ flowstone_node_keys | combine(
     flowstone_small_cluster_keys if flowstone_brokers | length < 3 else {},
     {'flowstone.data.encryption': 'required'} if flowstone_disks else {},
-    flowstone_config) }}
+    flowstone_config,
+    {'super.users': flowstone_super_users | unique(case_sensitive=true) | join(';')}) }}
 # The values of these keys go into secrets.properties, so that --diff can show server.properties.
 flowstone_secret_keys: 'password|passphrase|secret|jaas\.config|keystore\.key|access\.key|session\.token|s3\.proxy'
 
@@ -55,5 +65,8 @@ flowstone_texts:
   node.pem: "{{ lookup('ansible.builtin.file', flowstone_own_secrets ~ '/node.pem', rstrip=false) if flowstone_has_secrets else '' }}"
   users.properties: "{{ lookup('ansible.builtin.file', flowstone_own_secrets ~ '/users.properties', rstrip=false) if flowstone_has_secrets else '' }}"
 flowstone_config_is_stale: "{{ 'server.properties' in flowstone_stale or 'secrets.properties' in flowstone_stale }}"
+flowstone_metas: "{{ flowstone_found.formatted.values() | list }}"
+flowstone_is_foreign: "{{ flowstone_metas | rejectattr('cluster', 'eq', flowstone_cluster_id) | list | length > 0 }}"
+flowstone_is_renamed: "{{ flowstone_metas | length > 0 and flowstone_found.host not in ['', flowstone_host] }}"
 flowstone_new_dirs: "{{ flowstone_log_dirs | reject('in', flowstone_found.formatted) | list }}"
 flowstone_new_disks: "{{ flowstone_disks | dict2items | rejectattr('key', 'in', flowstone_found.mounted) | list }}"
