@@ -79,6 +79,8 @@ impl Seen {
     fn published(&self, image: &Arc<Image>, offset: Offset, delta: Option<&Delta>) {
         if offset > self.newest.borrow().1 {
             let (before, _) = self.newest.replace((Arc::clone(image), offset));
+            // The first delta of a restarted node has the whole log, from the features on. Its registrations are not new.
+            let delta = delta.filter(|it| !it.features);
             let brokers = delta.map(|it| it.brokers.clone()).unwrap_or_default();
             self.changes.borrow_mut().push(Change { before, after: Arc::clone(image), brokers });
         }
