@@ -20,7 +20,10 @@ async fn reject_without_a_leader(cluster: &Cluster) -> PartitionId {
     let level =
         FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
     let request = UpdateFeaturesRequest::default().with_feature_updates(vec![level]);
-    cluster.have_done(2, &request, |it| it.error_code).await;
+    // The level is refused until all controllers have registered.
+    let is_raised =
+        async |it: &Cluster| it.ask_any(2, &request, |it| it.error_code).await.error_code == 0;
+    cluster.until("the feature level is raised", is_raised).await;
     assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
     assert!(cluster.configure(32, "errors.deadletterqueue.topic.name", "dlq.t").await);
     assert!(cluster.configure(32, "errors.deadletterqueue.copy.record.enable", "true").await);

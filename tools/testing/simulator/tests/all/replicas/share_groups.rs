@@ -221,13 +221,14 @@ fn records_keep_their_locks_when_their_partition_changes_its_shard() {
         let mut session = Session::new(&cluster, 4, partition).await;
         assert_eq!(session.fetch_through(0).await, [0]);
         cluster.control.keep_trace(usize::MAX);
-        for offset in 1..8 {
+        // The moves are random, and only one round in five moves exactly one partition.
+        for offset in 1..30 {
             assert!(cluster.produce(10).await);
             assert_eq!(session.fetch().await, [offset]);
             sleep(Duration::from_millis(300)).await;
             session.acknowledge(&[offset - 1], ACCEPT).await;
         }
-        assert_eq!(start_offset(&cluster).await, 7);
+        assert_eq!(start_offset(&cluster).await, 29);
         assert!(cluster.control.trace().matches("moved=1").count() > 1);
     });
 }
@@ -243,10 +244,13 @@ fn a_share_partition_that_is_always_in_use_changes_its_shard_between_requests() 
         let mut session = Session::new(&cluster, 4, partition).await;
         assert_eq!(session.fetch_through(0).await, [0]);
         cluster.control.keep_trace(usize::MAX);
-        for offset in 1..100 {
+        for offset in 1..=1_500 {
             assert!(cluster.produce(10).await);
             assert_eq!(session.fetch().await, [offset]);
             session.acknowledge(&[offset - 1], ACCEPT).await;
+            if offset % 100 == 0 && cluster.control.trace().contains("moved=1") {
+                break;
+            }
         }
         assert!(cluster.control.trace().contains("moved=1"));
     });
