@@ -92,13 +92,11 @@ pub async fn offset_for_timestamp(
     below: Offset,
     consumer: ConsumerId,
 ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, Refusal> {
-    match partition.remote() {
-        Some(remote) => Box::pin(remote.offset_for_timestamp(timestamp, below, consumer)).await,
-        None => {
-            let found = partition.log.offset_for_timestamp(timestamp, below).await;
-            found.map_err(|error| partition.while_repairing(&error).unwrap_or_else(|| error.into()))
-        }
+    if let Some(remote) = partition.remote() {
+        return Box::pin(remote.offset_for_timestamp(timestamp, below, consumer)).await;
     }
+    let found = partition.log.offset_for_timestamp(timestamp, below).await;
+    found.map_err(|error| partition.while_repairing(&error).unwrap_or_else(|| error.into()))
 }
 
 /// The same for the largest timestamp.
