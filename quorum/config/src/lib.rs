@@ -55,5 +55,6 @@ pub use secrets::hide;
 pub use tiered::{AccessKey, Backend, KeyPairFiles, Tiered, TopicTiering, is_tiering_key};
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,
-    List, LogFormat, MirrorState, Range, ShardPlacement, TimestampType, Value, duration_ms,
+    List, LogFormat, MirrorState, Range, ShardPlacement, SubjectNameStrategy, TimestampType, Value,
+    ValueValidation, duration_ms,
 };

@@ -430,6 +430,24 @@ choices! {
         /// require it.
         Header = "header",
     }
+    /// `flowstone.value.validation`: what happens to a value that does not fit its schema.
+    ValueValidation {
+        /// Values are not read.
+        Off = "off",
+        /// The value is counted and logged, and its batch is appended.
+        Report = "report",
+        /// Its batch is refused.
+        Refuse = "refuse",
+    }
+    /// `confluent.value.subject.name.strategy`: the subject in which a record's schema must be registered.
+    SubjectNameStrategy {
+        /// The topic's name, followed by `-key` or `-value`.
+        Topic = "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+        /// The full name of the record or message.
+        Record = "io.confluent.kafka.serializers.subject.RecordNameStrategy",
+        /// Both names, joined by `-`.
+        TopicRecord = "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
+    }
     /// `flowstone.durability`: when a write is acknowledged.
     Durability {
         /// When it is on stable storage.

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use flowstone_batch::{BatchHeader, Limits, Record, Rewriter, crc_ok, records};
 use flowstone_types::Offset;
 
+use crate::Part;
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
-use crate::value::{self, Encoded, Format, Part};
+use crate::value::{self, Encoded, Format};
 use crate::{Cause, Keys, OUTPUT_BYTES_MAX, Refusal, Rule, Schemas};
 
 /// A batch that may leave.

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use flowstone_batch::Record;
 use serde_json::Value;
 
+use crate::Part;
 use crate::paths::Action;
 use crate::schemas::Schema;
-use crate::value::{Encoded, Format, Part};
+use crate::value::{Encoded, Format};
 use crate::{Rule, SchemaId, Schemas, json};
 
 /// What some schemas and records have shown of one rule.

@@ -119,8 +119,3 @@ pub(crate) fn fraction(nanos: u32) -> String {
         format!(".{nanos:09}").trim_end_matches("000").to_owned()
     }
 }
-
-pub(crate) fn uuid(bits: u128) -> String {
-    let digits = format!("{bits:032x}");
-    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &digits[part]).join("-")
-}

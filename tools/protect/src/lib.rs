@@ -25,19 +25,19 @@ mod refusal;
 mod rules;
 mod schemas;
 mod value;
-mod varint;
+
+use flowstone_formats::limits::DEPTH_MAX;
 
 pub use batch::{Comparison, Protected};
 pub use coverage::{Coverage, Remark};
 pub use decode::{NotDecoded, Shown, decode};
 pub use fingerprint::Fingerprint;
+pub use flowstone_formats::framing::{Part, SchemaId};
 pub use keys::{InvalidKeys, KeyId, Keys, NotOpened, Sealer};
 pub use refusal::{Cause, Refusal};
 pub use rules::{InvalidRules, Rule, Rules};
-pub use schemas::{SchemaId, SchemaText, Schemas};
-pub use value::{Part, decrypt};
+pub use schemas::{SchemaText, Schemas};
+pub use value::decrypt;
 
-/// The most levels of objects, arrays and messages in a value. The readers recurse, so this bounds their stack.
-const DEPTH_MAX: usize = 128;
 /// The most bytes of a value or a batch that the rules make. Encryption and the defaults of Avro make a record grow.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;

@@ -1,40 +1,8 @@
 //! The schemas that the shell has fetched from a registry.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use crate::json_text::uuid;
-use crate::{Cause, avro, json, protobuf};
-
-/// How a value names its schema.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum SchemaId {
-    /// The id in one registry.
-    Number(u32),
-    /// The same before a key. The subject of the keys may be in another context of the registry, which has its own ids.
-    OfKey(u32),
-    /// The GUID.
-    Guid(u128),
-}
-
-impl SchemaId {
-    pub(crate) fn read(bytes: &mut &[u8]) -> Option<Self> {
-        match bytes.split_off_first()? {
-            0 => Some(Self::Number(u32::from_be_bytes(bytes.split_off(..4)?.try_into().ok()?))),
-            1 => Some(Self::Guid(u128::from_be_bytes(bytes.split_off(..16)?.try_into().ok()?))),
-            _ => None,
-        }
-    }
-}
-
-impl fmt::Display for SchemaId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(id) | Self::OfKey(id) => id.fmt(f),
-            Self::Guid(guid) => f.write_str(&uuid(*guid)),
-        }
-    }
-}
+use crate::{Cause, SchemaId, avro, json, protobuf};
 
 /// A schema as the registry gives it.
 #[derive(Clone, Debug)]

@@ -1,6 +1,7 @@
 //! The key or the value of one record: the framing of the schema registry, and the reader of its format.
 
 use flowstone_batch::Record;
+use flowstone_formats::framing::{Part, message_indexes};
 
 use crate::fields::{Fields, has_prefix};
 use crate::paths::{Action, Node};
@@ -26,41 +27,6 @@ impl Format {
     }
 }
 
-/// A part of a record that may have a schema.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
-    /// The key.
-    Key,
-    /// The value.
-    Value,
-}
-
-impl Part {
-    /// Its bytes, unless it is null.
-    pub fn of(self, record: &Record) -> Option<&[u8]> {
-        if self == Self::Key { record.key.as_deref() } else { record.value.as_deref() }
-    }
-
-    /// Newer serializers may put the framing into a header, instead of before the bytes. Returns the name and the content.
-    pub(crate) fn framing_header(self, record: &Record) -> Option<(&[u8], Option<&[u8]>)> {
-        let wanted: &[u8] =
-            if self == Self::Key { b"__key_schema_id" } else { b"__value_schema_id" };
-        let header = record.headers.iter().filter(|(name, _)| *name == wanted).last();
-        header.filter(|(_, content)| content.is_some())
-    }
-
-    /// The id in the header, or else at the start of the bytes. Also returns what follows the id there.
-    pub(crate) fn schema_id(self, record: &Record) -> Option<(SchemaId, &[u8])> {
-        let header = self.framing_header(record).and_then(|(_, content)| content);
-        let mut rest = header.or(self.of(record))?;
-        let id = match SchemaId::read(&mut rest)? {
-            SchemaId::Number(id) if self == Self::Key => SchemaId::OfKey(id),
-            id => id,
-        };
-        Some((id, rest))
-    }
-}
-
 /// A key or a value that is not null.
 pub(crate) struct Encoded<'a> {
     /// `None` in the format `json`.
@@ -83,8 +49,11 @@ impl<'a> Encoded<'a> {
             return Ok(Some(Self { id: None, indexes: Vec::new(), prefix: &[], payload: bytes }));
         }
         let (id, mut rest) = part.schema_id(record).ok_or(NOT_FRAMED)?;
-        let indexes =
-            if format == Format::Protobuf { protobuf::indexes(&mut rest)? } else { Vec::new() };
+        let indexes = if format == Format::Protobuf {
+            message_indexes(&mut rest).ok_or(protobuf::MALFORMED)?
+        } else {
+            Vec::new()
+        };
         let payload = match part.framing_header(record) {
             Some(_) if rest.is_empty() => bytes,
             Some(_) => return Err(NOT_FRAMED),

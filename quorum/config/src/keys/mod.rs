@@ -26,7 +26,8 @@ use crate::log_filter::LogFilter;
 use crate::value::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability,
     GZIP_LEVEL, IoMode, Kind, LOG_FILTER, List, LogFormat, MirrorState, NON_EMPTY, OFFSET_RESET,
-    Range, THROTTLED, TimestampType, Value, at_least, between, real,
+    Range, SubjectNameStrategy, THROTTLED, TimestampType, Value, ValueValidation, at_least,
+    between, real,
 };
 
 /// A configuration key.

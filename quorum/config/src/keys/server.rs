@@ -506,6 +506,14 @@ typed_keys! {
         "Whether other hosts get /metrics by HTTPS only. It uses the ssl.* keys, or those with listener.name.metrics. in front.";
     "flowstone.metrics.username" metrics_username: String = "prometheus", NON_EMPTY, ReadOnly,
         "The user for flowstone.metrics.password.";
+    "flowstone.registry.listener" registry_listener: String = "", ANY, ReadOnly,
+        "Address of the schema registry's REST API, as host:port; empty is off.";
+    "flowstone.registry.security.listener.name" registry_security_listener: String =
+        "", ANY, ReadOnly,
+        "The listener whose TLS settings and users the schema registry uses. Empty is the broker listener with the strongest security protocol.";
+    "flowstone.registry.memory.bytes" registry_memory_bytes: i64 =
+        "268435456", at_least(1_048_576), ReadOnly,
+        "Size of the schema registry's table above which new schemas are refused. Compiled schemas take up to a quarter as much again.";
     "flowstone.core.dumps" core_dumps: bool = "false", ANY, ReadOnly,
         "Whether a crash may write a core dump. A dump has passwords, private keys and records.";
     "flowstone.log.format" log_format: LogFormat = "auto", Range::OneOf(LogFormat::NAMES), ReadOnly,

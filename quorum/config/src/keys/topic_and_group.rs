@@ -4,9 +4,9 @@ use alloc::string::String;
 
 use super::{
     ANY, CLIENT_MATCH, CleanupPolicy, CompressedCheck, CompressionType, Durability, Fallback,
-    GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range, THROTTLED,
-    TimestampType, Treatment, Updates, Value, at_least, between, fallback, other_keys, real,
-    typed_keys,
+    GZIP_LEVEL, KIP_714, Key, Kind, List, MirrorState, OFFSET_RESET, PREALLOCATE, Range,
+    SubjectNameStrategy, THROTTLED, TimestampType, Treatment, Updates, Value, ValueValidation,
+    at_least, between, fallback, other_keys, real, typed_keys,
 };
 
 typed_keys! {
@@ -127,6 +127,24 @@ typed_keys! {
     "flowstone.mirror.source" mirror_source: String =
         "", ANY, ClusterWide by [],
         "Set by flowstone mirror: the cluster id and the topic id of a mirror topic's source.";
+    "flowstone.registry.owner" registry_owner: bool = "false", ANY, ClusterWide by [],
+        "Whether Flowstone's schema registry is the only writer of _schemas. Other topics ignore it.";
+    "confluent.key.schema.validation" key_schema_validation: bool = "false", ANY, ClusterWide by [],
+        "Whether each key must name a schema that is registered in its subject.";
+    "confluent.value.schema.validation" value_schema_validation: bool =
+        "false", ANY, ClusterWide by [],
+        "Whether each value must name a schema that is registered in its subject.";
+    "confluent.key.subject.name.strategy" key_subject_strategy: SubjectNameStrategy =
+        "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+        Range::OneOf(SubjectNameStrategy::NAMES), ClusterWide by [],
+        "How the subject of a key is named: after the topic, the record, or both.";
+    "confluent.value.subject.name.strategy" value_subject_strategy: SubjectNameStrategy =
+        "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+        Range::OneOf(SubjectNameStrategy::NAMES), ClusterWide by [],
+        "How the subject of a value is named: after the topic, the record, or both.";
+    "flowstone.value.validation" value_validation: ValueValidation =
+        "off", Range::OneOf(ValueValidation::NAMES), ClusterWide by [],
+        "Whether each whole value is checked against its schema: off, report, or refuse.";
 }
 
 other_keys! {

@@ -2,7 +2,7 @@
 
 use super::MALFORMED;
 use crate::Cause;
-use crate::varint::signed;
+use flowstone_formats::varint::signed;
 
 pub(super) struct Input<'a> {
     pub rest: &'a [u8],

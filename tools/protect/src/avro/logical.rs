@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 use super::input::Input;
-use crate::json_text::{NANOS_PER_SECOND, date_time, uuid};
+use crate::json_text::{NANOS_PER_SECOND, date_time};
+use flowstone_formats::framing::uuid;
 
 /// The conversion of a decimal takes quadratic time. This is enough for 1,200 digits.
 const DECIMAL_BYTES_MAX: usize = 512;

@@ -14,8 +14,8 @@ use schema::{Type, TypeId, put_bytes};
 
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
-use crate::varint::put_signed;
 use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
+use flowstone_formats::varint::put_signed;
 
 const MALFORMED: Cause = Cause::Malformed("Avro");
 /// A null takes no bytes, so a few bytes can declare an endless array. These two limit the fields of a value.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::logical::Logical;
 use crate::DEPTH_MAX;
-use crate::varint::put_signed;
+use flowstone_formats::varint::put_signed;
 
 /// The mask of a UUID, which is the only logical type of a string.
 pub(super) const UUID_MASK: &[u8] = b"00000000-0000-0000-0000-000000000000";

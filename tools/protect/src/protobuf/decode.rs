@@ -9,7 +9,7 @@ use super::schema::{Coding, Declared, Field, KEY, Kind, Message, Schema, Type, V
 use super::wire::{FIXED_32, Item, LENGTH};
 use crate::Cause;
 use crate::json_text::{JsonText, NANOS_PER_SECOND, date_time, fraction};
-use crate::varint::unzigzag;
+use flowstone_formats::varint::unzigzag;
 
 /// It is read as the default of any type.
 const ABSENT: Item<'static> = Item { number: 0, wire_type: LENGTH, bytes: &[] };

@@ -14,20 +14,10 @@ use wire::{FIXED_32, Item, LENGTH, VARINT};
 
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
-use crate::varint::{signed, unzigzag};
 use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
+use flowstone_formats::varint::unzigzag;
 
-const MALFORMED: Cause = Cause::Malformed("Protobuf");
-
-/// Takes the message indexes of the registry's framing. An empty list stands for the first message.
-pub(crate) fn indexes(bytes: &mut &[u8]) -> Result<Vec<usize>, Cause> {
-    let mut next = || signed(bytes).and_then(|it| usize::try_from(it).ok()).ok_or(MALFORMED);
-    match next()? {
-        0 => Ok(vec![0]),
-        count @ 1..=DEPTH_MAX => (0..count).map(|_| next()).collect(),
-        _ => Err(MALFORMED),
-    }
-}
+pub(crate) const MALFORMED: Cause = Cause::Malformed("Protobuf");
 
 /// Appends what passes of `value` to `out`.
 pub(crate) fn rewrite(

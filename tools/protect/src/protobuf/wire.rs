@@ -1,6 +1,6 @@
 //! The wire format of Protobuf: a message is a list of numbered fields.
 
-use crate::varint::{put_unsigned, unsigned};
+use flowstone_formats::varint::{put_unsigned, unsigned};
 
 pub(super) const VARINT: u8 = 0;
 pub(super) const FIXED_64: u8 = 1;

@@ -1,6 +1,8 @@
 //! The numbers of variable length that Avro and Protobuf share. Each reader takes from the front of `bytes`.
 
-pub(crate) fn unsigned(bytes: &mut &[u8]) -> Option<u64> {
+/// Reads a number of up to ten bytes.
+#[inline]
+pub fn unsigned(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let byte = *bytes.split_off_first()?;
@@ -12,15 +14,21 @@ pub(crate) fn unsigned(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-pub(crate) fn signed(bytes: &mut &[u8]) -> Option<i64> {
+/// Reads a number in the zigzag encoding.
+#[inline]
+pub fn signed(bytes: &mut &[u8]) -> Option<i64> {
     unsigned(bytes).map(unzigzag)
 }
 
-pub(crate) const fn unzigzag(raw: u64) -> i64 {
+/// Undoes the zigzag encoding.
+#[inline]
+pub const fn unzigzag(raw: u64) -> i64 {
     (raw >> 1) as i64 ^ -((raw & 1) as i64)
 }
 
-pub(crate) fn put_unsigned(out: &mut Vec<u8>, mut value: u64) {
+/// Appends a number.
+#[inline]
+pub fn put_unsigned(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -28,6 +36,8 @@ pub(crate) fn put_unsigned(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-pub(crate) fn put_signed(out: &mut Vec<u8>, value: i64) {
+/// Appends a number in the zigzag encoding.
+#[inline]
+pub fn put_signed(out: &mut Vec<u8>, value: i64) {
     put_unsigned(out, ((value << 1) ^ (value >> 63)) as u64);
 }

@@ -1,0 +1,5 @@
+//! The tests of the formats.
+
+mod avro;
+mod json;
+mod protobuf;
