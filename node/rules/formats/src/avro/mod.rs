@@ -1,44 +1,17 @@
-//! Avro schemas.
-#![allow(clippy::unused_self)]
+//! Avro schemas and values.
+//!
+//! `parse` turns texts into the types of `model`, which the field rules and `flowstone consume --decode` also read. Where the
+//! specification leaves room, Java's library decides, because Confluent's registry is built on that library.
 
-use crate::{
-    Form, Incompatibility, InvalidSchema, InvalidValue, NotEncoded, Payload, Reference, TooComplex,
-};
+mod check;
+mod compatibility;
+mod encode;
+mod logical;
+mod model;
+mod parse;
+mod print;
+mod validate;
 
-/// A compiled schema. No text compiles yet.
-#[derive(Debug)]
-pub enum Schema {}
-
-impl Schema {
-    pub(crate) fn compile(_: &str, _: &[Reference<'_>]) -> Result<Self, InvalidSchema> {
-        Err(InvalidSchema("Avro schemas are not supported".to_owned()))
-    }
-
-    pub(crate) fn check_new(&self) -> Result<(), InvalidSchema> {
-        match *self {}
-    }
-
-    pub(crate) fn text(&self, _: Form) -> String {
-        match *self {}
-    }
-
-    pub(crate) fn incompatibilities(&self, _: &Self) -> Result<Vec<Incompatibility>, TooComplex> {
-        match *self {}
-    }
-
-    pub(crate) fn validate(&self, _: Payload<'_>) -> Result<(), InvalidValue> {
-        match *self {}
-    }
-
-    pub(crate) fn record_name(&self, _: Payload<'_>) -> Option<&str> {
-        match *self {}
-    }
-
-    pub(crate) fn encode(&self, _: &str, _: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
-        match *self {}
-    }
-
-    pub(crate) fn memory_bytes(&self) -> usize {
-        match *self {}
-    }
-}
+pub use encode::put_bytes;
+pub use logical::{DECIMAL_BYTES_MAX, Logical};
+pub use model::{ByName, Field, Node, Schema, Type, TypeId};
