@@ -6,10 +6,11 @@ use super::model::{Place, primitive, split_name};
 use super::{Field, Schema, Type, TypeId};
 use crate::InvalidSchema;
 use crate::json_tree::Json;
+use crate::limits::DEPTH_MAX;
 
 /// The largest array of a JVM.
 const FIXED_BYTES_MAX: usize = i32::MAX as usize - 8;
-/// The most steps for all defaults of a schema. Each union within a default multiplies them.
+/// The most steps for all defaults of a schema. Unions and the defaults of nested records multiply them.
 const DEFAULT_STEPS_MAX: usize = 2_000_000;
 
 impl Schema {
@@ -94,26 +95,32 @@ impl Check<'_> {
 
     fn default(&mut self, field: &Field) -> Result<(), String> {
         let Some(default) = &field.default else { return Ok(()) };
-        let node = &self.schema[field.of];
-        let is_not_finite = matches!(node.kind, Type::Float | Type::Double)
-            && matches!(default.as_str(), Some("NaN" | "Infinity" | "-Infinity"));
-        if is_not_finite || self.fits(field.of, default) {
+        if self.has_valid_default(field, 0) {
             Ok(())
         } else if self.steps > DEFAULT_STEPS_MAX {
-            Err(format!("the defaults cannot be checked in {DEFAULT_STEPS_MAX} steps"))
+            Err("the default contains itself, or is too complex to check".to_owned())
         } else if *default == Json::Null {
             Err("the default is null, so the type must be a union with \"null\"".to_owned())
         } else {
-            Err(format!("the default is not a value of the field's type, {}", node.title()))
+            let title = self.schema[field.of].title();
+            Err(format!("the default is not a value of the field's type, {title}"))
         }
     }
 
+    fn has_valid_default(&mut self, field: &Field, depth: usize) -> bool {
+        let Some(default) = &field.default else { return false };
+        let is_not_finite = matches!(self.schema[field.of].kind, Type::Float | Type::Double)
+            && matches!(default.as_str(), Some("NaN" | "Infinity" | "-Infinity"));
+        is_not_finite || self.fits(field.of, default, depth)
+    }
+
     /// As in Java, any string passes for an enum or a fixed type, and any branch of a union may match.
-    fn fits(&mut self, id: TypeId, value: &Json) -> bool {
-        self.steps += 1;
+    fn fits(&mut self, id: TypeId, value: &Json, depth: usize) -> bool {
+        self.steps += if depth > 2 * DEPTH_MAX { DEFAULT_STEPS_MAX } else { 1 };
         if self.steps > DEFAULT_STEPS_MAX {
             return false;
         }
+        let depth = depth + 1;
         match (&self.schema[id].kind, value) {
             (Type::Null, Json::Null)
             | (Type::Boolean, Json::Bool(_))
@@ -123,19 +130,18 @@ impl Check<'_> {
             }
             (Type::Int, Json::Number(digits)) => digits.parse::<i32>().is_ok(),
             (Type::Long, Json::Number(digits)) => digits.parse::<i64>().is_ok(),
-            (Type::Array(of), Json::Array(items)) => items.iter().all(|it| self.fits(*of, it)),
-            (Type::Map(of), Json::Object(members)) => {
-                members.iter().all(|it| self.fits(*of, &it.1))
+            (Type::Array(of), Json::Array(items)) => {
+                items.iter().all(|it| self.fits(*of, it, depth))
             }
-            // A nested union is refused elsewhere. Here it would multiply the depth of the stack.
-            (Type::Union(branches), _) => branches.iter().any(|branch| {
-                !matches!(self.schema[*branch].kind, Type::Union(_)) && self.fits(*branch, value)
-            }),
+            (Type::Map(of), Json::Object(members)) => {
+                members.iter().all(|it| self.fits(*of, &it.1, depth))
+            }
+            (Type::Union(branches), _) => branches.iter().any(|it| self.fits(*it, value, depth)),
             (Type::Record(fields), Json::Object(members)) => {
                 self.steps += fields.len() + members.len();
-                let given = fields.values(members);
-                fields.iter().zip(given).all(|(field, value)| {
-                    value.map_or(field.default.is_some(), |value| self.fits(field.of, value))
+                fields.iter().zip(fields.values(members)).all(|(field, value)| match value {
+                    Some(value) => self.fits(field.of, value, depth),
+                    None => self.has_valid_default(field, depth),
                 })
             }
             _ => false,

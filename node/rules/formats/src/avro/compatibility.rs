@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{PRIMITIVES, Place};
-use super::{Schema, Type, TypeId};
+use super::{Field, Schema, Type, TypeId};
 use crate::limits::{COMPARISON_STEPS_MAX, DEPTH_MAX, INCOMPATIBILITIES_MAX};
 use crate::{Incompatibility, TooComplex};
 
@@ -301,9 +301,13 @@ impl<'a> Comparison<'a> {
         found
     }
 
-    fn field(&self, record: TypeId, at: usize) -> Place<'a> {
+    fn fields(&self, record: TypeId) -> &'a [Field] {
         let Type::Record(fields) = &self.reader[record].kind else { unreachable!("it has fields") };
-        Place { owner: Some(record), field: Some(&fields[at].name) }
+        fields
+    }
+
+    fn field(&self, record: TypeId, at: usize) -> Place<'a> {
+        Place { owner: Some(record), field: Some(&self.fields(record)[at].name) }
     }
 
     /// The path is Java's: a JSON pointer into the reader's schema, with the indexes of the writer's branches.
@@ -382,7 +386,12 @@ impl<'a> Comparison<'a> {
             Fault::NoDefault(at) => {
                 place = self.field(types.0, at);
                 let what = "the writer lacks the field, and the reader has no default for it";
-                ("READER_FIELD_MISSING_DEFAULT_VALUE", format!("/fields/{at}"), what.to_owned())
+                // Java has another name for the fault if the field is an enum with a default.
+                let (kind, end) = match self.reader[self.fields(types.0)[at].of].kind {
+                    Type::Enum { default: Some(_), .. } => ("TYPE_MISMATCH", "/type"),
+                    _ => ("READER_FIELD_MISSING_DEFAULT_VALUE", ""),
+                };
+                (kind, format!("/fields/{at}{end}"), what.to_owned())
             }
             // Java throws an exception, which Confluent's registry reports as an incompatibility.
             Fault::SeveralFields(at) => {

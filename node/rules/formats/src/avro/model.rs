@@ -108,6 +108,7 @@ impl Node {
 /// The types of the specification.
 #[derive(Debug)]
 #[allow(missing_docs)]
+#[repr(u8)] // A plain tag is faster to read than one within a vector's capacity.
 pub enum Type {
     Null,
     Boolean,

@@ -318,8 +318,14 @@ fn same_definition(schema: &Schema, a: TypeId, b: TypeId) -> bool {
 
 /// Ignores what normalization changes: the order of members, and the last digits of a float.
 fn same_json(a: &Json, b: &Json) -> bool {
+    /// No double is printed longer. A longer number is not parsed again for each definition.
+    const DIGITS_MAX: usize = 32;
     match (a, b) {
-        (Json::Number(a), Json::Number(b)) => a.parse::<f32>() == b.parse(),
+        (Json::Number(a), Json::Number(b))
+            if a.len().max(b.len()) <= DIGITS_MAX && (a.contains('.') || b.contains('.')) =>
+        {
+            a.parse::<f32>() == b.parse()
+        }
         (Json::Array(a), Json::Array(b)) => all_pairs(a, b, same_json),
         (Json::Object(a), Json::Object(b)) => same_members(a, b),
         _ => a == b,

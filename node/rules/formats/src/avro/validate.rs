@@ -86,7 +86,9 @@ impl<'a, 'b> Walk<'a, 'b> {
         Self { schema, rest, steps, path: Vec::new() }
     }
 
-    #[inline]
+    /// Inlined into the loops of records and blocks, so that a scalar costs no call.
+    #[expect(clippy::inline_always)]
+    #[inline(always)]
     fn value(&mut self, mut id: TypeId, depth: usize) -> Result<(), Fault> {
         loop {
             return match &self.schema[id].kind {
@@ -119,6 +121,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         }
     }
 
+    #[inline(never)]
     fn record(&mut self, fields: &'a [Field], depth: usize) -> Result<(), Fault> {
         self.spend(fields.len() as u64)?;
         for field in fields {
@@ -127,6 +130,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok(())
     }
 
+    #[inline(never)]
     fn blocks(&mut self, of: TypeId, has_keys: bool, depth: usize) -> Result<(), Fault> {
         let segment = if has_keys { "*" } else { ITEMS };
         loop {
@@ -190,14 +194,15 @@ impl<'a, 'b> Walk<'a, 'b> {
     /// Unlike [`crate::varint::signed`], this refuses the bits that a reader would drop.
     #[inline]
     fn number<const BITS: u32>(&mut self, too_large: Fault) -> Result<i64, Fault> {
-        let (mut raw, mut shift) = (0, 0);
+        let (mut raw, mut shift, mut rest) = (0, 0, self.rest);
         loop {
-            let byte = *self.rest.split_off_first().ok_or(Fault::End)?;
+            let byte = *rest.split_off_first().ok_or(Fault::End)?;
             if shift + 7 > BITS && byte >> (BITS - shift) != 0 {
                 return Err(too_large);
             }
             raw |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
+                self.rest = rest;
                 return Ok(unzigzag(raw));
             }
             shift += 7;

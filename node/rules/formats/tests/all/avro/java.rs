@@ -1,6 +1,7 @@
 //! Java's Avro library has judged random pairs of schemas. `Pairs.java` says how, and describes the lines.
 //!
-//! `AVRO_PAIRS` may name a longer output of that program.
+//! `AVRO_PAIRS` may name a longer output of that program. Such a run also lists a few schemas that Java 1.12 misreads: a name
+//! that exists both with and without a namespace, and a default of a type that is defined later.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,11 @@ fn texts_refusals_and_verdicts_equal_those_of_java() {
             continue;
         };
         let found = reader.incompatibilities(&writer).unwrap();
-        let kinds: BTreeSet<_> = found.iter().map(|it| it.kind).collect();
+        let mut kinds: BTreeSet<_> = found.iter().map(|it| it.kind).collect();
+        // Java does not list a union that leads back to an incompatible record.
+        if kinds.len() > 1 && !columns[5].contains("MISSING_UNION_BRANCH") {
+            kinds.remove("MISSING_UNION_BRANCH");
+        }
         let own = Vec::from_iter(kinds).join(",");
         // Confluent's registry reports an exception as an incompatibility.
         if own != columns[5] && (columns[5] != "EXCEPTION" || own.is_empty()) {

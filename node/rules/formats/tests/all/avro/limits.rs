@@ -82,6 +82,7 @@ fn depth_has_a_limit_in_schemas_and_values() {
     assert_eq!(list.encode(&value, None), Ok(links(DEPTH_MAX)));
     assert!(validate(&list, &links(DEPTH_MAX + 1)).unwrap_err().cause.contains("levels"));
     let endless = schema(&with_field("'R','default':{}"));
+    assert!(endless.check_new().unwrap_err().0.contains("contains itself"));
     assert!(endless.encode("{}", None).unwrap_err().0.contains("too deep"));
 }
 
@@ -97,7 +98,7 @@ fn types_that_multiply_are_stopped() {
         )
     });
     let doubled = schema(&format!("[{doubled}]"));
-    assert_eq!(doubled.check_new(), Ok(()));
+    assert!(doubled.check_new().unwrap_err().0.contains("too complex"));
     assert!(validate(&doubled, &[118]).unwrap_err().cause.contains("too many items"));
     assert!(doubled.encode("{}", Some("R59")).unwrap_err().0.contains("too complex"));
 

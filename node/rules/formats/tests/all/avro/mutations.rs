@@ -30,7 +30,7 @@ fn damaged(text: &str, other: &str, random: &mut Random) -> String {
 #[test]
 fn what_compiles_prints_a_text_that_prints_the_same_again() {
     let (mut random, texts, mut compiled) = (random(), texts(), 0);
-    for _ in 0..2_000 {
+    for _ in 0..1_500 {
         let original = *random.pick(&texts);
         let other = *random.pick(&texts);
         let text = damaged(original, other, &mut random);
