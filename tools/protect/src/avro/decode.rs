@@ -1,23 +1,23 @@
 //! An Avro value as JSON. A union is written as its value, without the name of the branch.
 
-use super::Schema;
+use flowstone_formats::avro::{Schema, Type, TypeId};
+
 use super::input::Input;
-use super::schema::{Type, TypeId, UUID_MASK};
+use super::logical::{text_of_bytes, text_of_integer};
 use crate::Cause;
 use crate::json_text::JsonText;
 
 pub(crate) fn decode<'a>(
     value: &[u8],
-    schema: &'a Schema,
+    super::Schema(schema): &'a super::Schema,
     out: &mut JsonText<'a>,
 ) -> Result<(), Cause> {
-    // Confluent's serializers write the schema `bytes` without a length.
-    if matches!(schema.types[schema.root], Type::Bytes) {
+    if schema.is_bare_bytes() {
         out.base64(value);
         return Ok(());
     }
     let mut decoder = Decoder { input: Input { rest: value }, schema, out };
-    decoder.value(schema.root, 0)?;
+    decoder.value(schema.root(), 0)?;
     // Confluent's deserializers ignore such bytes. Kafka Streams puts the start of a window there.
     let rest = decoder.input.rest.len();
     if rest > 0 {
@@ -37,20 +37,20 @@ impl Decoder<'_, '_> {
     fn value(&mut self, id: TypeId, depth: usize) -> Result<(), Cause> {
         self.out.check(depth)?;
         let schema = self.schema;
-        match &schema.types[id] {
+        match &schema[id].kind {
             Type::Null => self.out.raw("null"),
             Type::Boolean => self.out.raw(self.input.take(1)? != [0]),
-            Type::Integer => {
+            Type::Int | Type::Long => {
                 let number = self.input.long()?;
-                match schema.logical.get(&id).and_then(|it| it.text_of_integer(number)) {
+                match schema[id].logical.and_then(|it| text_of_integer(it, number)) {
                     Some(text) => self.out.string(&text),
                     None => self.out.raw(number),
                 }
             }
             Type::Float => self.out.float(f32::from_le_bytes(self.input.array()?)),
             Type::Double => self.out.float(f64::from_le_bytes(self.input.array()?)),
-            Type::String | Type::Logical(UUID_MASK) => self.out.string(self.input.string()?),
-            Type::Bytes | Type::Logical(_) => {
+            Type::String => self.out.string(self.input.string()?),
+            Type::Bytes => {
                 let bytes = self.input.bytes()?;
                 self.bytes(id, bytes);
             }
@@ -58,11 +58,17 @@ impl Decoder<'_, '_> {
                 let bytes = self.input.take(*size)?;
                 self.bytes(id, bytes);
             }
-            Type::Enum(symbols) => self.out.raw(&symbols[self.input.index(symbols.len())?]),
+            Type::Enum { symbols, .. } => {
+                self.out.string(&symbols[self.input.index(symbols.len())?]);
+            }
             Type::Union(branches) => {
                 let branch = branches[self.input.index(branches.len())?];
-                if schema.choices.contains(&id) {
-                    self.out.types.extend(schema.records.get(&branch).map(String::as_str));
+                if let Some(name) = schema[branch].record_name()
+                    && branches
+                        .iter()
+                        .any(|it| *it != branch && schema[*it].record_name().is_some())
+                {
+                    self.out.types.insert(name);
                 }
                 self.value(branch, depth + 1)?;
             }
@@ -88,7 +94,7 @@ impl Decoder<'_, '_> {
             }
             Type::Record(fields) => {
                 self.out.raw('{');
-                for field in fields {
+                for field in fields.iter() {
                     let outer = self.out.enter(&field.name);
                     self.value(field.of, depth + 1)?;
                     self.out.field = outer;
@@ -100,7 +106,7 @@ impl Decoder<'_, '_> {
     }
 
     fn bytes(&mut self, id: TypeId, bytes: &[u8]) {
-        match self.schema.logical.get(&id).and_then(|it| it.text_of_bytes(bytes)) {
+        match self.schema[id].logical.and_then(|it| text_of_bytes(it, bytes)) {
             Some(text) => self.out.string(&text),
             None => self.out.base64(bytes),
         }

@@ -1,85 +1,37 @@
 //! The text of Avro's logical types. A value that is outside its logical type has none, and is shown as its plain type.
 
-use serde_json::Value;
-
-use super::input::Input;
-use crate::json_text::{NANOS_PER_SECOND, date_time};
+use flowstone_formats::avro::{DECIMAL_BYTES_MAX, Logical};
 use flowstone_formats::framing::uuid;
 
-/// The conversion of a decimal takes quadratic time. This is enough for 1,200 digits.
-const DECIMAL_BYTES_MAX: usize = 512;
+use super::input::Input;
+use crate::json_text::date_time;
+
 /// A decimal with a larger scale is written with an exponent.
 const SCALE_MAX: i64 = 1_200;
-const NANOS_PER_DAY: i128 = 86_400 * NANOS_PER_SECOND;
+const NANOS_PER_DAY: i64 = 86_400_000_000_000;
 
-/// A time has the nanoseconds of its unit.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Logical {
-    Date,
-    Time(i128),
-    Timestamp(i128),
-    LocalTimestamp(i128),
-    Decimal { scale: i64 },
-    BigDecimal,
-    Uuid,
-}
-
-impl Logical {
-    pub(super) fn of(json: &Value) -> Option<Self> {
-        let name = json["logicalType"].as_str()?;
-        Some(match name {
-            "date" => Self::Date,
-            "decimal" => Self::Decimal { scale: scale(&json["scale"])? },
-            "big-decimal" => Self::BigDecimal,
-            "uuid" => Self::Uuid,
-            _ => {
-                let (kind, unit) = name.rsplit_once('-')?;
-                let nanos = match unit {
-                    "millis" => 1_000_000,
-                    "micros" => 1_000,
-                    "nanos" => 1,
-                    _ => return None,
-                };
-                match kind {
-                    "time" => Self::Time(nanos),
-                    "timestamp" => Self::Timestamp(nanos),
-                    "local-timestamp" => Self::LocalTimestamp(nanos),
-                    _ => return None,
-                }
-            }
-        })
-    }
-
-    pub(super) fn text_of_integer(self, value: i64) -> Option<String> {
-        let at = |unit: i128| date_time(i128::from(value) * unit);
-        match self {
-            Self::Date => Some(at(NANOS_PER_DAY)?.split_once('T')?.0.to_owned()),
-            Self::Time(unit) => Some(at(unit)?.strip_prefix("1970-01-01T")?.to_owned()),
-            Self::Timestamp(unit) => Some(at(unit)? + "Z"),
-            Self::LocalTimestamp(unit) => at(unit),
-            Self::Decimal { .. } | Self::BigDecimal | Self::Uuid => None,
-        }
-    }
-
-    pub(super) fn text_of_bytes(self, bytes: &[u8]) -> Option<String> {
-        match self {
-            Self::Decimal { scale } => decimal(bytes, scale),
-            Self::BigDecimal => {
-                let mut input = Input { rest: bytes };
-                decimal(input.bytes().ok()?, input.long().ok()?)
-            }
-            Self::Uuid => Some(uuid(u128::from_be_bytes(bytes.try_into().ok()?))),
-            Self::Date | Self::Time(_) | Self::Timestamp(_) | Self::LocalTimestamp(_) => None,
-        }
+pub(super) fn text_of_integer(logical: Logical, value: i64) -> Option<String> {
+    let at = |unit: i64| date_time(i128::from(value) * i128::from(unit));
+    match logical {
+        Logical::Date => Some(at(NANOS_PER_DAY)?.split_once('T')?.0.to_owned()),
+        Logical::Time(unit) => Some(at(unit)?.strip_prefix("1970-01-01T")?.to_owned()),
+        Logical::Timestamp(unit) => Some(at(unit)? + "Z"),
+        Logical::LocalTimestamp(unit) => at(unit),
+        Logical::Decimal { .. } | Logical::BigDecimal | Logical::Uuid => None,
     }
 }
 
-/// Some schemas have the number in quotes. Any other scale makes the logical type invalid.
-fn scale(json: &Value) -> Option<i64> {
-    match json {
-        Value::Null => Some(0),
-        Value::String(text) => text.parse().ok(),
-        number => number.as_i64(),
+pub(super) fn text_of_bytes(logical: Logical, bytes: &[u8]) -> Option<String> {
+    match logical {
+        Logical::Decimal { scale, .. } => decimal(bytes, scale?),
+        Logical::BigDecimal => {
+            let mut input = Input { rest: bytes };
+            decimal(input.bytes().ok()?, input.long().ok()?)
+        }
+        Logical::Uuid => Some(uuid(u128::from_be_bytes(bytes.try_into().ok()?))),
+        Logical::Date | Logical::Time(_) | Logical::Timestamp(_) | Logical::LocalTimestamp(_) => {
+            None
+        }
     }
 }
 

@@ -10,11 +10,12 @@ mod schema;
 pub(crate) use decode::decode;
 use input::Input;
 pub(crate) use schema::Schema;
-use schema::{Type, TypeId, put_bytes};
+use schema::logical_mask;
 
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
 use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
+use flowstone_formats::avro::{self, Type, TypeId, put_bytes};
 use flowstone_formats::varint::put_signed;
 
 const MALFORMED: Cause = Cause::Malformed("Avro");
@@ -32,7 +33,7 @@ pub(crate) fn rewrite(
 ) -> Result<(), Cause> {
     let steps = STEPS_ALWAYS + STEPS_PER_BYTE * value.len();
     let mut reader = Reader { input: Input { rest: value }, schema, steps, fields, out };
-    match (reader.value(schema.root, root, 0)?, reader.input.rest) {
+    match (reader.value(schema.0.root(), root, 0)?, reader.input.rest) {
         (true, []) => Ok(()),
         (false, []) => Err(Cause::Malformed("Avro with fields")),
         _ => Err(MALFORMED),
@@ -59,7 +60,7 @@ impl Reader<'_, '_> {
         }
         let (start, whole, schema) = (self.out.len(), node.on_object(), self.schema);
         let is_omitted = whole == Some(Action::Omit);
-        let is_written = match &schema.types[id] {
+        let is_written = match &schema.0[id].kind {
             Type::Null => true,
             Type::Union(branches) => {
                 let index = self.input.index(branches.len())?;
@@ -86,15 +87,15 @@ impl Reader<'_, '_> {
                 true
             }
             Type::Record(fields) => {
-                for field in fields {
-                    if !self.member(&field.name, field.of, node, depth)? && !is_omitted {
-                        let omitted = schema.put_omitted(field, self.out);
-                        omitted.ok_or_else(|| Cause::Required(field.name.clone()))?;
+                for field in fields.iter() {
+                    let is_written = self.member(&field.name, field.of, node, depth)?;
+                    if !is_written && !is_omitted && !schema.put_omitted(field, self.out) {
+                        return Err(Cause::Required(field.name.clone()));
                     }
                 }
                 true
             }
-            scalar => self.scalar(scalar, node)?,
+            _ => self.scalar(&schema.0[id], node)?,
         };
         if is_omitted || !is_written {
             self.out.truncate(start);
@@ -132,19 +133,20 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    fn scalar(&mut self, of: &Type, node: &Node) -> Result<bool, Cause> {
+    fn scalar(&mut self, of: &avro::Node, node: &Node) -> Result<bool, Cause> {
         let (action, before) = (node.on_scalar()?, self.input.rest);
         // All scalars but logical types are masked by so many zeros.
-        let zeros = match of {
+        let mask = logical_mask(of);
+        let zeros = match &of.kind {
+            Type::String | Type::Bytes if mask.is_some() => self.input.bytes().map(|_| 0)?,
             Type::String | Type::Bytes => {
                 let text = self.input.bytes()?;
                 let Some(changed) = self.fields.change(action, text)? else { return Ok(false) };
                 put_bytes(self.out, &changed);
                 return Ok(true);
             }
-            Type::Logical(_) => self.input.bytes().map(|_| 0)?,
-            Type::Integer => self.input.long().map(|_| 1)?,
-            Type::Enum(symbols) => self.input.index(symbols.len()).map(|_| 1)?,
+            Type::Int | Type::Long => self.input.long().map(|_| 1)?,
+            Type::Enum { symbols, .. } => self.input.index(symbols.len()).map(|_| 1)?,
             Type::Boolean => self.input.take(1)?.len(),
             Type::Float => self.input.take(4)?.len(),
             Type::Double => self.input.take(8)?.len(),
@@ -153,16 +155,16 @@ impl Reader<'_, '_> {
                 unreachable!("`value` reads these")
             }
         };
-        match (action, of) {
+        match (action, mask) {
             (Action::Omit, _) => return Ok(false),
             (Action::Token | Action::Encrypt, _) => return Err(node.not_text()),
             (Action::Keep | Action::Decrypt, _) => {
                 self.out.extend_from_slice(&before[..before.len() - self.input.rest.len()]);
             }
-            (Action::Mask | Action::MaskButLastFour, Type::Logical(mask)) => {
+            (Action::Mask | Action::MaskButLastFour, Some(mask)) => {
                 put_bytes(self.out, mask);
             }
-            (Action::Mask | Action::MaskButLastFour, _) => {
+            (Action::Mask | Action::MaskButLastFour, None) => {
                 self.out.resize(self.out.len() + zeros, 0);
             }
         }

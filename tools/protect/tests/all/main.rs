@@ -1,5 +1,6 @@
 //! The field rules. Every secret that a test plants has the word SECRET.
 
+mod avro_encoding;
 mod batches;
 mod common;
 mod coverage;
