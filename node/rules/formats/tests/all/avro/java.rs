@@ -1,7 +1,7 @@
 //! Java's Avro library has judged random pairs of schemas. `Pairs.java` says how, and describes the lines.
 //!
-//! `AVRO_PAIRS` may name a longer output of that program. Such a run also lists a few schemas that Java 1.12 misreads: a name
-//! that exists both with and without a namespace, and a default of a type that is defined later.
+//! `AVRO_PAIRS` may name a longer output of that program. Such a run also lists a few schemas that Java 1.12 misreads: names
+//! without a namespace that are used within one, and defaults of a type whose definition is not yet complete.
 
 use std::collections::BTreeSet;
 
