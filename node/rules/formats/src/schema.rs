@@ -125,6 +125,15 @@ impl Schema {
         }
     }
 
+    /// What a lookup with `normalize=true` compares. It is never stored. It is the normalized text, but without the order between
+    /// Protobuf's maps and nested messages, which Confluent's registry does not store.
+    pub fn lookup_text(&self) -> String {
+        match self {
+            Self::Protobuf(schema) => schema.lookup_text(),
+            Self::Avro(_) | Self::Json(_) => self.text(Form::Normalized),
+        }
+    }
+
     /// The text for `format=serialized`: a `FileDescriptorProto` in base64. Only Protobuf has one.
     pub fn serialized(&self) -> Option<String> {
         match self {

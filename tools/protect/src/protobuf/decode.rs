@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_formats::protobuf::wire::{FIXED_32, Item, LENGTH};
+use flowstone_formats::protobuf::{Declared, Field, KEY, Mapping, Message, VALUE, camel_case};
+
 use super::MALFORMED;
-use super::schema::{Coding, Declared, Field, KEY, Kind, Message, Schema, Type, VALUE};
-use super::wire::{FIXED_32, Item, LENGTH};
+use super::schema::{Kind, Schema, Type};
 use crate::Cause;
 use crate::json_text::{JsonText, NANOS_PER_SECOND, date_time, fraction};
-use flowstone_formats::varint::unzigzag;
 
 /// It is read as the default of any type.
 const ABSENT: Item<'static> = Item { number: 0, wire_type: LENGTH, bytes: &[] };
@@ -20,42 +21,11 @@ pub(crate) fn decode<'a>(
     indexes: &[usize],
     out: &mut JsonText<'a>,
 ) -> Result<(), Cause> {
-    let message = &schema.messages[schema.message(indexes)?];
-    if schema.top.len() > 1 || indexes.len() > 1 {
+    let message = schema.types.message(schema.message(indexes)?);
+    if schema.types.top().len() > 1 || indexes.len() > 1 {
         out.types.insert(&message.full_name[1..]);
     }
     Decoder { schema, out }.message(message, &[Item { bytes: value, ..ABSENT }], 0)
-}
-
-/// How a message is written. All but the first are for well-known types.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mapping {
-    Object,
-    Any,
-    Timestamp,
-    Duration,
-    FieldMask,
-    /// As its field 1.
-    Wrapper,
-    /// As the one field that is set.
-    Value,
-}
-
-impl Mapping {
-    fn of(message: &Message) -> Self {
-        match message.full_name.strip_prefix(".google.protobuf.") {
-            Some("Any") => Self::Any,
-            Some("Timestamp") => Self::Timestamp,
-            Some("Duration") => Self::Duration,
-            Some("FieldMask") => Self::FieldMask,
-            Some("Value") => Self::Value,
-            Some(
-                "Struct" | "ListValue" | "BoolValue" | "BytesValue" | "StringValue" | "FloatValue"
-                | "DoubleValue" | "Int32Value" | "Int64Value" | "UInt32Value" | "UInt64Value",
-            ) => Self::Wrapper,
-            _ => Self::Object,
-        }
-    }
 }
 
 /// The items of the known fields of a message, in the order of the field numbers.
@@ -69,9 +39,9 @@ impl<'a> Items<'a> {
         for Item { mut bytes, .. } in parts.iter().copied() {
             while !bytes.is_empty() {
                 let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
-                let field = message.fields.get(&item.number);
+                let field = message.field(item.number);
                 let Some(field) =
-                    field.filter(|it| Type::from(it.declared).takes(item, it.is_repeated))
+                    field.filter(|it| Type::from(it.declared).takes(item, it.is_repeated()))
                 else {
                     continue;
                 };
@@ -86,7 +56,8 @@ impl<'a> Items<'a> {
         let mut position = 0;
         items.retain(|item| {
             position += 1;
-            message.fields[&item.number].oneof.is_none_or(|oneof| position > chosen[&oneof].1)
+            let oneof = message.field(item.number).and_then(|it| it.oneof);
+            oneof.is_none_or(|oneof| position > chosen[&oneof].1)
         });
         items.sort_by_key(|item| item.number);
         Ok(Self(items))
@@ -122,7 +93,7 @@ impl<'a> Decoder<'a, '_> {
     ) -> Result<(), Cause> {
         self.out.check(depth)?;
         let items = Items::read(message, parts)?;
-        let field = |number| message.fields.get(&number).ok_or(MALFORMED);
+        let field = |number| message.field(number).ok_or(MALFORMED);
         match (Mapping::of(message), items.0.last()) {
             (Mapping::Object, _) | (Mapping::Any, None) => self.object(message, &items, depth)?,
             (Mapping::Any, Some(_)) => self.any(&items, depth)?,
@@ -168,7 +139,7 @@ impl<'a> Decoder<'a, '_> {
         depth: usize,
     ) -> Result<(), Cause> {
         for items in items.0.chunk_by(|one, other| one.number == other.number) {
-            let field = &message.fields[&items[0].number];
+            let field = message.field(items[0].number).ok_or(MALFORMED)?;
             let outer = self.out.enter(&field.name);
             self.field(field, items, depth)?;
             self.out.field = outer;
@@ -186,9 +157,11 @@ impl<'a> Decoder<'a, '_> {
         self.out.name("@type");
         self.out.string(url);
         let name = url.rsplit_once('/').map_or(url, |(_, name)| name);
-        match schema.names.get(&format!(".{name}")).copied() {
-            Some(Declared::Message(id)) if Mapping::of(&schema.messages[id]) == Mapping::Object => {
-                let message = &schema.messages[id];
+        match schema.types.named(&format!(".{name}")) {
+            Some(Declared::Message(id))
+                if Mapping::of(schema.types.message(id)) == Mapping::Object =>
+            {
+                let message = schema.types.message(id);
                 self.members(message, &Items::read(message, &value)?, depth + 1)?;
             }
             found => {
@@ -210,17 +183,17 @@ impl<'a> Decoder<'a, '_> {
             });
         }
         if let Declared::Message(id) = field.declared {
-            let entry = &schema.messages[id];
-            if entry.kind == Kind::Entry || entry.kind == Kind::LikeEntry && field.is_repeated {
-                return self.map(entry, items, depth);
+            let kind = schema.kind(id);
+            if kind == Kind::Entry || kind == Kind::LikeEntry && field.is_repeated() {
+                return self.map(schema.types.message(id), items, depth);
             }
         }
-        if !field.is_repeated {
+        if !field.is_repeated() {
             return self.value(field.declared, items, depth);
         }
         self.out.raw('[');
         for item in items {
-            if let (Type::Number(wire_type, _), LENGTH) = (field.declared.into(), item.wire_type) {
+            if let (Type::Number(wire_type), LENGTH) = (field.declared.into(), item.wire_type) {
                 let mut packed = item.bytes;
                 while !packed.is_empty() {
                     let item =
@@ -238,13 +211,12 @@ impl<'a> Decoder<'a, '_> {
     }
 
     fn map(&mut self, entry: &Message, items: &[Item<'_>], depth: usize) -> Result<(), Cause> {
-        let declared = |number| entry.fields.get(&number).map(|it| it.declared).ok_or(MALFORMED);
+        let declared = |number| entry.field(number).map(|it| it.declared).ok_or(MALFORMED);
         let mut entries = BTreeMap::new();
         for item in items {
             let key = Items::read(entry, &[*item])?.last(KEY);
             let name = match declared(KEY)? {
-                Declared::Int(_, coding) => int(key, coding),
-                Declared::Long(_, coding) => long(key, coding),
+                of @ (Declared::Int(..) | Declared::Long(..)) => of.integer_text(key.integer()),
                 _ => text(key)?.to_owned(),
             };
             entries.insert(name, *item);
@@ -264,19 +236,17 @@ impl<'a> Decoder<'a, '_> {
         let schema = self.schema;
         let item = items.last().copied().unwrap_or(ABSENT);
         match of {
-            Declared::Message(id) => self.message(&schema.messages[id], items, depth + 1)?,
+            Declared::Message(id) => self.message(schema.types.message(id), items, depth + 1)?,
             Declared::String => self.out.string(text(item)?),
             Declared::Unknown if item.wire_type != LENGTH => self.out.raw(item.integer() as i64),
-            Declared::Bytes | Declared::Unknown => self.out.base64(item.bytes),
+            Declared::Bytes | Declared::Group(_) | Declared::Unknown => self.out.base64(item.bytes),
             Declared::Float(FIXED_32) => self.out.float(f32::from_bits(item.integer() as u32)),
             Declared::Float(_) => self.out.float(f64::from_bits(item.integer())),
-            Declared::Int(_, coding) => self.out.raw(int(item, coding)),
+            Declared::Int(..) => self.out.raw(of.integer_text(item.integer())),
             // The mapping has a string, because many readers of JSON round such numbers.
-            Declared::Long(_, coding) => self.out.string(&long(item, coding)),
-            Declared::Enum(id) if schema.enums[id].full_name == ".google.protobuf.NullValue" => {
-                self.out.raw("null");
-            }
-            Declared::Enum(id) => match schema.enums[id].names.get(&(item.integer() as i32)) {
+            Declared::Long(..) => self.out.string(&of.integer_text(item.integer())),
+            Declared::Enum(id) if schema.types.enumeration(id).is_null() => self.out.raw("null"),
+            Declared::Enum(id) => match schema.types.enumeration(id).name(item.integer() as i32) {
                 Some(name) => self.out.string(name),
                 None => self.out.raw(item.integer() as i32),
             },
@@ -287,34 +257,4 @@ impl<'a> Decoder<'a, '_> {
 
 fn text(item: Item<'_>) -> Result<&str, Cause> {
     str::from_utf8(item.bytes).map_err(|_| MALFORMED)
-}
-
-fn int(item: Item<'_>, coding: Coding) -> String {
-    let bits = item.integer() as u32;
-    match coding {
-        Coding::Signed => (bits as i32).to_string(),
-        Coding::Unsigned => bits.to_string(),
-        Coding::Zigzag => unzigzag(bits.into()).to_string(),
-        Coding::Boolean => (item.integer() != 0).to_string(),
-    }
-}
-
-fn long(item: Item<'_>, coding: Coding) -> String {
-    let bits = item.integer();
-    match coding {
-        Coding::Signed => (bits as i64).to_string(),
-        Coding::Unsigned | Coding::Boolean => bits.to_string(),
-        Coding::Zigzag => unzigzag(bits).to_string(),
-    }
-}
-
-fn camel_case(path: &str) -> String {
-    let mut words = path.split('_');
-    let mut text = words.next().unwrap_or_default().to_owned();
-    for word in words {
-        let mut letters = word.chars();
-        text.extend(letters.next().map(|first| first.to_ascii_uppercase()));
-        text.extend(letters);
-    }
-    text
 }

@@ -2,20 +2,17 @@
 //! that is kept whole: nobody has approved it.
 
 mod decode;
-mod descriptor;
 mod schema;
-mod text;
-mod wire;
 
 pub(crate) use decode::decode;
+use flowstone_formats::protobuf::wire::{Item, LENGTH, VARINT};
+use flowstone_formats::protobuf::{Declared, Field, Id, KEY, Label, VALUE};
 pub(crate) use schema::Schema;
-use schema::{Coding, Field, KEY, Kind, MessageId, Type, VALUE};
-use wire::{FIXED_32, Item, LENGTH, VARINT};
+use schema::{Kind, Type};
 
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
 use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
-use flowstone_formats::varint::unzigzag;
 
 pub(crate) const MALFORMED: Cause = Cause::Malformed("Protobuf");
 
@@ -42,7 +39,7 @@ impl Reader<'_, '_> {
     fn message(
         &mut self,
         mut bytes: &[u8],
-        id: MessageId,
+        id: Id,
         node: &Node,
         depth: usize,
     ) -> Result<Vec<u8>, Cause> {
@@ -52,7 +49,9 @@ impl Reader<'_, '_> {
             let Some(field) = known(schema, id, item) else { continue };
             match self.member(&field.name, item, field, node, depth)? {
                 Some(value) => item.put(&value, &mut out),
-                None if field.is_required => return Err(Cause::Required(field.name.clone())),
+                None if field.label == Label::Required => {
+                    return Err(Cause::Required(field.name.clone()));
+                }
                 None => {}
             }
             if out.len() > OUTPUT_BYTES_MAX {
@@ -72,13 +71,13 @@ impl Reader<'_, '_> {
         depth: usize,
     ) -> Result<Option<Vec<u8>>, Cause> {
         let (node, outer) = (parent.member(name), self.fields.enter(name));
-        let value = match (field.of, node.on_object()) {
+        let value = match (self.schema.type_of(field), node.on_object()) {
             (_, Some(Action::Omit)) => None,
             (Type::Message(_), _) if depth == DEPTH_MAX => return Err(Cause::TooDeep),
             (Type::Message(_), Some(Action::Token | Action::Encrypt)) => {
                 return Err(node.not_text());
             }
-            (Type::Message(id), _) => match self.schema.messages[id].kind {
+            (Type::Message(id), _) => match self.schema.kind(id) {
                 Kind::Plain => Some(self.message(item.bytes, id, node, depth + 1)?),
                 Kind::LikeEntry if differs_for_a_list(node) => {
                     return Err(Cause::MapOrList(field.name.clone()));
@@ -105,7 +104,7 @@ impl Reader<'_, '_> {
     fn entry(
         &mut self,
         mut bytes: &[u8],
-        id: MessageId,
+        id: Id,
         node: &Node,
         depth: usize,
     ) -> Result<Option<Vec<u8>>, Cause> {
@@ -122,7 +121,7 @@ impl Reader<'_, '_> {
                 _ => {}
             }
         }
-        let name = key_name(key, schema.messages[id].fields[&KEY].of);
+        let name = key_name(key, schema.types.message(id).field(KEY).ok_or(MALFORMED)?.declared);
         let mut out = Vec::new();
         if let Some(item) = key {
             item.put(item.bytes, &mut out);
@@ -137,18 +136,11 @@ impl Reader<'_, '_> {
 }
 
 /// The key of a map's entry as a path names it. A key that is absent has the default of its type.
-fn key_name(key: Option<Item<'_>>, of: Type) -> String {
-    let Type::Number(wire_type, coding) = of else {
-        return String::from_utf8_lossy(key.map_or(&[], |key| key.bytes)).into_owned();
-    };
-    let bits = key.map_or(0, Item::integer);
-    match coding {
-        Coding::Signed if wire_type == FIXED_32 => (bits as i32).to_string(),
-        Coding::Signed => (bits as i64).to_string(),
-        Coding::Unsigned => bits.to_string(),
-        Coding::Zigzag => unzigzag(bits).to_string(),
-        Coding::Boolean => (bits != 0).to_string(),
+fn key_name(key: Option<Item<'_>>, of: Declared) -> String {
+    if of.is_number() {
+        return of.integer_text(key.map_or(0, Item::integer));
     }
+    String::from_utf8_lossy(key.map_or(&[], |key| key.bytes)).into_owned()
 }
 
 /// Whether the paths below this node would name or protect `key` or `value` in a list of such messages. The keys of a map leave
@@ -160,6 +152,7 @@ fn differs_for_a_list(node: &Node) -> bool {
 }
 
 /// The field of an item, unless it is an unknown field.
-fn known<'a>(schema: &'a Schema, id: MessageId, item: Item<'_>) -> Option<&'a Field> {
-    schema.messages[id].fields.get(&item.number).filter(|it| it.of.takes(item, it.is_repeated))
+fn known<'a>(schema: &'a Schema, id: Id, item: Item<'_>) -> Option<&'a Field> {
+    let field = schema.types.message(id).field(item.number);
+    field.filter(|it| schema.type_of(it).takes(item, it.is_repeated()))
 }

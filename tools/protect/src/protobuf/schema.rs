@@ -1,33 +1,12 @@
-//! The messages of a Protobuf schema. `descriptor` and `text` read the two forms in which a registry gives a file.
+//! The types of a Protobuf schema, as the field rules see them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use flowstone_formats::protobuf::wire::{Item, LENGTH, VARINT};
+use flowstone_formats::protobuf::{Declared, Field, Id, KEY, Mapping, Message, Types, VALUE};
 
-use super::wire::{FIXED_32, FIXED_64, Item, LENGTH, VARINT};
-use super::{MALFORMED, descriptor, text};
+use super::MALFORMED;
 use crate::Cause;
-
-/// The fields of a map's entry.
-pub(super) const KEY: u64 = 1;
-pub(super) const VALUE: u64 = 2;
-
-/// The longest full name of a type. Each type has a copy of its scope, and a lookup tries each outer scope.
-const NAME_BYTES_MAX: usize = 512;
-
-/// Its bytes are a message of any type, so a path cannot reach into it.
-const ANY: &str = ".google.protobuf.Any";
-
-/// The types that a schema imports without a reference, because every serializer has them.
-const BUILT_IN: [&str; 3] = [
-    include_str!("built_in/google.protobuf.proto"),
-    include_str!("built_in/google.type.proto"),
-    include_str!("built_in/confluent.type.proto"),
-];
-
-/// An index of [`Schema::messages`].
-pub(super) type MessageId = usize;
 
 /// The type of a field, as far as the field rules depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,74 +14,20 @@ pub(super) enum Type {
     /// `string` and `bytes`.
     Text,
     /// A number, a boolean or an enum, with its wire type.
-    Number(u8, Coding),
-    Message(MessageId),
-    /// A type that the registry has not given, such as `google.protobuf.Timestamp`.
+    Number(u8),
+    Message(Id),
+    /// A type that the registry has not given, such as `google.protobuf.Timestamp`. Also an `Any`, whose bytes are a message
+    /// of any type. A path does not reach into these.
     Unknown,
-}
-
-/// What the bits of a number mean. A path names the key of a map by that value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Coding {
-    Signed,
-    Unsigned,
-    Zigzag,
-    Boolean,
-}
-
-/// The type of a field as its file declares it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Declared {
-    String,
-    Bytes,
-    /// With its wire type.
-    Float(u8),
-    /// An integer of at most 32 bits or a boolean, with its wire type.
-    Int(u8, Coding),
-    /// An integer of 64 bits, with its wire type.
-    Long(u8, Coding),
-    /// An index of [`Schema::enums`].
-    Enum(usize),
-    Message(MessageId),
-    /// Neither the registry nor [`BUILT_IN`] has it.
-    Unknown,
-}
-
-impl Declared {
-    /// The type with this name in a `.proto` file, unless that is a message or an enum.
-    pub(super) fn scalar(name: &str) -> Option<Self> {
-        Some(match name {
-            "string" => Self::String,
-            "bytes" => Self::Bytes,
-            "float" => Self::Float(FIXED_32),
-            "double" => Self::Float(FIXED_64),
-            "bool" => Self::Int(VARINT, Coding::Boolean),
-            "int32" => Self::Int(VARINT, Coding::Signed),
-            "uint32" => Self::Int(VARINT, Coding::Unsigned),
-            "sint32" => Self::Int(VARINT, Coding::Zigzag),
-            "fixed32" => Self::Int(FIXED_32, Coding::Unsigned),
-            "sfixed32" => Self::Int(FIXED_32, Coding::Signed),
-            "int64" => Self::Long(VARINT, Coding::Signed),
-            "uint64" => Self::Long(VARINT, Coding::Unsigned),
-            "sint64" => Self::Long(VARINT, Coding::Zigzag),
-            "fixed64" => Self::Long(FIXED_64, Coding::Unsigned),
-            "sfixed64" => Self::Long(FIXED_64, Coding::Signed),
-            _ => return None,
-        })
-    }
 }
 
 impl From<Declared> for Type {
     fn from(declared: Declared) -> Self {
         match declared {
             Declared::String | Declared::Bytes => Self::Text,
-            Declared::Float(wire_type) => Self::Number(wire_type, Coding::Signed),
-            Declared::Int(wire_type, coding) | Declared::Long(wire_type, coding) => {
-                Self::Number(wire_type, coding)
-            }
-            Declared::Enum(_) => Self::Number(VARINT, Coding::Signed),
             Declared::Message(id) => Self::Message(id),
-            Declared::Unknown => Self::Unknown,
+            Declared::Group(_) | Declared::Unknown => Self::Unknown,
+            number => Self::Number(number.wire_type()),
         }
     }
 }
@@ -112,48 +37,11 @@ impl Type {
     pub(super) fn takes(self, item: Item<'_>, is_repeated: bool) -> bool {
         let wire_type = match self {
             Self::Text | Self::Message(_) => LENGTH,
-            Self::Number(wire_type, _) => wire_type,
+            Self::Number(wire_type) => wire_type,
             Self::Unknown => item.wire_type,
         };
         let is_packed = is_repeated && item.wire_type == LENGTH;
         item.wire_type == wire_type || is_packed
-    }
-}
-
-#[derive(Debug)]
-pub(super) struct Field {
-    pub name: String,
-    pub of: Type,
-    pub declared: Declared,
-    /// The fields of one `oneof` have the same number here.
-    pub oneof: Option<u64>,
-    pub is_repeated: bool,
-    pub is_required: bool,
-    /// A descriptor says that its type is a message. protoc does so, and also marks the entries of maps. Karapace does neither.
-    pub is_declared_message: bool,
-    /// The type as a `.proto` file names it, if `declared` is not known yet. It may be `map<K, V>`, also in Karapace's descriptors.
-    pub type_name: String,
-}
-
-impl Field {
-    pub(super) fn new(name: &str, type_name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            of: Type::Unknown,
-            declared: Declared::Unknown,
-            oneof: None,
-            is_repeated: false,
-            is_required: false,
-            is_declared_message: false,
-            type_name: type_name.to_owned(),
-        }
-    }
-
-    /// The types of the key and the value, if it is written as a map.
-    fn map_types(&self) -> Option<(&str, &str)> {
-        let (key, value) =
-            self.type_name.strip_prefix("map<")?.strip_suffix('>')?.split_once(',')?;
-        Some((key.trim(), value.trim()))
     }
 }
 
@@ -167,106 +55,63 @@ pub(super) enum Kind {
 }
 
 #[derive(Debug)]
-pub(super) struct Message {
-    pub fields: BTreeMap<u64, Field>,
-    pub kind: Kind,
-    pub full_name: String,
-    nested: Vec<MessageId>,
-}
-
-impl Message {
-    /// A message cannot be the key of a map.
-    fn has_scalar_key(&self) -> bool {
-        self.fields.get(&KEY).is_some_and(|key| !matches!(key.of, Type::Message(_) | Type::Unknown))
-    }
-}
-
-#[derive(Debug)]
-pub(super) struct Enum {
-    pub full_name: String,
-    /// The first name of each number.
-    pub names: BTreeMap<i32, String>,
-}
-
-#[derive(Debug, Default)]
 pub(crate) struct Schema {
-    pub(super) messages: Vec<Message>,
-    pub(super) enums: Vec<Enum>,
-    /// The messages at the top of the schema's own file.
-    pub(super) top: Vec<MessageId>,
-    /// Messages and enums, by full names that begin with a dot.
-    pub(super) names: BTreeMap<String, Declared>,
+    pub(super) types: Box<Types>,
+    like_entries: BTreeSet<Id>,
 }
 
 impl Schema {
     /// The last text is the schema. The others are its imports.
     pub(crate) fn parse(texts: &[String]) -> Result<Self, String> {
-        let mut schema = Self::default();
-        for text in texts {
-            schema.top = match STANDARD.decode(text.trim()) {
-                Ok(file) => descriptor::add_file(&mut schema, &file)
-                    .ok_or("its Protobuf descriptor is malformed, or has too long a name")?,
-                Err(_) => text::add_file(&mut schema, text)?,
-            };
-        }
-        let is_complete = schema.resolve();
-        let any = schema.names.get(ANY).copied();
-        for field in schema.messages.iter_mut().flat_map(|it| it.fields.values_mut()) {
-            if field.of == Type::Unknown && Some(field.declared) != any {
-                field.of = field.declared.into();
-            }
-        }
-        let like_entries: Vec<_> =
-            schema.messages.iter().flat_map(|it| schema.like_entries(it)).collect();
-        for id in like_entries {
-            schema.messages[id].kind = Kind::LikeEntry;
-        }
-        if let Some(entry) =
-            schema.messages.iter().find(|it| it.kind == Kind::Entry && !it.has_scalar_key())
-        {
+        let types = Box::new(Types::read(texts)?);
+        let messages = types.messages();
+        if let Some(entry) = messages.iter().find(|it| it.is_entry && !has_scalar_key(it)) {
+            let (outer, _) = entry.full_name.rsplit_once('.').unwrap_or_default();
             return Err(format!(
                 "the key of a map in {} is not a string, a number or a boolean",
-                &entry.full_name[1..]
+                outer.trim_start_matches('.')
             ));
         }
-        // Last, because a path of the field rules does not reach into these types.
-        if !is_complete {
-            for text in BUILT_IN {
-                text::add_file(&mut schema, text).expect("a built-in file is valid");
-            }
-            schema.resolve();
-        }
-        Ok(schema)
+        let like_entries = messages.iter().flat_map(|it| like_entries(&types, it)).collect();
+        Ok(Self { types, like_entries })
     }
 
-    /// Looks up the types that fields name. Returns whether all were found.
-    fn resolve(&mut self) -> bool {
-        let mut is_complete = true;
-        for message in &mut self.messages {
-            for field in message.fields.values_mut().filter(|it| it.declared == Declared::Unknown) {
-                field.declared = resolve(&self.names, &message.full_name, &field.type_name);
-                is_complete &= field.declared != Declared::Unknown;
-            }
+    pub(super) fn kind(&self, id: Id) -> Kind {
+        if self.types.message(id).is_entry {
+            Kind::Entry
+        } else if self.like_entries.contains(&id) {
+            Kind::LikeEntry
+        } else {
+            Kind::Plain
         }
-        is_complete
+    }
+
+    pub(super) fn type_of(&self, field: &Field) -> Type {
+        match field.declared {
+            Declared::Message(id)
+                if id.is_built_in || Mapping::of(self.types.message(id)) == Mapping::Any =>
+            {
+                Type::Unknown
+            }
+            Declared::Unknown if field.is_declared_enum => Type::Number(VARINT),
+            declared => declared.into(),
+        }
     }
 
     /// The message that the indexes of the framing name.
-    pub(super) fn message(&self, indexes: &[usize]) -> Result<MessageId, Cause> {
-        let (first, others) = indexes.split_first().ok_or(MALFORMED)?;
-        let mut id = *self.top.get(*first).ok_or(MALFORMED)?;
-        for index in others {
-            let outer = &self.messages[id];
+    pub(super) fn message(&self, indexes: &[usize]) -> Result<Id, Cause> {
+        let message = |indexes| self.types.indexed(indexes).next().ok_or(MALFORMED);
+        for depth in 1..indexes.len() {
+            let outer = self.types.message(message(&indexes[..depth])?);
             // A producer's index may count the entries of the maps, and the wrong message would give fields wrong names.
-            if outer.fields.values().any(|field| field.map_types().is_some()) {
+            if outer.has_implied_entry {
                 return Err(Cause::Schema(format!(
                     "the value is a message within {}, and the registry does not tell its position among the maps there. Declare that message at the top of its file",
                     &outer.full_name[1..]
                 )));
             }
-            id = *outer.nested.get(*index).ok_or(MALFORMED)?;
         }
-        if self.messages[id].kind == Kind::Entry { Err(MALFORMED) } else { Ok(id) }
+        message(indexes)
     }
 
     /// Whether that message can have a field with this path.
@@ -275,83 +120,37 @@ impl Schema {
         let mut reached = BTreeSet::from([self.message(indexes).ok()]);
         for name in names {
             for id in std::mem::take(&mut reached).into_iter().flatten() {
-                let Message { fields, kind, .. } = &self.messages[id];
-                let named = fields.iter().filter(|(number, field)| match kind {
-                    Kind::Plain => name.as_ref().is_none_or(|name| *name == field.name),
-                    Kind::Entry | Kind::LikeEntry => **number == VALUE,
-                });
-                reached.extend(named.map(|(_, field)| match field.of {
+                let named =
+                    self.types.message(id).fields.iter().filter(|field| match self.kind(id) {
+                        Kind::Plain => name.as_ref().is_none_or(|name| *name == field.name),
+                        Kind::Entry | Kind::LikeEntry => field.number == VALUE,
+                    });
+                reached.extend(named.map(|field| match self.type_of(field) {
                     Type::Message(id) => Some(id),
-                    Type::Text | Type::Number(..) | Type::Unknown => None,
+                    Type::Text | Type::Number(_) | Type::Unknown => None,
                 }));
             }
         }
         !reached.is_empty()
     }
-
-    pub(super) fn add_enum(&mut self, full_name: String, values: &[(i32, &str)]) {
-        let names = values.iter().rev().map(|(number, name)| (*number, (*name).to_owned()));
-        self.names.insert(full_name.clone(), Declared::Enum(self.enums.len()));
-        self.enums.push(Enum { full_name, names: names.collect() });
-    }
-
-    /// Adds a message, and an entry for each field that is written as a map.
-    pub(super) fn add_message(
-        &mut self,
-        full_name: String,
-        kind: Kind,
-        mut fields: BTreeMap<u64, Field>,
-        nested: Vec<MessageId>,
-    ) -> MessageId {
-        for field in fields.values_mut() {
-            let Some((key, value)) = field.map_types() else { continue };
-            let fields =
-                [(KEY, Field::new("key", key)), (VALUE, Field::new("value", value))].into();
-            field.declared = Declared::Message(self.messages.len());
-            field.of = field.declared.into();
-            let full_name = full_name.clone();
-            self.messages.push(Message {
-                fields,
-                kind: Kind::Entry,
-                full_name,
-                nested: Vec::new(),
-            });
-        }
-        let id = self.messages.len();
-        self.names.insert(full_name.clone(), Declared::Message(id));
-        self.messages.push(Message { fields, kind, full_name, nested });
-        id
-    }
-
-    /// For `map<K, V> unit_prices`, protoc declares `repeated UnitPricesEntry unit_prices` and that message beside it.
-    fn like_entries(&self, outer: &Message) -> impl Iterator<Item = MessageId> {
-        let lists = outer.fields.values().filter(|it| it.is_repeated && !it.is_declared_message);
-        lists.filter_map(|field| {
-            let Type::Message(id) = field.of else { return None };
-            let inner = &self.messages[id];
-            let name = format!("{}.{}Entry", outer.full_name, field.name.replace('_', ""));
-            let fields =
-                inner.fields.iter().map(|(number, it)| (*number, &*it.name, it.is_repeated));
-            let is_like = inner.full_name.eq_ignore_ascii_case(&name)
-                && fields.eq([(KEY, "key", false), (VALUE, "value", false)])
-                && inner.has_scalar_key();
-            (is_like && inner.kind == Kind::Plain).then_some(id)
-        })
-    }
 }
 
-/// The full name of a type. `None` if it is too long.
-pub(super) fn full_name(scope: &str, name: &str) -> Option<String> {
-    (scope.len() + name.len() < NAME_BYTES_MAX).then(|| format!("{scope}.{name}"))
+/// A message cannot be the key of a map.
+fn has_scalar_key(entry: &Message) -> bool {
+    entry.field(KEY).is_some_and(|key| matches!(key.declared.into(), Type::Text | Type::Number(_)))
 }
 
-/// A name without a leading dot is looked for from the innermost scope outwards.
-fn resolve(names: &BTreeMap<String, Declared>, scope: &str, name: &str) -> Declared {
-    Declared::scalar(name).unwrap_or_else(|| {
-        let outer = scope.rmatch_indices('.').map(|(at, _)| &scope[..at]);
-        let mut scopes = [scope].into_iter().chain(outer);
-        let found =
-            names.get(name).or_else(|| scopes.find_map(|it| names.get(&format!("{it}.{name}"))));
-        found.copied().unwrap_or(Declared::Unknown)
+/// For `map<K, V> unit_prices`, protoc declares `repeated UnitPricesEntry unit_prices` and that message beside it.
+fn like_entries(types: &Types, outer: &Message) -> impl Iterator<Item = Id> {
+    let lists = outer.fields.iter().filter(|it| it.is_repeated() && !it.is_declared_message);
+    lists.filter_map(|field| {
+        let Declared::Message(id) = field.declared else { return None };
+        let inner = types.message(id);
+        let name = format!("{}.{}Entry", outer.full_name, field.name.replace('_', ""));
+        let fields = inner.fields.iter().map(|it| (it.number, &*it.name, it.is_repeated()));
+        let is_like = inner.full_name.eq_ignore_ascii_case(&name)
+            && fields.eq([(KEY, "key", false), (VALUE, "value", false)])
+            && has_scalar_key(inner);
+        is_like.then_some(id)
     })
 }

@@ -102,6 +102,28 @@ fn values_are_what_confluents_deserializers_read() {
 }
 
 #[test]
+fn what_is_decoded_from_protobuf_encodes_to_an_equal_value() {
+    let names = ["Order", "Order", "Order.Item", "shop.Outer.Middle.Numbers", "Known"];
+    let cases = Case::all().into_iter().filter(|it| it.schema.schema_type == "PROTOBUF");
+    for (case, name) in cases.zip(names) {
+        let [text, own] = &case.schema.texts[..] else { panic!("one reference") };
+        let references = [flowstone_formats::Reference { name: "customer.proto", text }];
+        let format = flowstone_formats::Format::Protobuf;
+        let schema = flowstone_formats::Schema::compile(format, own, &references).unwrap();
+        let value = schema.encode(&case.json.to_string(), Some(name)).unwrap();
+        let record = record(&[b"\0\0\0\0\x07", &value[..]].concat(), None);
+        let json = decode(&record, Part::Value, &schemas(ID, "PROTOBUF", case.schema.texts));
+        assert_eq!(serde_json::from_str::<Value>(&json.unwrap().json).unwrap(), case.json);
+    }
+}
+
+#[test]
+fn a_proto_file_of_an_edition_is_decoded() {
+    let schema = r#"edition = "2023"; option features.field_presence = IMPLICIT; message M { reserved old; int32 a = 1; }"#;
+    assert_eq!(decoded("PROTOBUF", schema, b"\0\x08\x07").unwrap(), r#"{"a":7}"#);
+}
+
+#[test]
 fn a_damaged_value_gives_json_or_a_reason() {
     for case in Case::all() {
         let schemas = case.schemas();
