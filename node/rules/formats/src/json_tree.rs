@@ -2,11 +2,7 @@
 
 use std::fmt::{self, Write};
 
-use serde::Deserializer;
-use serde::de::{MapAccess, Visitor};
-use serde_json::value::RawValue;
-
-use crate::limits::DEPTH_MAX;
+use crate::json::tape::{Kind, Tape, Value};
 
 /// A JSON value. `Display` prints it without white space, and `{:#}` with indentation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,32 +24,24 @@ pub enum Json {
 impl Json {
     /// Parses a text. A byte order mark is skipped.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let raw = serde_json::from_str(text.trim_start_matches('\u{feff}'));
-        Self::of(raw.map_err(|why| why.to_string())?, 0)
+        let tape = Tape::parse(text.trim_start_matches('\u{feff}').as_bytes());
+        Ok(Self::of(tape.map_err(|why| why.to_string())?.at(0)))
     }
 
-    fn of(raw: &RawValue, depth: usize) -> Result<Self, String> {
-        if depth > DEPTH_MAX {
-            return Err(format!("the JSON has more than {DEPTH_MAX} levels"));
+    pub(crate) fn of(value: Value<'_>) -> Self {
+        match value.kind() {
+            Kind::Null => Self::Null,
+            Kind::Boolean => Self::Bool(value.as_bool() == Some(true)),
+            Kind::Number => Self::Number(value.text().to_owned()),
+            Kind::String => Self::String(value.text().to_owned()),
+            Kind::Array => Self::Array(value.elements().map(Self::of).collect()),
+            Kind::Object => {
+                let mut members: Vec<_> = value.members().collect();
+                members.sort_unstable_by_key(|(name, _)| name.id);
+                let member = |(name, it): (Value<'_>, _)| (name.text().to_owned(), Self::of(it));
+                Self::Object(members.into_iter().map(member).collect())
+            }
         }
-        let (text, say) = (raw.get(), |why: serde_json::Error| why.to_string());
-        Ok(match text.as_bytes()[0] {
-            b'n' => Self::Null,
-            b't' | b'f' => Self::Bool(text == "true"),
-            b'"' => Self::String(serde_json::from_str(text).map_err(say)?),
-            b'[' => {
-                let elements: Vec<&RawValue> = serde_json::from_str(text).map_err(say)?;
-                let elements = elements.into_iter().map(|it| Self::of(it, depth + 1));
-                Self::Array(elements.collect::<Result<_, _>>()?)
-            }
-            b'{' => {
-                let members = serde_json::Deserializer::from_str(text).deserialize_map(Members);
-                let members = members.map_err(say)?.into_iter();
-                let members = members.map(|(name, it)| Ok((name, Self::of(it, depth + 1)?)));
-                Self::Object(members.collect::<Result<_, String>>()?)
-            }
-            _ => Self::Number(text.to_owned()),
-        })
     }
 
     /// The member with this name. The search is linear.
@@ -132,27 +120,4 @@ fn write_string(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
         }?;
     }
     f.write_char('"')
-}
-
-/// Reads the members of an object in their order.
-struct Members;
-
-impl<'a> Visitor<'a> for Members {
-    type Value = Vec<(String, &'a RawValue)>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut members, mut places) = (Vec::new(), std::collections::BTreeMap::new());
-        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
-            let place = *places.entry(name.clone()).or_insert(members.len());
-            match members.get_mut(place) {
-                Some(member) => *member = (name, value),
-                None => members.push((name, value)),
-            }
-        }
-        Ok(members)
-    }
 }

@@ -1,44 +1,117 @@
-//! JSON schemas.
-#![allow(clippy::unused_self)]
+//! JSON Schema: drafts 4, 6, 7, 2019-09 and 2020-12. Without `$schema`, the draft is 7, as in Confluent's registry.
+//!
+//! `tape` parses the texts. `resolve` finds the target of each `$ref`, and `compile` turns keywords into checks, which
+//! `validate` runs. `compare` decides compatibility.
 
+mod compare;
+mod compile;
+mod number;
+mod pattern;
+mod resolve;
+mod subschema;
+pub(crate) mod tape;
+mod validate;
+
+use compile::Node;
+use resolve::Draft;
+pub use subschema::Subschema;
+use tape::{Id, Tape};
+pub use validate::{Refusal, Violation};
+
+use crate::json_tree::Json;
 use crate::{
     Form, Incompatibility, InvalidSchema, InvalidValue, NotEncoded, Payload, Reference, TooComplex,
 };
 
-/// A compiled schema. No text compiles yet.
+/// A compiled schema.
 #[derive(Debug)]
-pub enum Schema {}
+pub struct Schema {
+    /// The schema itself, and then its references.
+    tape: Tape<'static>,
+    /// For each value of the tape that is a subschema in use.
+    nodes: Vec<Option<Box<Node>>>,
+    /// Whether the target of a reference depends on the way to it.
+    is_dynamic: bool,
+    /// The first keyword that cannot be read.
+    flaw: Option<String>,
+    memory_bytes: usize,
+}
 
 impl Schema {
-    pub(crate) fn compile(_: &str, _: &[Reference<'_>]) -> Result<Self, InvalidSchema> {
-        Err(InvalidSchema("JSON schemas are not supported".to_owned()))
+    pub(crate) fn compile(text: &str, references: &[Reference<'_>]) -> Result<Self, InvalidSchema> {
+        compile::compile(text, references, Draft::V7).map_err(InvalidSchema)
+    }
+
+    /// Reads a schema of any registry as far as possible, for a mirror that must not stop at it.
+    ///
+    /// The keywords of all drafts apply, except `unevaluated*` and dynamic references. A keyword that cannot be read is ignored.
+    /// A `$ref` may name the end of a URI. One without a target fails only the values that reach it.
+    pub fn tolerant(text: &str, references: &[Reference<'_>]) -> Result<Self, InvalidSchema> {
+        compile::compile(text, references, Draft::Mixed).map_err(InvalidSchema)
+    }
+
+    /// The schema itself.
+    pub const fn root(&self) -> Subschema<'_> {
+        self.at(0)
+    }
+
+    const fn at(&self, id: Id) -> Subschema<'_> {
+        Subschema { schema: self, id }
+    }
+
+    fn node(&self, id: Id) -> Option<&Node> {
+        self.nodes[id as usize].as_deref()
     }
 
     pub(crate) fn check_new(&self) -> Result<(), InvalidSchema> {
-        match *self {}
+        self.flaw.clone().map_or(Ok(()), |why| Err(InvalidSchema(why)))
     }
 
-    pub(crate) fn text(&self, _: Form) -> String {
-        match *self {}
+    pub(crate) fn text(&self, form: Form) -> String {
+        let mut json = Json::of(self.root().value());
+        rewrite(&mut json, form);
+        if form == Form::Indented { format!("{json:#}") } else { json.to_string() }
     }
 
-    pub(crate) fn incompatibilities(&self, _: &Self) -> Result<Vec<Incompatibility>, TooComplex> {
-        match *self {}
+    pub(crate) fn incompatibilities(
+        &self,
+        writer: &Self,
+    ) -> Result<Vec<Incompatibility>, TooComplex> {
+        compare::incompatibilities(writer.root(), self.root())
     }
 
-    pub(crate) fn validate(&self, _: Payload<'_>) -> Result<(), InvalidValue> {
-        match *self {}
+    pub(crate) fn validate(&self, payload: Payload<'_>) -> Result<(), InvalidValue> {
+        Ok(self.root().check(payload.bytes, validate::steps_for(payload.bytes.len()))?)
     }
 
     pub(crate) fn record_name(&self, _: Payload<'_>) -> Option<&str> {
-        match *self {}
+        self.root().keyword("title")?.as_str()
     }
 
-    pub(crate) fn encode(&self, _: &str, _: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
-        match *self {}
+    pub(crate) fn encode(&self, json: &str, _: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
+        let bytes = Json::parse(json).map_err(NotEncoded)?.to_string().into_bytes();
+        let checked = self.validate(Payload { indexes: &[], bytes: &bytes });
+        checked.map(|()| bytes).map_err(|why| NotEncoded(why.to_string()))
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
-        match *self {}
+    pub(crate) const fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.memory_bytes
+    }
+}
+
+/// Spells numbers as Confluent's registry does. Normalising also sorts members, in Java's order of strings.
+fn rewrite(json: &mut Json, form: Form) {
+    match json {
+        Json::Number(text) => *text = number::as_in_java(text),
+        Json::Array(elements) => elements.iter_mut().for_each(|it| rewrite(it, form)),
+        Json::Object(members) => {
+            if form == Form::Normalized {
+                members.sort_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
+            }
+            for (_, member) in members {
+                rewrite(member, form);
+            }
+        }
+        Json::Null | Json::Bool(_) | Json::String(_) => {}
     }
 }

@@ -1,0 +1,410 @@
+//! A strict JSON parser whose result is two flat lists. Schemas and values both use it.
+//!
+//! Invariant: the members of an object are sorted and have different names. Of members with the same name, the first has the
+//! place and the last has the value, as in Java, Python and JavaScript. So a check sees the value that a consumer sees.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::fmt;
+
+use super::number::Decimal;
+use crate::limits::DEPTH_MAX;
+
+/// The place of a value in its tape.
+pub(crate) type Id = u32;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Null,
+    Boolean,
+    Number,
+    String,
+    Array,
+    Object,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct Tape<'a> {
+    text: Cow<'a, str>,
+    lists: Lists,
+}
+
+#[derive(Default, Debug)]
+struct Lists {
+    tokens: Vec<Token>,
+    children: Vec<Child>,
+    /// The strings that have escapes, without them.
+    unescaped: String,
+}
+
+/// The range of an array or an object is in `children`. Any other is in the text, or in `unescaped`.
+#[derive(Clone, Copy, Debug)]
+struct Token {
+    kind: Kind,
+    is_escaped: bool,
+    start: u32,
+    end: u32,
+}
+
+/// A member or an element. An element has no name.
+#[derive(Clone, Copy, Debug)]
+struct Child {
+    name: Id,
+    name_length: u32,
+    value: Id,
+}
+
+/// Why a text is not JSON. It quotes nothing of the text.
+#[derive(Debug)]
+pub(crate) struct Malformed {
+    at: usize,
+    /// `None` if the text has too many levels.
+    expected: Option<&'static str>,
+}
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.expected {
+            Some(what) => write!(f, "the JSON is malformed: expected {what} at byte {}", self.at),
+            None => write!(f, "the JSON has more than {DEPTH_MAX} levels"),
+        }
+    }
+}
+
+impl<'a> Tape<'a> {
+    /// The whole value has the id 0.
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let text = str::from_utf8(bytes)
+            .map_err(|why| Malformed { at: why.valid_up_to(), expected: Some("UTF-8") })?;
+        let usual = (text.len() / 8).min(1024);
+        let (tokens, children) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
+        let mut lists = Lists { tokens, children, unescaped: String::new() };
+        Parser::parse(text, 0, &mut lists)?;
+        Ok(Self { text: text.into(), lists })
+    }
+
+    /// Adds a further document. A byte order mark is skipped.
+    pub(crate) fn append(&mut self, text: &str) -> Result<Id, Malformed> {
+        let start = self.text.len();
+        self.text.to_mut().push_str(text.trim_start_matches('\u{feff}'));
+        Parser::parse(&self.text, start, &mut self.lists)
+            .map_err(|why| Malformed { at: why.at - start, ..why })
+    }
+
+    pub(crate) const fn at(&self, id: Id) -> Value<'_> {
+        Value { tape: self, id }
+    }
+
+    /// All values, and the names of members.
+    pub(crate) fn values(&self) -> impl ExactSizeIterator<Item = Value<'_>> {
+        (0..self.lists.tokens.len() as Id).map(|id| self.at(id))
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        2 * self.text.len()
+            + self.lists.unescaped.capacity()
+            + self.lists.tokens.capacity() * size_of::<Token>()
+            + self.lists.children.capacity() * size_of::<Child>()
+    }
+}
+
+impl Lists {
+    fn text<'a>(&'a self, text: &'a str, id: Id) -> &'a str {
+        let token = self.tokens[id as usize];
+        let text = if token.is_escaped { &self.unescaped } else { text };
+        &text[token.start as usize..token.end as usize]
+    }
+}
+
+/// A value within a tape.
+#[derive(Clone, Copy)]
+pub(crate) struct Value<'a> {
+    tape: &'a Tape<'a>,
+    pub id: Id,
+}
+
+impl<'a> Value<'a> {
+    /// Another value of the same tape.
+    pub(crate) const fn at(self, id: Id) -> Self {
+        Self { id, ..self }
+    }
+
+    pub(crate) fn kind(self) -> Kind {
+        self.tape.lists.tokens[self.id as usize].kind
+    }
+
+    /// A string without its escapes, or any other scalar as it was written. An array or an object has no text.
+    pub(crate) fn text(self) -> &'a str {
+        match self.kind() {
+            Kind::Array | Kind::Object => "",
+            _ => self.tape.lists.text(&self.tape.text, self.id),
+        }
+    }
+
+    pub(crate) fn as_str(self) -> Option<&'a str> {
+        (self.kind() == Kind::String).then(|| self.text())
+    }
+
+    pub(crate) fn as_bool(self) -> Option<bool> {
+        (self.kind() == Kind::Boolean).then(|| self.text() == "true")
+    }
+
+    pub(super) fn as_number(self) -> Option<Decimal> {
+        (self.kind() == Kind::Number).then(|| Decimal::of(self.text()))
+    }
+
+    fn children(self, kind: Kind) -> &'a [Child] {
+        let Lists { tokens, children, .. } = &self.tape.lists;
+        let token = tokens[self.id as usize];
+        if token.kind == kind { &children[token.start as usize..token.end as usize] } else { &[] }
+    }
+
+    pub(crate) fn elements(self) -> impl ExactSizeIterator<Item = Self> + use<'a> {
+        self.children(Kind::Array).iter().map(move |it| self.tape.at(it.value))
+    }
+
+    pub(crate) fn element(self, index: usize) -> Option<Self> {
+        self.children(Kind::Array).get(index).map(|it| self.tape.at(it.value))
+    }
+
+    /// The names and the values, by the length of the name and then by its bytes. The ids of the names have the text's order.
+    pub(crate) fn members(self) -> impl ExactSizeIterator<Item = (Self, Self)> + use<'a> {
+        let children = self.children(Kind::Object).iter();
+        children.map(move |it| (self.tape.at(it.name), self.tape.at(it.value)))
+    }
+
+    /// The name, as this tape has it, and the value of a member.
+    pub(crate) fn member(self, name: &str) -> Option<(Self, Self)> {
+        let children = self.children(Kind::Object);
+        let found = children.binary_search_by(|it| {
+            let by_length = (it.name_length as usize).cmp(&name.len());
+            by_length.then_with(|| self.tape.at(it.name).text().cmp(name))
+        });
+        let child = children[found.ok()?];
+        Some((self.tape.at(child.name), self.tape.at(child.value)))
+    }
+
+    pub(crate) fn get(self, name: &str) -> Option<Self> {
+        self.member(name).map(|(_, value)| value)
+    }
+
+    /// What a JSON pointer names.
+    pub(crate) fn pointer(self, pointer: &str) -> Option<Self> {
+        let mut steps = pointer.split('/');
+        steps.next().filter(|before| before.is_empty())?;
+        steps.try_fold(self, |value, step| match value.kind() {
+            Kind::Array => value.element(step.parse().ok()?),
+            _ => value.get(&step.replace("~1", "/").replace("~0", "~")),
+        })
+    }
+
+    /// The number of elements or members.
+    pub(crate) fn count(self) -> usize {
+        self.elements().len() + self.members().len()
+    }
+
+    /// Appends bytes that are equal exactly if two values are equal: 1.0 is 1, and the order of members does not count.
+    /// Returns the steps that this took.
+    pub(crate) fn write_key(self, key: &mut Vec<u8>) -> usize {
+        key.push(self.kind() as u8);
+        if let Some(number) = self.as_number() {
+            number.write_key(key);
+            return 1 + self.text().len() / 8;
+        }
+        key.extend(((self.text().len() + self.count()) as u32).to_le_bytes());
+        key.extend_from_slice(self.text().as_bytes());
+        let children = self.members().flat_map(<[Self; 2]>::from).chain(self.elements());
+        let mut steps = self.steps();
+        for child in children {
+            steps += child.write_key(key);
+        }
+        steps
+    }
+
+    /// The steps of copying or comparing its text.
+    pub(crate) fn steps(self) -> usize {
+        1 + self.text().len() / 64
+    }
+}
+
+struct Parser<'a> {
+    text: &'a str,
+    at: usize,
+    lists: &'a mut Lists,
+    /// The children of the arrays and objects that have not ended yet.
+    open: Vec<Child>,
+}
+
+impl<'a> Parser<'a> {
+    fn parse(text: &'a str, at: usize, lists: &'a mut Lists) -> Result<Id, Malformed> {
+        let mut parser = Self { text, at, lists, open: Vec::with_capacity(32) };
+        if u32::try_from(text.len()).is_err() {
+            return Err(parser.expected("less than 4 GiB"));
+        }
+        let id = parser.value(0)?;
+        if parser.after_blanks().is_some() { Err(parser.expected("the end")) } else { Ok(id) }
+    }
+
+    fn value(&mut self, depth: usize) -> Result<Id, Malformed> {
+        let (first, start) = (self.after_blanks(), self.at);
+        let (kind, word) = match first {
+            Some(b'"') => return self.string(),
+            Some(b'[' | b'{') if depth == DEPTH_MAX => {
+                return Err(Malformed { at: start, expected: None });
+            }
+            Some(b'[') => return self.container(Kind::Array, b']', depth + 1),
+            Some(b'{') => return self.container(Kind::Object, b'}', depth + 1),
+            Some(b'-' | b'0'..=b'9') => return self.number(),
+            Some(b't') => (Kind::Boolean, "true"),
+            Some(b'f') => (Kind::Boolean, "false"),
+            _ => (Kind::Null, "null"),
+        };
+        if !self.text[start..].starts_with(word) {
+            return Err(self.expected("a value"));
+        }
+        self.at += word.len();
+        Ok(self.push(kind, false, start, self.at))
+    }
+
+    fn container(&mut self, kind: Kind, end: u8, depth: usize) -> Result<Id, Malformed> {
+        let (id, first) = (self.push(kind, false, 0, 0), self.open.len());
+        self.at += 1;
+        while !self.skips_mark(end) {
+            if self.open.len() > first && !self.skips_mark(b',') {
+                return Err(self.expected("a comma or a closing bracket"));
+            }
+            let (name, name_length) = if kind == Kind::Object { self.name()? } else { (0, 0) };
+            let value = self.value(depth)?;
+            self.open.push(Child { name, name_length, value });
+        }
+        let start = self.lists.children.len();
+        if kind == Kind::Object {
+            self.close_object(first);
+        } else {
+            self.lists.children.extend_from_slice(&self.open[first..]);
+        }
+        self.open.truncate(first);
+        let (end, token) = (self.lists.children.len(), &mut self.lists.tokens[id as usize]);
+        (token.start, token.end) = (start as u32, end as u32);
+        Ok(id)
+    }
+
+    fn name(&mut self) -> Result<(Id, u32), Malformed> {
+        if self.after_blanks() != Some(b'"') {
+            return Err(self.expected("the name of a member"));
+        }
+        let id = self.string()?;
+        let Token { start, end, .. } = self.lists.tokens[id as usize];
+        if self.skips_mark(b':') { Ok((id, end - start)) } else { Err(self.expected("a colon")) }
+    }
+
+    fn close_object(&mut self, first: usize) {
+        let (text, members) = (self.text, &mut self.open[first..]);
+        let order = |lists: &Lists, a: &Child, b: &Child| {
+            let by_length = a.name_length.cmp(&b.name_length);
+            by_length.then_with(|| lists.text(text, a.name).cmp(lists.text(text, b.name)))
+        };
+        members.sort_by(|a, b| order(self.lists, a, b));
+        for (at, member) in members.iter().enumerate() {
+            let is_repeated =
+                at > 0 && order(self.lists, &members[at - 1], member) == Ordering::Equal;
+            match self.lists.children.last_mut() {
+                Some(earlier) if is_repeated => earlier.value = member.value,
+                _ => self.lists.children.push(*member),
+            }
+        }
+    }
+
+    fn number(&mut self) -> Result<Id, Malformed> {
+        let start = self.at;
+        self.skips(b'-');
+        if !self.skips(b'0') {
+            self.digits()?;
+        }
+        if self.skips(b'.') {
+            self.digits()?;
+        }
+        if self.skips(b'e') || self.skips(b'E') {
+            let _ = self.skips(b'+') || self.skips(b'-');
+            self.digits()?;
+        }
+        Ok(self.push(Kind::Number, false, start, self.at))
+    }
+
+    fn digits(&mut self) -> Result<(), Malformed> {
+        let digits = self.skip_while(|byte| byte.is_ascii_digit());
+        if digits == 0 { Err(self.expected("a digit")) } else { Ok(()) }
+    }
+
+    fn string(&mut self) -> Result<Id, Malformed> {
+        self.at += 1;
+        let first = self.lists.unescaped.len();
+        loop {
+            let start = self.at;
+            let end = start + self.skip_while(|byte| byte != b'"' && byte != b'\\' && byte >= b' ');
+            let has_ended = self.skips(b'"');
+            if has_ended && self.lists.unescaped.len() == first {
+                return Ok(self.push(Kind::String, false, start, end));
+            }
+            self.lists.unescaped.push_str(&self.text[start..end]);
+            if has_ended {
+                return Ok(self.push(Kind::String, true, first, self.lists.unescaped.len()));
+            }
+            if !self.skips(b'\\') {
+                return Err(self.expected("the end of the string"));
+            }
+            let character = self.escape().ok_or_else(|| self.expected("a valid escape"))?;
+            self.lists.unescaped.push(character);
+        }
+    }
+
+    /// What follows a backslash. Half of a surrogate pair is no character.
+    fn escape(&mut self) -> Option<char> {
+        if let Some(at) = br#""\/bfnrt"#.iter().position(|byte| self.skips(*byte)) {
+            return Some(b"\"\\/\x08\x0c\n\r\t"[at].into());
+        }
+        let first = self.code_unit()?;
+        char::from_u32(first.into()).or_else(|| {
+            let second = self.skips(b'\\').then(|| self.code_unit())??;
+            char::decode_utf16([first, second]).next()?.ok()
+        })
+    }
+
+    fn code_unit(&mut self) -> Option<u16> {
+        let mut digits = self.text.get(self.at..self.at + 5)?.strip_prefix('u')?.chars();
+        self.at += 5;
+        digits.try_fold(0, |unit, digit| Some(unit << 4 | digit.to_digit(16)? as u16))
+    }
+
+    fn push(&mut self, kind: Kind, is_escaped: bool, start: usize, end: usize) -> Id {
+        self.lists.tokens.push(Token { kind, is_escaped, start: start as u32, end: end as u32 });
+        self.lists.tokens.len() as Id - 1
+    }
+
+    fn after_blanks(&mut self) -> Option<u8> {
+        self.skip_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
+        self.text.as_bytes().get(self.at).copied()
+    }
+
+    fn skips_mark(&mut self, mark: u8) -> bool {
+        self.after_blanks();
+        self.skips(mark)
+    }
+
+    fn skips(&mut self, byte: u8) -> bool {
+        let is_next = self.text.as_bytes().get(self.at) == Some(&byte);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    fn skip_while(&mut self, is_skipped: impl Fn(u8) -> bool) -> usize {
+        let rest = &self.text.as_bytes()[self.at..];
+        let count = rest.iter().position(|byte| !is_skipped(*byte)).unwrap_or(rest.len());
+        self.at += count;
+        count
+    }
+
+    const fn expected(&self, what: &'static str) -> Malformed {
+        Malformed { at: self.at, expected: Some(what) }
+    }
+}
