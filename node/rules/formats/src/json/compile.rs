@@ -102,10 +102,11 @@ pub(super) fn compile(
     draft: Draft,
 ) -> Result<Schema, String> {
     let mut tape = Tape::default();
-    let root = tape.append(text).map_err(|why| why.to_string())?;
+    let root = tape.append(text).map_err(|why| format!("the schema is not JSON: {why}"))?;
     let mut documents = Vec::new();
     for Reference { name, text } in references {
-        let document = tape.append(text).map_err(|why| format!("reference {name}: {why}"))?;
+        let document =
+            tape.append(text).map_err(|why| format!("the reference {name} is not JSON: {why}"))?;
         documents.push((*name, document));
     }
     if tape.values().len() > VALUES_MAX {
@@ -255,9 +256,9 @@ impl<'a> Compiler<'a> {
                 || self.draft == Draft::Mixed
                     && self.schema.get(exclusive).is_some_and(|it| it.kind() == Kind::Boolean);
             let exclusive_limit = if is_flag {
-                limit
-                    .clone()
-                    .filter(|_| self.read(exclusive, "a boolean", Value::as_bool) == Some(true))
+                self.read(exclusive, "a boolean", Value::as_bool)
+                    .filter(|it| *it)
+                    .and(limit.clone())
             } else {
                 self.number(exclusive, "a number", |_| true)
             };
@@ -298,8 +299,9 @@ impl<'a> Compiler<'a> {
         let named = self.map("properties", is_schema).map(|it| it.id);
         let patterns =
             self.map("patternProperties", is_schema).into_iter().flat_map(Value::members);
-        let patterns: Box<[_]> =
+        let mut patterns: Box<[_]> =
             patterns.filter_map(|(text, it)| Some((self.pattern(text.text())?, it.id))).collect();
+        patterns.sort_unstable_by_key(|(_, id)| *id);
         self.memory_bytes += size_of_val(&*patterns);
         let other = self.subschema("additionalProperties");
         if named.is_some() || !patterns.is_empty() || other.is_some() {

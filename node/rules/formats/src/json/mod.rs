@@ -89,7 +89,9 @@ impl Schema {
     }
 
     pub(crate) fn encode(&self, json: &str, _: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
-        let bytes = Json::parse(json).map_err(NotEncoded)?.to_string().into_bytes();
+        let json =
+            Json::parse(json).map_err(|why| NotEncoded(format!("the value is not JSON: {why}")))?;
+        let bytes = json.to_string().into_bytes();
         let checked = self.validate(Payload { indexes: &[], bytes: &bytes });
         checked.map(|()| bytes).map_err(|why| NotEncoded(why.to_string()))
     }

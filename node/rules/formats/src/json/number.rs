@@ -21,8 +21,12 @@ impl Decimal {
     /// `text` is a number of JSON.
     pub(super) fn of(text: &str) -> Self {
         let (sign, whole, fraction, exponent) = parts(text);
-        let all = whole.bytes().chain(fraction.bytes()).map(|digit| digit - b'0');
-        let mut digits: SmallVec<_> = all.skip_while(|digit| *digit == 0).collect();
+        let mut digits = SmallVec::new();
+        for digit in whole.bytes().chain(fraction.bytes()) {
+            if digit != b'0' || !digits.is_empty() {
+                digits.push(digit - b'0');
+            }
+        }
         let Some(last) = digits.iter().rposition(|digit| *digit != 0) else {
             return Self::default();
         };
@@ -111,8 +115,8 @@ pub(super) fn as_in_java(text: &str) -> String {
 /// The sign, the digits before and after the point, and the exponent.
 fn parts(text: &str) -> (&str, &str, &str, &str) {
     let (sign, rest) = text.split_at(usize::from(text.starts_with('-')));
-    let (rest, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
-    let (whole, fraction) =
-        rest.split_at(rest.bytes().position(|it| it == b'.').unwrap_or(rest.len()));
-    (sign, whole, fraction.get(1..).unwrap_or(""), exponent)
+    let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
+    let (whole, rest) = rest.split_at(digits(rest));
+    let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), |it| it.split_at(digits(it)));
+    (sign, whole, fraction, rest.get(1..).unwrap_or("0"))
 }

@@ -1,10 +1,9 @@
 //! A strict JSON parser whose result is two flat lists. Schemas and values both use it.
 //!
-//! Invariant: the members of an object are sorted and have different names. Of members with the same name, the first has the
+//! Invariant: the members of an object have different names, and are sorted by the hash of the name and then by the name. Of members with the same name, the first has the
 //! place and the last has the value, as in Java, Python and JavaScript. So a check sees the value that a consumer sees.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::fmt;
 
 use super::number::Decimal;
@@ -50,7 +49,7 @@ struct Token {
 #[derive(Clone, Copy, Debug)]
 struct Child {
     name: Id,
-    name_length: u32,
+    name_hash: u32,
     value: Id,
 }
 
@@ -65,7 +64,7 @@ pub(crate) struct Malformed {
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.expected {
-            Some(what) => write!(f, "the JSON is malformed: expected {what} at byte {}", self.at),
+            Some(what) => write!(f, "expected {what} at byte {}", self.at),
             None => write!(f, "the JSON has more than {DEPTH_MAX} levels"),
         }
     }
@@ -76,7 +75,7 @@ impl<'a> Tape<'a> {
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let text = str::from_utf8(bytes)
             .map_err(|why| Malformed { at: why.valid_up_to(), expected: Some("UTF-8") })?;
-        let usual = (text.len() / 8).min(1024);
+        let usual = (text.len() / 4).min(1024);
         let (tokens, children) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
         let mut lists = Lists { tokens, children, unescaped: String::new() };
         Parser::parse(text, 0, &mut lists)?;
@@ -109,10 +108,12 @@ impl<'a> Tape<'a> {
 }
 
 impl Lists {
-    fn text<'a>(&'a self, text: &'a str, id: Id) -> &'a str {
+    /// The text of a scalar. Bytes are quicker to slice than a string.
+    #[inline]
+    fn bytes<'a>(&'a self, text: &'a str, id: Id) -> &'a [u8] {
         let token = self.tokens[id as usize];
         let text = if token.is_escaped { &self.unescaped } else { text };
-        &text[token.start as usize..token.end as usize]
+        &text.as_bytes()[token.start as usize..token.end as usize]
     }
 }
 
@@ -135,10 +136,17 @@ impl<'a> Value<'a> {
 
     /// A string without its escapes, or any other scalar as it was written. An array or an object has no text.
     pub(crate) fn text(self) -> &'a str {
-        match self.kind() {
+        let Token { kind, is_escaped, start, end } = self.tape.lists.tokens[self.id as usize];
+        match kind {
             Kind::Array | Kind::Object => "",
-            _ => self.tape.lists.text(&self.tape.text, self.id),
+            _ if is_escaped => &self.tape.lists.unescaped[start as usize..end as usize],
+            _ => &self.tape.text[start as usize..end as usize],
         }
+    }
+
+    #[inline]
+    fn bytes(self) -> &'a [u8] {
+        self.tape.lists.bytes(&self.tape.text, self.id)
     }
 
     pub(crate) fn as_str(self) -> Option<&'a str> {
@@ -151,6 +159,11 @@ impl<'a> Value<'a> {
 
     pub(super) fn as_number(self) -> Option<Decimal> {
         (self.kind() == Kind::Number).then(|| Decimal::of(self.text()))
+    }
+
+    pub(super) fn is_integer(self) -> bool {
+        let is_plain = || self.bytes().iter().all(u8::is_ascii_digit);
+        self.kind() == Kind::Number && (is_plain() || Decimal::of(self.text()).is_integer())
     }
 
     fn children(self, kind: Kind) -> &'a [Child] {
@@ -167,7 +180,7 @@ impl<'a> Value<'a> {
         self.children(Kind::Array).get(index).map(|it| self.tape.at(it.value))
     }
 
-    /// The names and the values, by the length of the name and then by its bytes. The ids of the names have the text's order.
+    /// The names and the values. Their order is not that of the text, which the ids of the names have.
     pub(crate) fn members(self) -> impl ExactSizeIterator<Item = (Self, Self)> + use<'a> {
         let children = self.children(Kind::Object).iter();
         children.map(move |it| (self.tape.at(it.name), self.tape.at(it.value)))
@@ -175,12 +188,23 @@ impl<'a> Value<'a> {
 
     /// The name, as this tape has it, and the value of a member.
     pub(crate) fn member(self, name: &str) -> Option<(Self, Self)> {
-        let children = self.children(Kind::Object);
-        let found = children.binary_search_by(|it| {
-            let by_length = (it.name_length as usize).cmp(&name.len());
-            by_length.then_with(|| self.tape.at(it.name).text().cmp(name))
-        });
-        let child = children[found.ok()?];
+        self.search(name.as_bytes())
+    }
+
+    /// The same for a name that is a string of any tape.
+    pub(crate) fn member_like(self, name: Value<'_>) -> Option<(Self, Self)> {
+        self.search(name.bytes())
+    }
+
+    #[inline]
+    fn search(self, name: &[u8]) -> Option<(Self, Self)> {
+        let (children, hash) = (self.children(Kind::Object), hash_of(name));
+        let mut rest = &children[children.partition_point(|it| it.name_hash < hash)..];
+        let text = |it: &Child| self.tape.at(it.name).bytes();
+        if rest.get(1).is_some_and(|it| it.name_hash == hash) {
+            rest = &rest[rest.partition_point(|it| it.name_hash == hash && text(it) < name)..];
+        }
+        let child = rest.first().filter(|it| it.name_hash == hash && text(it) == name)?;
         Some((self.tape.at(child.name), self.tape.at(child.value)))
     }
 
@@ -223,8 +247,21 @@ impl<'a> Value<'a> {
 
     /// The steps of copying or comparing its text.
     pub(crate) fn steps(self) -> usize {
-        1 + self.text().len() / 64
+        let Token { start, end, .. } = self.tape.lists.tokens[self.id as usize];
+        1 + (end - start) as usize / 64
     }
+}
+
+/// Mixes the length and both ends of a name. Names with the same hash only make a search slower by a constant factor.
+fn hash_of(bytes: &[u8]) -> u32 {
+    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let ends = match (bytes.first_chunk(), bytes.last_chunk()) {
+        (Some(first), Some(last)) => {
+            u64::from_le_bytes(*first).wrapping_mul(ODD) ^ u64::from_be_bytes(*last)
+        }
+        _ => bytes.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
+    (ends.wrapping_add((bytes.len() as u64) << 56).wrapping_mul(ODD) >> 32) as u32
 }
 
 struct Parser<'a> {
@@ -237,7 +274,7 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn parse(text: &'a str, at: usize, lists: &'a mut Lists) -> Result<Id, Malformed> {
-        let mut parser = Self { text, at, lists, open: Vec::with_capacity(32) };
+        let mut parser = Self { text, at, lists, open: Vec::with_capacity(64) };
         if u32::try_from(text.len()).is_err() {
             return Err(parser.expected("less than 4 GiB"));
         }
@@ -269,13 +306,15 @@ impl<'a> Parser<'a> {
     fn container(&mut self, kind: Kind, end: u8, depth: usize) -> Result<Id, Malformed> {
         let (id, first) = (self.push(kind, false, 0, 0), self.open.len());
         self.at += 1;
-        while !self.skips_mark(end) {
-            if self.open.len() > first && !self.skips_mark(b',') {
+        let mut has_more = !self.skips_mark(end);
+        while has_more {
+            let (name, name_hash) = if kind == Kind::Object { self.name()? } else { (0, 0) };
+            let value = self.value(depth)?;
+            self.open.push(Child { name, name_hash, value });
+            has_more = self.skips_mark(b',');
+            if !has_more && !self.skips(end) {
                 return Err(self.expected("a comma or a closing bracket"));
             }
-            let (name, name_length) = if kind == Kind::Object { self.name()? } else { (0, 0) };
-            let value = self.value(depth)?;
-            self.open.push(Child { name, name_length, value });
         }
         let start = self.lists.children.len();
         if kind == Kind::Object {
@@ -294,24 +333,24 @@ impl<'a> Parser<'a> {
             return Err(self.expected("the name of a member"));
         }
         let id = self.string()?;
-        let Token { start, end, .. } = self.lists.tokens[id as usize];
-        if self.skips_mark(b':') { Ok((id, end - start)) } else { Err(self.expected("a colon")) }
+        let hash = hash_of(self.lists.bytes(self.text, id));
+        if self.skips_mark(b':') { Ok((id, hash)) } else { Err(self.expected("a colon")) }
     }
 
     fn close_object(&mut self, first: usize) {
-        let (text, members) = (self.text, &mut self.open[first..]);
-        let order = |lists: &Lists, a: &Child, b: &Child| {
-            let by_length = a.name_length.cmp(&b.name_length);
-            by_length.then_with(|| lists.text(text, a.name).cmp(lists.text(text, b.name)))
-        };
-        members.sort_by(|a, b| order(self.lists, a, b));
-        for (at, member) in members.iter().enumerate() {
-            let is_repeated =
-                at > 0 && order(self.lists, &members[at - 1], member) == Ordering::Equal;
-            match self.lists.children.last_mut() {
-                Some(earlier) if is_repeated => earlier.value = member.value,
-                _ => self.lists.children.push(*member),
+        let members = &mut self.open[first..];
+        members.sort_unstable_by_key(|it| it.name_hash);
+        for alike in members.chunk_by_mut(|a, b| a.name_hash == b.name_hash) {
+            if let [only] = alike {
+                self.lists.children.push(*only);
+                continue;
             }
+            let name = |it: &Child| self.lists.bytes(self.text, it.name);
+            alike.sort_unstable_by_key(|it| (name(it), it.name));
+            let equal = alike.chunk_by(|a, b| name(a) == name(b));
+            let merged: Vec<_> =
+                equal.map(|it| Child { value: it[it.len() - 1].value, ..it[0] }).collect();
+            self.lists.children.extend(merged);
         }
     }
 
@@ -341,7 +380,8 @@ impl<'a> Parser<'a> {
         let first = self.lists.unescaped.len();
         loop {
             let start = self.at;
-            let end = start + self.skip_while(|byte| byte != b'"' && byte != b'\\' && byte >= b' ');
+            self.skip_plain_text();
+            let end = self.at;
             let has_ended = self.skips(b'"');
             if has_ended && self.lists.unescaped.len() == first {
                 return Ok(self.push(Kind::String, false, start, end));
@@ -356,6 +396,23 @@ impl<'a> Parser<'a> {
             let character = self.escape().ok_or_else(|| self.expected("a valid escape"))?;
             self.lists.unescaped.push(character);
         }
+    }
+
+    /// Goes to the next quote, backslash or control character, eight bytes at a time.
+    fn skip_plain_text(&mut self) {
+        let each = |byte: u8| u64::from_le_bytes([byte; 8]);
+        // The subtraction sets the high bit of the first byte that is below the limit.
+        let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80);
+        while let Some(bytes) = self.text.as_bytes()[self.at..].first_chunk() {
+            let word = u64::from_le_bytes(*bytes);
+            let ends =
+                below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) | below(word, b' ');
+            self.at += ends.trailing_zeros() as usize / 8;
+            if ends != 0 {
+                return;
+            }
+        }
+        self.skip_while(|byte| byte != b'"' && byte != b'\\' && byte >= b' ');
     }
 
     /// What follows a backslash. Half of a surrogate pair is no character.
@@ -382,13 +439,16 @@ impl<'a> Parser<'a> {
     }
 
     fn after_blanks(&mut self) -> Option<u8> {
-        self.skip_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
-        self.text.as_bytes().get(self.at).copied()
+        loop {
+            match self.text.as_bytes().get(self.at) {
+                Some(b' ' | b'\t' | b'\r' | b'\n') => self.at += 1,
+                next => return next.copied(),
+            }
+        }
     }
 
     fn skips_mark(&mut self, mark: u8) -> bool {
-        self.after_blanks();
-        self.skips(mark)
+        self.skips(mark) || self.after_blanks() == Some(mark) && self.skips(mark)
     }
 
     fn skips(&mut self, byte: u8) -> bool {

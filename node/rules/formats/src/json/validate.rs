@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use super::compile::{Check, INTEGER, Members, TYPES};
+use super::compile::{Check, INTEGER, Members, Node, TYPES};
 use super::number::Decimal;
 use super::pattern::{OutOfSteps, Pattern};
 use super::resolve::Draft;
@@ -81,11 +81,20 @@ impl<'a> Violation<'a> {
     }
 }
 
+impl<'a> Refusal<'a> {
+    fn within(mut self, step: Step<'a>) -> Self {
+        if let Self::Violation(violation) = &mut self {
+            violation.path.push(step);
+        }
+        self
+    }
+}
+
 impl From<Refusal<'_>> for InvalidValue {
     fn from(refusal: Refusal<'_>) -> Self {
         let cause = match refusal {
             Refusal::Violation(it) => return Self { field: it.field(), cause: it.cause() },
-            Refusal::Malformed(why) => why,
+            Refusal::Malformed(why) => format!("the value is not JSON: {why}"),
             Refusal::Flaw(why) => format!("the schema cannot be checked: {why}"),
             Refusal::TooComplex => {
                 "the value cannot be checked within the limits of steps and levels".to_owned()
@@ -135,9 +144,18 @@ struct Validator<'a> {
 }
 
 impl<'a> Validator<'a> {
+    /// Most subschemas are only a type, and need no call.
+    #[inline]
     fn check(&mut self, id: Id, value: Value<'_>, seen: &mut [bool]) -> Checked<'a> {
         self.pay(1)?;
         let Some(node) = self.schema.node(id) else { return Ok(()) };
+        match *node.checks {
+            [Check::Type(types)] if types >> value.kind() as u8 & 1 == 1 => Ok(()),
+            _ => self.enter(node, value, seen),
+        }
+    }
+
+    fn enter(&mut self, node: &'a Node, value: Value<'_>, seen: &mut [bool]) -> Checked<'a> {
         if self.nesting == NESTING_MAX {
             return Err(Refusal::TooComplex);
         }
@@ -194,10 +212,11 @@ impl<'a> Validator<'a> {
             (Check::Never, _) => holds(false, "false"),
             (Check::Flaw(why), _) => Err(Refusal::Flaw(why)),
             (Check::Type(types), kind) => {
-                let fits = types >> kind as u8 & 1 == 1
-                    || types & INTEGER != 0
-                        && kind == Kind::Number
-                        && self.number(value)?.is_integer();
+                if kind == Kind::Number {
+                    self.pay(value.text().len() / 8)?;
+                }
+                let fits =
+                    types >> kind as u8 & 1 == 1 || types & INTEGER != 0 && value.is_integer();
                 let violation = || Violation { keyword: "type", path: Vec::new(), types: *types };
                 if fits { Ok(()) } else { Err(Refusal::Violation(violation())) }
             }
@@ -255,9 +274,11 @@ impl<'a> Validator<'a> {
     }
 
     fn has_all(&mut self, keyword: &'static str, names: Id, object: Value<'_>) -> Checked<'a> {
-        for name in self.schema.tape.at(names).elements() {
+        for name in self.schema.tape.at(names).elements().filter(|it| it.kind() == Kind::String) {
             self.pay(name.steps())?;
-            within(Step::Member(name.text()), holds(object.get(name.text()).is_some(), keyword))?;
+            if object.member_like(name).is_none() {
+                return holds(false, keyword).map_err(|it| it.within(Step::Member(name.text())));
+            }
         }
         Ok(())
     }
@@ -271,8 +292,8 @@ impl<'a> Validator<'a> {
         let named = named.map(|id| self.schema.tape.at(id));
         for (at, (name, member)) in object.members().enumerate() {
             self.pay(name.steps())?;
-            let declared = named.and_then(|it| it.member(name.text()));
-            let step = declared.map_or(UNNAMED, |(name, _)| Step::Member(name.text()));
+            let declared = named.and_then(|it| it.member_like(name));
+            let step = || declared.map_or(UNNAMED, |(name, _)| Step::Member(name.text()));
             let mut is_matched = declared.is_some();
             for (pattern, id) in patterns {
                 if self.finds(pattern, name)? {
@@ -323,7 +344,7 @@ impl<'a> Validator<'a> {
         for (at, element) in array.elements().enumerate() {
             let own = first.and_then(|it| self.schema.tape.at(it).element(at));
             let Some(id) = own.map(|it| it.id).or(rest) else { break };
-            self.child(Step::Element, id, element)?;
+            self.child(|| Step::Element, id, element)?;
             mark(seen, at, true);
         }
         Ok(())
@@ -399,7 +420,7 @@ impl<'a> Validator<'a> {
         if kind != value.kind() {
             return Ok(());
         }
-        let step = if kind == Kind::Array { Step::Element } else { UNNAMED };
+        let step = || if kind == Kind::Array { Step::Element } else { UNNAMED };
         let children = value.members().map(|(_, it)| it).chain(value.elements());
         for (child, is_seen) in children.zip(seen) {
             if !std::mem::replace(is_seen, true) {
@@ -409,8 +430,8 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    fn child(&mut self, step: Step<'a>, id: Id, value: Value<'_>) -> Checked<'a> {
-        within(step, self.check(id, value, &mut []))
+    fn child(&mut self, step: impl FnOnce() -> Step<'a>, id: Id, value: Value<'_>) -> Checked<'a> {
+        self.check(id, value, &mut []).map_err(|refusal| refusal.within(step()))
     }
 
     /// Tries a subschema that need not fit.
@@ -420,7 +441,12 @@ impl<'a> Validator<'a> {
         value: Value<'_>,
         seen: &mut [bool],
     ) -> Checked<'a, Option<Violation<'a>>> {
-        match self.apart(seen.len(), seen, |this, seen| this.check(id, value, seen)) {
+        let checked = if seen.is_empty() {
+            self.check(id, value, seen)
+        } else {
+            self.apart(seen.len(), seen, |this, seen| this.check(id, value, seen))
+        };
+        match checked {
             Ok(()) => Ok(None),
             Err(Refusal::Violation(violation)) => Ok(Some(violation)),
             Err(other) => Err(other),
@@ -465,13 +491,6 @@ const fn holds<'a>(is_true: bool, keyword: &'static str) -> Checked<'a> {
     } else {
         Err(Refusal::Violation(Violation { keyword, path: Vec::new(), types: 0 }))
     }
-}
-
-fn within<'a>(step: Step<'a>, mut checked: Checked<'a>) -> Checked<'a> {
-    if let Err(Refusal::Violation(violation)) = &mut checked {
-        violation.path.push(step);
-    }
-    checked
 }
 
 fn mark(seen: &mut [bool], at: usize, is_evaluated: bool) {

@@ -457,17 +457,22 @@ fn member<'a>(of: Subschema<'a>, keyword: &str, name: &str) -> Option<Subschema<
     Some(of.schema.at(of.keyword(keyword)?.get(name)?.id))
 }
 
+/// In the order of the text.
 fn members<'a>(
     of: Subschema<'a>,
     keyword: &str,
 ) -> impl Iterator<Item = (&'a str, Subschema<'a>)> + use<'a> {
-    let all = of.keyword(keyword).into_iter().flat_map(Value::members);
-    all.map(move |(name, it)| (name.text(), of.schema.at(it.id)))
+    let mut all: Vec<_> = of.keyword(keyword).into_iter().flat_map(Value::members).collect();
+    all.sort_unstable_by_key(|(name, _)| name.id);
+    all.into_iter().map(move |(name, it)| (name.text(), of.schema.at(it.id)))
 }
 
-/// From draft 2019-09 on, Confluent's registry takes a default of null for none.
+/// Up to draft 7, a `$ref` hides a default. In later drafts, Confluent's registry takes a default of null for none.
 fn has_default(property: Subschema<'_>) -> bool {
-    property
-        .keyword("default")
-        .is_some_and(|it| it.kind() != Kind::Null || property.draft() <= Draft::V7)
+    let Some(default) = property.keyword("default") else { return false };
+    if property.draft() <= Draft::V7 {
+        property.referred().is_none()
+    } else {
+        default.kind() != Kind::Null
+    }
 }

@@ -1,0 +1,137 @@
+//! Large and hostile schemas and values. Each test has the 2 MiB of stack that the broker's threads have.
+
+use flowstone_formats::limits::{DEPTH_MAX, INCOMPATIBILITIES_MAX};
+use flowstone_formats::{Form, Format, Schema, TooComplex};
+
+use super::patterns::{finds, pattern};
+use super::{differences, json, schema, validate};
+
+fn joined(count: usize, each: impl Fn(usize) -> String) -> String {
+    (0..count).map(each).collect::<Vec<_>>().join(",")
+}
+
+/// Each definition is `link`, in which `NEXT` refers to the next one.
+fn chain(count: usize, link: &str, last: &str) -> Schema {
+    let links = joined(count, |at| {
+        format!("'{at}':{}", link.replace("NEXT", &format!("{{'$ref':'#/$defs/{}'}}", at + 1)))
+    });
+    schema(&format!("{{D2020,'$ref':'#/$defs/0','$defs':{{{links},'{count}':{last}}}}}"))
+}
+
+#[track_caller]
+fn assert_is_too_complex(schema: &Schema, value: &str) {
+    assert!(validate(schema, value).unwrap_err().cause.contains("within the limits"));
+}
+
+#[test]
+fn a_schema_of_a_mebibyte_with_10_000_properties_works() {
+    let with = |kind: &str| {
+        let properties =
+            joined(10_000, |at| format!("'p{at}':{{'type':'{kind}','description':'{at:64}'}}"));
+        format!(
+            "{{'properties':{{{properties}}},'required':[{}]}}",
+            joined(10_000, |at| format!("'p{at}'"))
+        )
+    };
+    let (text, numbers) = (json(&with("integer")), schema(&with("number")));
+    let integers = schema(&text);
+    assert!(
+        text.len() > 1 << 20 && (text.len()..20 * text.len()).contains(&integers.memory_bytes())
+    );
+    assert_eq!(integers.text(Form::Stored), text);
+    assert_eq!(
+        validate(&integers, &format!("{{{}}}", joined(10_000, |at| format!("'p{at}':1")))),
+        Ok(())
+    );
+    assert_eq!(differences(&integers, &numbers), "");
+    assert_eq!(integers.incompatibilities(&numbers).unwrap().len(), INCOMPATIBILITIES_MAX);
+}
+
+#[test]
+fn large_enums_unions_and_unique_arrays_are_not_quadratic() {
+    let numbers = joined(20_000, |at| at.to_string());
+    let unique = schema(&format!("{{'uniqueItems':true,'items':{{'enum':[{numbers}]}}}}"));
+    assert_eq!(validate(&unique, &format!("[{numbers}]")), Ok(()));
+    assert!(
+        validate(&unique, &format!("[{numbers},7.0]")).unwrap_err().cause.ends_with("uniqueItems")
+    );
+
+    let union = |first: &str| {
+        schema(&format!("{{'oneOf':[{first}{}]}}", joined(3000, |at| format!("{{'const':{at}}}"))))
+    };
+    assert_eq!(differences(&union(""), &union("{'const':-1},")), "");
+    assert_eq!(validate(&union(""), "2999"), Ok(()));
+}
+
+#[test]
+fn a_ladder_of_branches_runs_out_of_steps_also_below_not() {
+    let ladder = chain(60, "{'anyOf':[NEXT,NEXT]}", "{'type':'null'}");
+    assert_eq!(validate(&ladder, "null"), Ok(()));
+    assert_is_too_complex(&ladder, "1");
+    assert_is_too_complex(&chain(60, "{'not':{'anyOf':[{'not':NEXT},{'not':NEXT}]}}", "true"), "1");
+    assert_eq!(differences(&ladder, &ladder), "");
+}
+
+#[test]
+fn long_chains_and_cycles_need_no_stack() {
+    let (integers, numbers) =
+        (chain(5000, "NEXT", "{'type':'integer'}"), chain(5000, "NEXT", "{'type':'number'}"));
+    assert_eq!(validate(&integers, "1"), Ok(()));
+    assert_eq!(differences(&numbers, &integers), "TYPE_NARROWED #/");
+
+    let nested = |last| chain(3000, "{'properties':{'a':NEXT}}", last);
+    let found = differences(&nested("{'type':'number'}"), &nested("{'type':'integer'}"));
+    assert!(found.starts_with("TYPE_NARROWED #/...") && found.len() < 1100, "{found}");
+
+    for cycle in [
+        "{'$ref':'#'}",
+        "{D2020,'oneOf':[{'$ref':'#'}],'unevaluatedItems':false}",
+        "{D2020,'$dynamicAnchor':'a','if':{'$dynamicRef':'#a'},'unevaluatedItems':false}",
+    ] {
+        assert_is_too_complex(&schema(cycle), "[1]");
+    }
+}
+
+#[test]
+fn levels_are_limited() {
+    let nested = |depth: usize| "[".repeat(depth) + &"]".repeat(depth);
+    let tree = schema("{'items':{'oneOf':[{'type':'null'},{'allOf':[{'$ref':'#'}]}]}}");
+    assert_eq!(validate(&tree, &nested(DEPTH_MAX)), Ok(()));
+    assert_eq!(
+        validate(&tree, &nested(100_000)).unwrap_err().cause,
+        "the value is not JSON: the JSON has more than 128 levels"
+    );
+
+    let text = |depth: usize| json("{'items':").repeat(depth) + "true" + &"}".repeat(depth);
+    let deep = schema(&text(DEPTH_MAX));
+    assert_eq!(
+        (deep.text(Form::Normalized), differences(&deep, &deep)),
+        (text(DEPTH_MAX), String::new())
+    );
+    assert!(Schema::compile(Format::Json, &text(DEPTH_MAX + 1), &[]).is_err());
+}
+
+#[test]
+fn patterns_have_limits_of_steps_and_size() {
+    let hostile = "a".repeat(40);
+    assert_is_too_complex(&schema("{'not':{'pattern':'(a+)+b'}}"), &format!("'{hostile}'"));
+    let (writer, reader) =
+        (format!("{{'properties':{{'{hostile}':true}}}}"), "{'patternProperties':{'(a+)+b':true}}");
+    assert_eq!(schema(reader).incompatibilities(&schema(&writer)), Err(TooComplex));
+
+    let repeated = pattern("^(?:.{1,9999}){1,9999}$");
+    assert!(repeated.memory_bytes() < 20_000 && finds(&repeated, &"é".repeat(20_000)));
+    assert!(finds(&pattern("^(?:[A-Za-z0-9+/]{4})*$"), &"abcd".repeat(20_000)));
+    assert!(
+        pattern(&"a".repeat(1 << 20 | 1)).check_new().unwrap_err().0.ends_with("more than 1 MiB")
+    );
+}
+
+#[test]
+fn relative_uris_cannot_multiply_a_long_base() {
+    let inner = joined(1000, |at| format!("{{'$id':'{at}'}}"));
+    let text = format!("{{'$id':'http://x.test/{}/','allOf':[{inner}]}}", "a".repeat(100_000));
+    assert!(
+        Schema::compile(Format::Json, &json(&text), &[]).unwrap_err().0.starts_with("the URIs")
+    );
+}
