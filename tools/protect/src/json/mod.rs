@@ -2,7 +2,6 @@
 //! has the same bytes: the digits of numbers, escapes, order, and repeated names.
 
 mod schema;
-mod validation;
 
 use std::borrow::Cow;
 
@@ -32,13 +31,10 @@ pub(crate) fn rewrite(
         return Err(Cause::Malformed("JSON with fields"));
     }
     let Some(schema) = schema else { return Ok(()) };
-    let violation = |text: &[u8]| {
-        schema.root().violation(&serde_json::from_slice(text).map_err(|_| MALFORMED)?, text.len())
-    };
-    match violation(&out[start..])? {
-        Some(mut found) if violation(value)?.is_none() => {
-            found.names.reverse();
-            Err(Cause::Violation { field: found.names.join("."), keyword: found.keyword })
+    match schema.violation(&out[start..])? {
+        Some(found) if schema.violation(value)?.is_none() => {
+            let field = found.names().collect::<Vec<_>>().join(".");
+            Err(Cause::Violation { field, keyword: found.keyword })
         }
         _ => Ok(()),
     }

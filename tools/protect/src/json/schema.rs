@@ -3,33 +3,24 @@
 //! Invariant: a replacement depends on the schema alone. One that was taken from the record's branch of a `oneOf` would
 //! tell which branch that is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashSet;
 
-use flowstone_tls::java_regex::Pattern;
+use flowstone_formats::Reference;
+use flowstone_formats::json::{self, Refusal, Subschema, Violation};
 use serde_json::{Map, Value, json};
 
+use crate::Cause;
+
+/// Branches multiply, and a schema may refer to itself. These two limit the check of one value.
+const STEPS_PER_BYTE: usize = 1024;
+const STEPS_ALWAYS: usize = 400_000;
 /// The most subschemas that the mask of one field may visit. A schema may require itself.
 const MASK_STEPS_MAX: usize = 200;
 /// The longest text that is made up for `minLength`.
 const MASK_CHARACTERS_MAX: u64 = 1024;
 
 #[derive(Debug)]
-pub(crate) struct Schema {
-    /// The schema itself is last.
-    documents: Vec<Value>,
-    /// The document and the JSON pointer of each `$id`, of each anchor, and of the name of each reference.
-    targets: BTreeMap<String, (usize, String)>,
-    /// The regular expressions that can be compiled.
-    pub(super) patterns: BTreeMap<String, Pattern>,
-}
-
-/// A schema within a document.
-#[derive(Clone, Copy)]
-pub(super) struct Subschema<'a> {
-    pub schema: &'a Schema,
-    document: usize,
-    pub json: &'a Value,
-}
+pub(crate) struct Schema(json::Schema);
 
 /// The subschemas that a field must fit. A field without a schema has none.
 #[derive(Default)]
@@ -38,46 +29,32 @@ pub(super) struct Constraints<'a>(Vec<Subschema<'a>>);
 impl Schema {
     /// The last text is the schema. It refers to the others by their `names`.
     pub(crate) fn parse(texts: &[String], names: &[String]) -> Result<Self, String> {
-        let targets = names.iter().zip(0..texts.len());
-        let targets = targets.map(|(name, at)| (name.clone(), (at, String::new()))).collect();
-        let mut schema = Self { documents: Vec::new(), targets, patterns: BTreeMap::new() };
-        for text in texts {
-            // serde_json limits the depth, and so the recursion of `index`.
-            let json = serde_json::from_str(text).map_err(|why| format!("JSON schema: {why}"))?;
-            schema.index(&json, "");
-            schema.documents.push(json);
-        }
-        if texts.is_empty() { Err("it is empty".to_owned()) } else { Ok(schema) }
+        let (text, others) = texts.split_last().ok_or("it is empty")?;
+        // A schema without a name is still found by its `$id`.
+        let names = names.iter().map(String::as_str).chain(std::iter::repeat(""));
+        let references: Vec<_> =
+            names.zip(others).map(|(name, text)| Reference { name, text }).collect();
+        json::Schema::tolerant(text, &references)
+            .map(Self)
+            .map_err(|why| format!("JSON schema: {why}"))
     }
 
-    fn index(&mut self, json: &Value, pointer: &str) {
-        let (document, id) = (self.documents.len(), json["$id"].as_str().or(json["id"].as_str()));
-        let anchor = json["$anchor"].as_str().or(id.and_then(|id| id.strip_prefix('#')));
-        let anchor = anchor.map(|name| format!("{document}#{name}"));
-        for name in id.map(|id| id.trim_end_matches('#').to_owned()).into_iter().chain(anchor) {
-            self.targets.entry(name).or_insert((document, pointer.to_owned()));
+    /// The first keyword that refuses a value.
+    pub(super) fn violation(&self, value: &[u8]) -> Result<Option<Violation<'_>>, Cause> {
+        match self.0.root().check(value, STEPS_ALWAYS + STEPS_PER_BYTE * value.len()) {
+            Ok(()) => Ok(None),
+            Err(Refusal::Violation(violation)) => Ok(Some(violation)),
+            Err(Refusal::Malformed(_)) => Err(super::MALFORMED),
+            Err(Refusal::Flaw(why)) => Err(Cause::Schema(why.to_owned())),
+            Err(Refusal::TooComplex) => {
+                Err(Cause::Schema("the JSON schema has too many branches or levels".to_owned()))
+            }
         }
-        let of_names = members(&json["patternProperties"]).map(|(text, _)| text.as_str());
-        for text in of_names.chain(json["pattern"].as_str()) {
-            let anywhere = Pattern::new(&format!(r"[\s\S]*?(?:{text})[\s\S]*"));
-            self.patterns.extend(anywhere.ok().map(|pattern| (text.to_owned(), pattern)));
-        }
-        for (name, inner) in members(json) {
-            self.index(inner, &format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1")));
-        }
-        for (at, inner) in elements(json).enumerate() {
-            self.index(inner, &format!("{pointer}/{at}"));
-        }
-    }
-
-    pub(super) fn root(&self) -> Subschema<'_> {
-        let document = self.documents.len() - 1;
-        Subschema { schema: self, document, json: &self.documents[document] }
     }
 
     /// Whether any branch of the schema declares a field with this path.
     pub(crate) fn has(&self, names: &[Option<String>]) -> bool {
-        let mut reached = vec![self.root()];
+        let mut reached = vec![self.0.root()];
         for name in names {
             let all = closure(reached, |it| {
                 let single = ["items", "then", "else"].map(|keyword| it.get(keyword));
@@ -87,10 +64,11 @@ impl Schema {
             reached = Vec::new();
             for it in all {
                 if let Some(name) = name {
-                    reached.extend(it.member(name).into_iter().filter(|it| it.json.is_object()));
+                    reached.extend(it.member(name).into_iter().filter(|it| it.is_object()));
                 } else {
-                    let declared = ["properties", "patternProperties"].map(|key| &it.json[key]);
-                    reached.extend(declared.into_iter().flat_map(members).map(|(_, of)| it.at(of)));
+                    reached.extend(
+                        ["properties", "patternProperties"].map(|key| it.list(key)).concat(),
+                    );
                     reached.extend(it.get("additionalProperties"));
                 }
             }
@@ -99,72 +77,9 @@ impl Schema {
     }
 }
 
-impl<'a> Subschema<'a> {
-    pub(super) const fn at(self, json: &'a Value) -> Self {
-        Self { json, ..self }
-    }
-
-    pub(super) fn get(self, keyword: &str) -> Option<Self> {
-        self.json.get(keyword).map(|json| self.at(json))
-    }
-
-    pub(super) fn list(self, keyword: &str) -> Vec<Self> {
-        elements(&self.json[keyword]).map(|json| self.at(json)).collect()
-    }
-
-    /// What `$ref` names. `None` without that keyword, and if the registry has not given its document.
-    pub(super) fn referred(self) -> Option<Self> {
-        let (Schema { documents, targets, .. }, text) = (self.schema, self.json["$ref"].as_str()?);
-        let (name, fragment) = text.split_once('#').unwrap_or((text, ""));
-        let own = (self.document, String::new());
-        let relative = || {
-            let end = format!("/{}", name.trim_start_matches(['.', '/']));
-            let mut all = targets.iter();
-            all.find(|(id, _)| format!("/{id}").ends_with(&end)).map(|(_, target)| target)
-        };
-        let (document, base) =
-            if name.is_empty() { &own } else { targets.get(name).or_else(relative)? };
-        let pointer = if fragment.is_empty() || fragment.starts_with('/') {
-            format!("{base}{}", unescaped(fragment)?)
-        } else {
-            targets.get(&format!("{document}#{fragment}"))?.1.clone()
-        };
-        Some(Self { document: *document, json: documents[*document].pointer(&pointer)?, ..self })
-    }
-
-    /// The subschemas of one member of an object.
-    pub(super) fn member(self, name: &str) -> Vec<Self> {
-        let matching = members(&self.json["patternProperties"]).filter(|(text, _)| {
-            self.schema.patterns.get(*text).is_some_and(|it| it.matches(name) == Ok(true))
-        });
-        let named = matching.map(|(_, json)| json).chain(self.json["properties"].get(name));
-        let mut all: Vec<Self> = named.map(|json| self.at(json)).collect();
-        if all.is_empty() {
-            all.extend(self.get("additionalProperties"));
-        }
-        all
-    }
-
-    /// The subschema of one element of an array.
-    pub(super) fn element(self, index: usize) -> Option<Self> {
-        let (first, rest) = if self.json["items"].is_array() {
-            ("items", "additionalItems")
-        } else {
-            ("prefixItems", "items")
-        };
-        self.json[first].get(index).map(|json| self.at(json)).or(self.get(rest))
-    }
-
-    /// Whether `type` is missing, or has this name.
-    pub(super) fn allows_type(self, name: &str) -> bool {
-        let types = &self.json["type"];
-        types.is_null() || types == name || elements(types).any(|it| it == name)
-    }
-}
-
 impl<'a> Constraints<'a> {
     pub(super) fn of(schema: Option<&'a Schema>) -> Self {
-        Self(schema.map(Schema::root).into_iter().collect())
+        Self(schema.map(|it| it.0.root()).into_iter().collect())
     }
 
     /// All that applies to every value of one JSON type. That includes the only branch which allows the type.
@@ -188,14 +103,14 @@ impl<'a> Constraints<'a> {
     }
 
     pub(super) fn required(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().flat_map(|it| elements(&it.json["required"])).filter_map(Value::as_str)
+        self.0.iter().flat_map(|it| it.required())
     }
 
     /// What stands for an omitted field that is required: null, or else its default.
     pub(super) fn omitted(&self) -> Option<Value> {
         let all = closure(self.0.clone(), |_| Vec::new());
-        let defaults = all.iter().filter_map(|it| it.json.get("default"));
-        [&Value::Null].into_iter().chain(defaults).find(|value| self.allow(value)).cloned()
+        let defaults = all.iter().filter_map(|it| value_at(*it, "/default"));
+        [Value::Null].into_iter().chain(defaults).find(|value| self.allow(value))
     }
 
     /// Another mask, if the schema refuses the `usual` one.
@@ -211,12 +126,14 @@ impl<'a> Constraints<'a> {
         let mut candidates = vec![json!("****"), json!(0), json!(false), json!([])];
         for it in closure(self.0.clone(), |it| [it.list("anyOf"), it.list("oneOf")].concat()) {
             let named = ["/const", "/enum/0", "/default", "/minimum", "/maximum", "/examples/0"];
-            candidates.extend(named.into_iter().filter_map(|key| it.json.pointer(key)).cloned());
-            for (keyword, step) in [("exclusiveMinimum", 1), ("exclusiveMaximum", -1)] {
-                let bound = it.json[keyword].as_f64();
+            candidates.extend(named.into_iter().filter_map(|key| value_at(it, key)));
+            for (key, step) in [("/exclusiveMinimum", 1), ("/exclusiveMaximum", -1)] {
+                let bound = value_at(it, key).and_then(|bound| bound.as_f64());
                 candidates.extend(bound.map(|bound| json!((bound as i64).saturating_add(step))));
             }
-            let length = it.json["minLength"].as_u64().or(it.json["maxLength"].as_u64());
+            let length = ["/minLength", "/maxLength"]
+                .into_iter()
+                .find_map(|key| value_at(it, key)?.as_u64());
             let length = length.map(|length| length.min(MASK_CHARACTERS_MAX) as usize);
             candidates.extend(length.map(|length| json!("*".repeat(length))));
         }
@@ -230,7 +147,8 @@ impl<'a> Constraints<'a> {
     }
 
     fn allow(&self, value: &Value) -> bool {
-        self.0.iter().all(|it| it.violation(value, 0) == Ok(None))
+        let text = value.to_string();
+        self.0.iter().all(|it| it.check(text.as_bytes(), STEPS_ALWAYS).is_ok())
     }
 }
 
@@ -239,9 +157,9 @@ fn closure<'a>(
     mut next: Vec<Subschema<'a>>,
     more: impl Fn(Subschema<'a>) -> Vec<Subschema<'a>>,
 ) -> Vec<Subschema<'a>> {
-    let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut all, mut seen) = (Vec::new(), HashSet::new());
     while let Some(it) = next.pop() {
-        if seen.insert(std::ptr::from_ref(it.json)) {
+        if seen.insert(it) {
             next.extend(it.referred().into_iter().chain(it.list("allOf")).chain(more(it)).rev());
             all.push(it);
         }
@@ -249,22 +167,6 @@ fn closure<'a>(
     all
 }
 
-/// A fragment of a URI without its `%` escapes.
-fn unescaped(fragment: &str) -> Option<String> {
-    let mut parts = fragment.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
-}
-
-pub(super) fn members(json: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    json.as_object().into_iter().flatten()
-}
-
-pub(super) fn elements(json: &Value) -> impl Iterator<Item = &Value> {
-    json.as_array().into_iter().flatten()
+fn value_at(schema: Subschema<'_>, pointer: &str) -> Option<Value> {
+    serde_json::from_str(&schema.json(pointer)?.to_string()).ok()
 }

@@ -90,3 +90,14 @@ fn a_schema_without_an_end_is_refused() {
         assert!(matches!(field("mask=a", schema, "1"), Err(Cause::Schema(_))), "{schema}");
     }
 }
+
+#[test]
+fn a_schema_that_a_registry_might_refuse_still_works() {
+    for schema in [
+        r#"{"pattern":"(","required":true,"minLength":"1","anyOf":[]}"#,
+        r#"{"properties":{"unused":{"$ref":"missing.json"}}}"#,
+        r#"{"not":{"pattern":"^(.*)*(.*)*(.*)*(.*)*(.*)*(.*)*(.*)*(.*)*!"}}"#,
+    ] {
+        assert_eq!(field("mask=a", schema, r#""x""#), Ok(json!("****")), "{schema}");
+    }
+}
