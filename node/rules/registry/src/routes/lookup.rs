@@ -1,0 +1,231 @@
+//! Finds the version of a subject that a posted schema means.
+//!
+//! A text that equals a stored text needs no compilation, so even a stored schema that is invalid is found. Any other text is
+//! compared in its printed form, because another registry may have stored the same schema in another spelling.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+
+use flowstone_formats::{Form, Format, Schema};
+use flowstone_types::AclOperation::Describe;
+
+use crate::body::Posted;
+use crate::compiled::{Sources, missing};
+use crate::decide::{Deciding, Decision, Step, Stop};
+use crate::metadata::{self, Metadata};
+use crate::response::{ApiError, code};
+use crate::stored::{LATEST, Reference, Stored};
+use crate::subject;
+use crate::table::Version;
+
+/// A posted schema, for one subject.
+pub struct Candidate<'a> {
+    pub subject: &'a str,
+    pub format: Format,
+    pub text: &'a str,
+    /// None has the version [`LATEST`].
+    pub references: Cow<'a, [Reference]>,
+    form: Form,
+    parsed: OnceCell<Parsed>,
+}
+
+pub struct Parsed {
+    pub schema: Schema,
+    /// With those of its references.
+    pub bytes: usize,
+    /// In the candidate's form.
+    pub text: String,
+    hash: u32,
+}
+
+impl<'a> Deciding<'a> {
+    pub fn look_up(&self, posted: &Posted) -> Step<Decision> {
+        self.require(Describe, &self.call.subject)?;
+        let may_be_deleted = self.call.query.is("deleted");
+        let found = self.in_any_context(|subject| {
+            let is_named = subject == self.call.subject;
+            let found = self.candidate(subject, posted).and_then(|candidate| {
+                if is_named && self.table.versions(subject).is_empty() {
+                    return Ok(None);
+                }
+                self.find(&candidate, posted, |it| may_be_deleted || !it.is_deleted)
+            });
+            match found {
+                Ok(version) => Ok(version.map(|it| (subject.to_owned(), it))),
+                // The references may exist only in the context of a namesake.
+                Err(Stop::Error(error))
+                    if error.code == code::INVALID_SCHEMA
+                        && (!is_named || self.table.versions(subject).is_empty()) =>
+                {
+                    Ok(None)
+                }
+                Err(stop) => Err(stop),
+            }
+        })?;
+        let (subject, version) =
+            found.ok_or_else(|| self.not_found(ApiError::schema_not_found(), may_be_deleted))?;
+        Ok(Decision::ok(self.version_body(&subject, version)?)
+            .lasting(subject == self.call.subject))
+    }
+
+    /// Requires that the user may read what the schema refers to. Otherwise a reference would make any schema readable.
+    pub fn candidate<'c>(&self, subject: &'c str, posted: &'c Posted) -> Step<Candidate<'c>> {
+        let mut references = Cow::Borrowed(&*posted.references);
+        self.step(references.len())?;
+        if subject != self.call.subject {
+            Reference::qualify(references.to_mut(), subject::context(subject));
+        }
+        self.require_versions(
+            &references.iter().map(|it| (&*it.target, it.version)).collect::<Vec<_>>(),
+        )?;
+        if references.iter().any(|it| it.version == LATEST) {
+            for it in references.to_mut().iter_mut().filter(|it| it.version == LATEST) {
+                let latest = self.table.version(&it.target, LATEST);
+                it.version = latest.ok_or_else(|| missing(&it.target, LATEST))?.number as i32;
+            }
+        }
+        Ok(self.candidate_of(subject, posted.format, &posted.text, references))
+    }
+
+    pub fn candidate_of<'c>(
+        &self,
+        subject: &'c str,
+        format: Format,
+        text: &'c str,
+        references: Cow<'c, [Reference]>,
+    ) -> Candidate<'c> {
+        let normalizes = self.call.query.is("normalize")
+            || self.table.configs_of(subject).flag("normalize") == Some(true);
+        let form = if normalizes { Form::Normalized } else { Form::Stored };
+        Candidate { subject, format, text, references, form, parsed: OnceCell::new() }
+    }
+
+    pub fn parsed<'c>(&self, candidate: &'c Candidate<'_>) -> Step<&'c Parsed> {
+        if let Some(parsed) = candidate.parsed.get() {
+            return Ok(parsed);
+        }
+        if candidate.text.is_empty() {
+            return Err(ApiError::invalid_schema("the schema is empty").into());
+        }
+        self.work(0)?;
+        let sources = Sources::of(self.table, candidate.text, &candidate.references)?;
+        self.work(sources.bytes)?;
+        let schema = sources.compile(candidate.format)?;
+        let text = schema.text(candidate.form);
+        Ok(candidate.parsed.get_or_init(|| Parsed {
+            schema,
+            bytes: sources.bytes,
+            hash: hash(&text),
+            text,
+        }))
+    }
+
+    /// The newest of the chosen versions that has the candidate's schema, and the metadata and rules of the request.
+    pub fn find(
+        &self,
+        candidate: &Candidate<'_>,
+        posted: &Posted,
+        is_chosen: impl Fn(&Version) -> bool,
+    ) -> Step<Option<&'a Version>> {
+        // The request may mean its own metadata, or the metadata that a registration would give it.
+        let latest = self.table.version(candidate.subject, LATEST);
+        self.step_bytes(latest.map_or(0, |it| it.schema.annotation_bytes()))?;
+        let own = posted.metadata.clone().unwrap_or_default();
+        let mut inherited = self.metadata_for(candidate.subject, posted).unwrap_or_default();
+        if !own.properties.contains_key(metadata::VERSION) {
+            inherited.properties.remove(metadata::VERSION);
+        }
+        let has_annotations = |version: &Version| -> Step<bool> {
+            self.step_bytes(version.schema.annotation_bytes())?;
+            let stored = version.schema.metadata().unwrap_or_default();
+            // A request without rules finds a version with rules, and its client then gets them.
+            Ok((posted.rules.is_none() || posted.rules == version.schema.rules())
+                && (own.finds(stored.clone(), version.number)
+                    || inherited.finds(stored, version.number)))
+        };
+        let versions = self.versions(candidate.subject)?;
+        for compares_forms in [false, true] {
+            if compares_forms {
+                self.parsed(candidate)?;
+            }
+            for version in versions.iter().rev().filter(|it| is_chosen(it)) {
+                if self.is_same(candidate, &version.schema, compares_forms)?
+                    && has_annotations(version)?
+                {
+                    return Ok(Some(version));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The metadata of a new version: that of the request, or else of the latest version, between the two of the config.
+    pub fn metadata_for(&self, subject: &str, posted: &Posted) -> Option<Metadata> {
+        let configs = self.table.configs_of(subject);
+        let inherited = || self.table.version(subject, LATEST)?.schema.metadata();
+        let own = posted.metadata.clone().or_else(inherited);
+        let layers =
+            [configs.metadata("defaultMetadata"), own, configs.metadata("overrideMetadata")];
+        layers.into_iter().flatten().reduce(Metadata::merged)
+    }
+
+    /// Compares the formats, the references, and either the texts or their printed forms.
+    pub fn is_same(
+        &self,
+        candidate: &Candidate<'_>,
+        stored: &Arc<Stored>,
+        compares_forms: bool,
+    ) -> Step<bool> {
+        if stored.format != candidate.format
+            || (!compares_forms && stored.text.len() != candidate.text.len())
+        {
+            return Ok(false);
+        }
+        self.step(stored.references.len() + stored.text.len() / 1024)?;
+        if !self.are_same_references(candidate, &stored.references) {
+            return Ok(false);
+        }
+        if !compares_forms {
+            return Ok(*stored.text == *candidate.text);
+        }
+        let parsed = self.parsed(candidate)?;
+        let which = usize::from(candidate.form == Form::Normalized);
+        if stored.form_hashes.get().is_some_and(|hashes| hashes[which] != parsed.hash) {
+            return Ok(false);
+        }
+        let Ok((schema, _)) = self.compile(stored)? else { return Ok(false) };
+        let forms = [Form::Stored, Form::Normalized].map(|form| schema.text(form));
+        stored.form_hashes.get_or_init(|| [hash(&forms[0]), hash(&forms[1])]);
+        Ok(forms[which] == parsed.text)
+    }
+
+    /// The order of references has no meaning for `normalize`.
+    fn are_same_references(&self, candidate: &Candidate<'_>, stored: &[Reference]) -> bool {
+        let keys = |references: &[Reference]| {
+            let mut keys: Vec<_> = references
+                .iter()
+                .map(|it| {
+                    let latest =
+                        (it.version == LATEST).then(|| self.table.version(&it.target, LATEST));
+                    let version = latest.flatten().map_or(it.version, |it| it.number as i32);
+                    (it.name.clone(), it.target.clone(), version)
+                })
+                .collect();
+            if candidate.form == Form::Normalized {
+                keys.sort();
+            }
+            keys
+        };
+        *candidate.references == *stored
+            || (candidate.references.len() == stored.len()
+                && keys(&candidate.references) == keys(stored))
+    }
+}
+
+fn hash(text: &str) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(text.as_bytes());
+    hasher.finish() as u32
+}
