@@ -19,7 +19,7 @@ impl<'a> Deciding<'a> {
         self.work(0)?;
         let earlier = match number {
             None => self.table.live(subject).collect::<Vec<_>>(),
-            Some(LATEST) => self.table.version(subject, LATEST).collect::<Vec<_>>(),
+            Some(LATEST) => self.table.version(subject, LATEST).into_iter().collect(),
             Some(number) => {
                 let version = self.table.version(subject, number).filter(|it| !it.is_deleted);
                 vec![version.ok_or_else(|| version_not_found(number))?]
