@@ -142,6 +142,14 @@ impl Schema {
         }
     }
 
+    /// The text for `format=resolved`, which defines the types of its references too. Only Avro has one, unless it is too deep.
+    pub fn resolved(&self, form: Form) -> Option<String> {
+        match self {
+            Self::Avro(schema) => schema.resolved(form),
+            Self::Protobuf(_) | Self::Json(_) => None,
+        }
+    }
+
     /// Why a consumer with this schema cannot read what `writer` allows. The list is empty if it can.
     pub fn incompatibilities(&self, writer: &Self) -> Result<Vec<Incompatibility>, TooComplex> {
         match (self, writer) {

@@ -108,7 +108,8 @@ impl Deciding<'_> {
     pub fn require_versions(&self, versions: &[(&str, i32)]) -> Step<()> {
         let answers = self.may_each(Describe, versions.iter().map(|it| it.0))?;
         let mut hidden = Vec::new();
-        for (&(subject, number), _) in versions.iter().zip(answers).filter(|(_, may)| !may) {
+        let denied = versions.iter().zip(answers).filter(|(_, may)| !may);
+        for (subject, number) in denied.map(|(it, _)| *it).collect::<BTreeSet<_>>() {
             let start = (number != LATEST).then_some((subject, number as u32));
             hidden.push((subject, self.all_referrers(start.into_iter().collect())?));
         }

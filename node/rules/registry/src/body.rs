@@ -11,7 +11,7 @@ use crate::compiled::too_many_references;
 use crate::limits::{BODY_BYTES_MAX, REFERENCES_MAX, SETTING_BYTES_MAX};
 use crate::metadata::{self, Metadata};
 use crate::response::{ApiError, code};
-use crate::settings::{Config, LEVEL, Level, Mode, UNSUPPORTED};
+use crate::settings::{Config, LEVEL, Level, METADATA, Mode, RULE_SETS, UNSUPPORTED};
 use crate::stored::Reference;
 
 /// A schema to register, to look up or to check.
@@ -77,19 +77,19 @@ fn reference(raw: &RawValue) -> Result<Reference, ApiError> {
 pub fn config(body: &[u8]) -> Result<Config, ApiError> {
     let body = Members::parse(body)?;
     let flags = ["normalize", "validateNewSchemas", "validateFields", "validateRules"];
-    let objects = ["defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet"];
+
     let mut update = Config::new();
-    for name in flags.into_iter().chain(objects).chain(UNSUPPORTED) {
+    for name in flags.into_iter().chain(METADATA).chain(UNSUPPORTED) {
         let value = if flags.contains(&name) {
             body.get::<bool>(name)?.map(Value::Bool)
-        } else if objects.contains(&name) {
+        } else if METADATA.contains(&name) || RULE_SETS.contains(&name) {
             body.object(name)?
         } else {
             body.get::<String>(name)?.map(Value::String)
         };
         // Confluent's registry could not read back metadata of another shape.
         let value = match value {
-            Some(it) if name.ends_with("Metadata") => metadata::tree(&Metadata::of(&it).raw()),
+            Some(it) if METADATA.contains(&name) => metadata::tree(&Metadata::of(&it).raw()),
             other => other.unwrap_or_default(),
         };
         if body.0.contains_key(name) {

@@ -11,7 +11,7 @@ use crate::call::Call;
 use crate::compiled::{Compiled, Sources};
 use crate::ids::Origin;
 use crate::json;
-use crate::limits::{BATCH_BYTES_MAX, BYTES_PER_STEP, QUICK_STEPS_MAX, WORK_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_MAX, BYTES_PER_STEP, QUICK_STEPS_MAX, STEPS_MAX, WORK_BYTES_MAX};
 use crate::record::{Key, Record};
 use crate::response::{ApiError, Response, code};
 use crate::settings::Mode;
@@ -186,7 +186,15 @@ impl<'a> Deciding<'a> {
     /// Counts entries of the table before they are visited.
     pub fn step(&self, count: usize) -> Step<()> {
         self.steps.set(self.steps.get() + count);
-        if self.is_quick && self.steps.get() > QUICK_STEPS_MAX { Err(Stop::Costly) } else { Ok(()) }
+        if self.is_quick && self.steps.get() > QUICK_STEPS_MAX {
+            return Err(Stop::Costly);
+        }
+        if self.steps.get() > STEPS_MAX {
+            let message =
+                format!("The request would visit more than {STEPS_MAX} entries of the registry.");
+            return Err(ApiError::new(code::TOO_LARGE, message).into());
+        }
+        Ok(())
     }
 
     pub fn step_bytes(&self, bytes: usize) -> Step<()> {

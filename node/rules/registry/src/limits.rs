@@ -24,7 +24,9 @@ pub const NUMBER_MAX: u32 = i32::MAX as u32;
 pub const IMPORTED_MAX: u32 = 2_000_000_000;
 /// The most bytes of schemas that one request may compile and compare. 1,000 versions of 50 KB take 250 MB at `FULL_TRANSITIVE`.
 pub const WORK_BYTES_MAX: usize = 256 << 20;
-/// The most entries of the table that a request may visit on a shard.
+/// The most entries of the table that a request may visit. A list of a million subjects takes two million.
+pub const STEPS_MAX: usize = 20_000_000;
+/// The same on a shard.
 pub const QUICK_STEPS_MAX: usize = 2000;
 /// Hashing, comparing or printing so many bytes counts as one step.
 pub const BYTES_PER_STEP: usize = 64;

@@ -11,6 +11,7 @@ pub type Config = Map<String, Value>;
 
 /// The member of a config with the compatibility level.
 pub const LEVEL: &str = "compatibilityLevel";
+pub const METADATA: [&str; 2] = ["defaultMetadata", "overrideMetadata"];
 pub const RULE_SETS: [&str; 2] = ["defaultRuleSet", "overrideRuleSet"];
 /// The members of a config that ask for features which this registry lacks.
 pub const UNSUPPORTED: [&str; 8] = [

@@ -21,6 +21,13 @@ impl Schema {
         let json = Printer { schema: self, is_defined, normalizes }.any(self.root, "", 0);
         if form == Form::Indented { format!("{json:#}") } else { json.to_string() }
     }
+
+    pub(crate) fn resolved(&self, form: Form) -> Option<String> {
+        let (is_defined, normalizes) = (vec![false; self.nodes.len()], form == Form::Normalized);
+        let text =
+            Printer { schema: self, is_defined, normalizes }.any(self.root, "", 0).to_string();
+        Json::parse(&text).is_ok().then_some(text)
+    }
 }
 
 struct Printer<'a> {

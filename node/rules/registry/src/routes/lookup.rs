@@ -16,6 +16,7 @@ use crate::compiled::{Sources, missing};
 use crate::decide::{Deciding, Decision, Step, Stop};
 use crate::metadata::{self, Metadata};
 use crate::response::{ApiError, code};
+use crate::settings::METADATA;
 use crate::stored::{LATEST, Reference, Stored};
 use crate::subject;
 use crate::table::Version;
@@ -137,6 +138,11 @@ impl<'a> Deciding<'a> {
         if !own.properties.contains_key(metadata::VERSION) {
             inherited.properties.remove(metadata::VERSION);
         }
+        // A registration always gets the metadata of the config.
+        let configs = self.table.configs_of(candidate.subject);
+        let is_merged =
+            self.call.may_write() && METADATA.iter().any(|it| configs.get(it).is_some());
+        let own = if is_merged && posted.id.is_none() { inherited.clone() } else { own };
         let has_annotations = |version: &Version| -> Step<bool> {
             self.step_bytes(version.schema.annotation_bytes())?;
             let stored = version.schema.metadata().unwrap_or_default();
@@ -151,9 +157,9 @@ impl<'a> Deciding<'a> {
                 self.parsed(candidate)?;
             }
             for version in versions.iter().rev().filter(|it| is_chosen(it)) {
-                if self.is_same(candidate, &version.schema, compares_forms)?
-                    && has_annotations(version)?
-                {
+                let is_same = self.is_same(candidate, &version.schema, compares_forms)?
+                    || (compares_forms && self.is_resolved(candidate, &version.schema)?);
+                if is_same && has_annotations(version)? {
                     return Ok(Some(version));
                 }
             }
@@ -166,9 +172,8 @@ impl<'a> Deciding<'a> {
         let configs = self.table.configs_of(subject);
         let inherited = || self.table.version(subject, LATEST)?.schema.metadata();
         let own = posted.metadata.clone().or_else(inherited);
-        let layers =
-            [configs.metadata("defaultMetadata"), own, configs.metadata("overrideMetadata")];
-        layers.into_iter().flatten().reduce(Metadata::merged)
+        let [default, overriding] = METADATA.map(|name| configs.metadata(name));
+        [default, own, overriding].into_iter().flatten().reduce(Metadata::merged)
     }
 
     /// Compares the formats, the references, and either the texts or their printed forms.
@@ -199,6 +204,16 @@ impl<'a> Deciding<'a> {
         let forms = [Form::Stored, Form::Normalized].map(|form| schema.text(form));
         stored.form_hashes.get_or_init(|| [hash(&forms[0]), hash(&forms[1])]);
         Ok(forms[which] == parsed.text)
+    }
+
+    /// Whether the candidate defines the types that a stored schema refers to. Java's generated Avro classes carry such a text.
+    fn is_resolved(&self, candidate: &Candidate<'_>, stored: &Arc<Stored>) -> Step<bool> {
+        let are_avro = candidate.format == Format::Avro && stored.format == Format::Avro;
+        if !are_avro || !candidate.references.is_empty() || stored.references.is_empty() {
+            return Ok(false);
+        }
+        let resolved = self.compile(stored)?.ok().and_then(|(it, _)| it.resolved(candidate.form));
+        Ok(resolved.as_ref() == Some(&self.parsed(candidate)?.text))
     }
 
     /// The order of references has no meaning for `normalize`.

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use flowstone_formats::Format;
 use flowstone_formats::framing::uuid;
+use flowstone_formats::{Form, Format};
 use flowstone_types::AclOperation::Describe;
 
 use crate::access::Question;
@@ -205,9 +205,14 @@ impl<'a> Deciding<'a> {
                 Ok(self.compile(schema)??.0.serialized().expect("Protobuf has this form").into())
             }
             ("resolved", Format::Avro) if schema.references.is_empty() => Ok(schema.text().into()),
-            ("resolved", Format::Avro)
-            | ("ignore_extensions", Format::Protobuf)
-            | ("logical", _) => Err(ApiError::unsupported(&format!("format={form}")).into()),
+            ("resolved", Format::Avro) => {
+                let too_deep =
+                    || ApiError::invalid_schema("it is too deep with its references resolved");
+                Ok(self.compile(schema)??.0.resolved(Form::Stored).ok_or_else(too_deep)?.into())
+            }
+            ("ignore_extensions", Format::Protobuf) | ("logical", _) => {
+                Err(ApiError::unsupported(&format!("format={form}")).into())
+            }
             _ => Ok(schema.text().into()),
         }
     }
