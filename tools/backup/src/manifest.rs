@@ -27,12 +27,9 @@ pub struct Manifest {
     pub topics: BTreeMap<u32, Topic>,
     /// All ACLs of the source.
     pub acls: BTreeSet<Acl>,
-    /// When the source was last found without any of its topics, and its ACLs before that. It may have lost its disks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub former_acls: Option<(i64, BTreeSet<Acl>)>,
-    /// The topic id of `__consumer_offsets`, if the source has listed that topic.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub offsets_topic_id: Option<String>,
+    /// What the source has last shown about its metadata: a [`flowstone_client::Lineage`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lineage: BTreeSet<String>,
 }
 
 /// One topic from its creation to its deletion.

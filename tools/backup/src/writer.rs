@@ -149,33 +149,6 @@ impl Writer {
         Ok(())
     }
 
-    /// Before [`Self::see_cluster`]: refuses a cluster that has the backup's id, but neither its `__consumer_offsets` nor one of its
-    /// topics. If only the topics are gone, an operator may have deleted them, so the ACLs are only set aside.
-    pub(crate) fn see_origin(
-        &mut self,
-        offsets_topic_id: Option<String>,
-        is_gone: impl Fn(&Topic) -> bool,
-        now: i64,
-    ) -> Result<(), Error> {
-        let manifest = &mut self.manifest;
-        let mut current = manifest.topics.values().filter(|it| it.ended.is_none()).peekable();
-        if current.peek().is_some() && current.all(is_gone) {
-            if manifest
-                .offsets_topic_id
-                .as_ref()
-                .is_some_and(|it| Some(it) != offsets_topic_id.as_ref())
-            {
-                let found = "a cluster with that id which has lost all its topics".to_owned();
-                return Err(Error::OtherCluster { backup: manifest.cluster_id.clone(), found });
-            }
-            if !manifest.acls.is_empty() {
-                manifest.former_acls = Some((now, manifest.acls.clone()));
-            }
-        }
-        manifest.offsets_topic_id = offsets_topic_id;
-        Ok(())
-    }
-
     /// Notes the topics that are backed up, and returns the generation of each. Of a topic, it reads the name, the id, the
     /// replication factor and the number of partitions.
     pub fn see_topics(&mut self, seen: Vec<Topic>, now: i64) -> Vec<u32> {

@@ -6,11 +6,11 @@
 //! - If its source refuses any reader, a copy never loses its last ACL in a cluster that would then open it to all.
 //! - Nobody gets the right to write to a copy, unless everybody had that right.
 //! - The mirror removes only a DENY that it has created, and only if the source allows what it denies.
-//! - An ALLOW counts as revoked only if this source has had it.
+//! - An ALLOW counts as revoked only if this source has had it. A source that has lost its metadata has not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::Acl;
+use flowstone_client::{Acl, Lineage};
 use flowstone_plan::{Access, Rule};
 use flowstone_tls::{hex, sha256};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
@@ -99,7 +99,6 @@ pub enum Scope {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Copying {
     pub source: String,
-    /// Empty if the source's topic is deleted.
     pub source_id: String,
     pub copy: String,
     pub scope: Scope,
@@ -115,6 +114,8 @@ pub struct Copying {
     pub revoked: BTreeSet<String>,
     /// The digests of the ACLs that the mirror has given the copy.
     pub copied: BTreeSet<String>,
+    /// The facts of the source's cluster that the list gets.
+    pub lineage: Lineage,
 }
 
 /// The changes of a copy's literal ACLs. All creations come before the removals, which are in their order.
@@ -156,11 +157,28 @@ impl Copying {
     /// the listed ACLs.
     pub fn with_list(mut self, stored: &CopiedAcls) -> Self {
         self.copied = stored.get(&self.copy).cloned().unwrap_or_default();
+        self.lineage = Lineage::among(&self.copied);
         let mut sources = self.copied.iter().filter_map(|it| it.strip_prefix(SOURCE));
         if self.at_promotion.is_some() && sources.any(|id| id != self.source_id) {
-            self.copied.retain(|it| it.starts_with(OWN));
+            self.forget_copied();
         }
         self
+    }
+
+    /// Notes the facts of the source's cluster. Returns whether that cluster has lost the source and its ACLs with its
+    /// metadata. The copy then keeps the listed ACLs.
+    pub fn see_lineage(&mut self, now: &Lineage, has_source: bool) -> bool {
+        let is_lost = !has_source && now.has_lost(&self.lineage);
+        if is_lost {
+            self.forget_copied();
+        }
+        self.lineage = now.rounded();
+        is_lost
+    }
+
+    /// The facts stay, so that the list differs from its successor and is replaced.
+    fn forget_copied(&mut self) {
+        self.copied.retain(|it| it.starts_with(OWN) || self.lineage.0.contains(it));
     }
 
     /// Whether there can be any step, whatever the target has.
@@ -222,6 +240,7 @@ impl Copying {
         copied.extend(self.lapsed(source));
         if !(copied.is_empty() || self.source_id.is_empty()) {
             copied.insert([SOURCE, &self.source_id].concat());
+            copied.extend(self.lineage.0.iter().cloned());
         }
         let closes = is_open && target.has_authorizer && !create.is_empty();
         AclSteps { create, remove, copied, after, closes }
@@ -573,6 +592,25 @@ mod tests {
             let it = copying.with_list(&stored).steps(&closed(""), &closed("+anna:read"));
             assert_eq!(it.remove, rules(remove), "{id}");
         }
+    }
+
+    #[test]
+    fn a_source_that_has_lost_its_metadata_has_revoked_no_reader() {
+        let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+        let round = |list, (directory, has_source): (&str, bool), source| {
+            let copying = Copying { source_id: "id".into(), ..pay(Scope::All, BTreeSet::new()) };
+            let mut copying = copying.with_list(&CopiedAcls::from([("pay".to_owned(), list)]));
+            copying.see_lineage(&Lineage([format!("directory {directory}")].into()), has_source);
+            copying.steps(&closed(source), &closed("+anna:read"))
+        };
+        let list = round(BTreeSet::new(), ("old", true), "+anna:read").copied;
+        for (now, remove) in
+            [(("new", false), ""), (("old", false), "+anna:read"), (("new", true), "+anna:read")]
+        {
+            assert_eq!(round(list.clone(), now, "").remove, rules(remove), "{now:?}");
+        }
+        let after_loss = round(list, ("new", false), "").copied;
+        assert_eq!(round(after_loss, ("new", false), "").remove, []);
     }
 
     #[test]

@@ -107,7 +107,9 @@ impl<N: Network + Clone> Flow<N> {
             if is_copy && !is_home && mark.cluster() == source.id.as_deref() {
                 let (source, scope) = (self.name_in_source(&copy), Scope::Narrowing);
                 let is_protected = self.host.rule_for(&source, false) != Ok(None);
-                topics.push(Copying { source, copy, scope, is_protected, ..Copying::default() });
+                let source_id = mark.origin.rsplit('/').next().unwrap_or_default().to_owned();
+                let copying = Copying::default();
+                topics.push(Copying { source, source_id, copy, scope, is_protected, ..copying });
             }
         }
         self.change_acls(clients, topics, true).await
@@ -204,13 +206,41 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         let topics = topics.into_iter().map(|it| it.with_list(&stored));
-        let topics: Vec<_> = topics.filter(|it| it.may_have_steps(&ours)).collect();
+        let mut topics: Vec<_> = topics.filter(|it| it.may_have_steps(&ours)).collect();
         if topics.is_empty() {
             return Ok(Vec::new());
+        }
+        // A command has just surveyed its sources, and must not wait for a lost quorum.
+        if self.config.mode == Mode::Exact && self.share.get().is_some() {
+            Box::pin(self.check_lineage(source, &mut topics)).await?;
         }
         let theirs = read_acls(target).await?;
         let steps: Vec<_> = topics.iter().map(|it| it.steps(&ours, &theirs)).collect();
         Ok(topics.into_iter().zip(steps).collect())
+    }
+
+    /// Keeps a source that starts empty with its old cluster id from taking the readers of the copies.
+    async fn check_lineage(
+        &self,
+        source: &mut Cluster<N>,
+        topics: &mut [Copying],
+    ) -> Result<(), Error> {
+        source.refresh(None).await?;
+        let lineage = source.lineage().await;
+        for topic in topics {
+            let found = source.topics().get(&topic.source);
+            let has_source = found.is_some_and(|it| it.id.to_string() == topic.source_id);
+            if has_source && lineage.is_err() {
+                continue;
+            }
+            if topic.see_lineage(lineage.as_ref().map_err(Error::clone)?, has_source) {
+                self.log(format_args!(
+                    "warning: {} keeps its ACLs, because {} has lost its metadata with the topic {}",
+                    topic.copy, self.config.source.alias, topic.source
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// No ALLOW is in force before each DENY is.

@@ -5,12 +5,11 @@
 
 use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network};
-use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::Mark;
-use crate::progress::{Changes, ProgressReader};
+use crate::progress::Changes;
 use crate::records::Progress;
 use crate::state::{Partition, Route};
 use crate::survey::{Step, Surveyed};
@@ -78,11 +77,8 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(), Error> {
         self.read_exclusions(target).await?.0.refuse(topics);
         let mut progress = Changes::new();
-        if self.config.mode == Mode::Copy && topics.iter().any(|it| it.step == Step::Copy) {
-            match ProgressReader::default().read_to_end(target, &self.config).await {
-                Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => {}
-                read => progress = read?,
-            }
+        if topics.iter().any(|it| it.step == Step::Copy) {
+            progress = self.stored_progress(target).await?;
         }
         for topic in topics.iter_mut().filter(|it| it.step == Step::Copy) {
             let Some(route) = topic.route() else { continue };

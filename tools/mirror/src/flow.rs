@@ -12,6 +12,7 @@ use bytes::Bytes;
 use flowstone_client::{Cluster, Error, Network};
 use flowstone_protect::Fingerprint;
 use flowstone_types::{Instant, Timestamp};
+use flowstone_wire::Uuid;
 
 use crate::config::{FlowConfig, Mode};
 use crate::copied_acls::CopiedAcls;
@@ -96,6 +97,10 @@ pub struct Flow<N> {
     pub(crate) unused_entries: RefCell<Vec<String>>,
     /// What the last survey has left out.
     pub(crate) left_out: RefCell<Vec<LeftOut>>,
+    /// The selected topics of the target that the last survey has not found following. A return may change that.
+    pub(crate) awaited: RefCell<Vec<String>>,
+    /// `mode = copy`: the id of the target's `_schemas`, and whether its records are copies of this flow.
+    pub(crate) judged_schemas: Cell<Option<(Uuid, bool)>>,
     /// The exclusions that were in force when this process last joined the group.
     pub(crate) exclusions: RefCell<Exclusions>,
     /// The copied ACLs that the target has refused to store.
@@ -128,6 +133,8 @@ impl<N: Network + Clone> Flow<N> {
             host,
             state: RefCell::default(),
             left_out: RefCell::default(),
+            awaited: RefCell::default(),
+            judged_schemas: Cell::new(None),
             exclusions: RefCell::default(),
             unstored_acls: RefCell::default(),
             disagreement: RefCell::default(),

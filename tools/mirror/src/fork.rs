@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flowstone_client::mirror::{MirrorState, marking, state_of};
+use flowstone_client::mirror::{MirrorState, REGISTRY_OWNER, marking, state_of};
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Acl, Cluster, Configs, Error, IsolationLevel, Network, NewTopic, Topic};
 use flowstone_plan::{Access, Rule};
@@ -59,6 +59,8 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     /// Returns the offsets that the fork topic keeps.
     async fn run(mut self, mut steps: Steps) -> Result<Forks, Error> {
         self.configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        // Only a compacted topic may have an owner. The mark has this config until the release.
+        self.configs.remove(REGISTRY_OWNER);
         while let Some(action) = next(&steps, self.name)? {
             steps.assert_safe(action);
             let found = Box::pin(self.perform(action, steps.is_recreating())).await?;
@@ -385,7 +387,7 @@ impl<N: Network + Clone> Flow<N> {
             configs: Some(overridden(own.clone())),
             is_compacted: is_compacted(&topic.target_configs),
             is_unrelated: topic.is_unrelated(),
-            ..topic.mark_of_copy().at(Stage::Saving)
+            ..topic.mark_of_copy(&self.config.source.alias).at(Stage::Saving)
         };
         mark.keeps_more |= decision.keeps_more;
         if !mark.is_unrelated && (mark.keeps_more || topic.is_failed_over()) {
@@ -453,9 +455,9 @@ fn advice(obstacle: Obstacle, name: &str) -> String {
     }
 }
 
-/// Those of these configs that [`KEEPING`] replaces.
+/// Those of these configs that a topic does not have while records move.
 fn overridden(mut configs: Configs) -> Configs {
-    configs.retain(|key, _| KEEPING.iter().any(|it| it.0 == key));
+    configs.retain(|key, _| key == REGISTRY_OWNER || KEEPING.iter().any(|it| it.0 == key));
     configs
 }
 

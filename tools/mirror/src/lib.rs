@@ -10,6 +10,7 @@
 //! | `agreement.rs` | compares the field rules of this process with those that the copies were written with |
 //! | `exclusions.rs` | keeps the `topics.exclude` of earlier processes in force |
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
+//! | `schemas.rs` | decides whether `_schemas` is copied, and under which name |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
 //! | `groups/`, `acls.rs`, `heartbeats.rs` | group offsets, checkpoints, ACLs and heartbeats. `acl_steps.rs` decides the ACLs |
@@ -53,6 +54,7 @@ mod reports;
 mod return_steps;
 mod rights;
 mod samples;
+mod schemas;
 mod selection;
 mod sharing;
 mod state;

@@ -1,12 +1,12 @@
 //! What a mirror topic records about itself in `flowstone.mirror.source`. Pure.
 //!
-//! The value is `CLUSTER/TOPIC`, then the stage of an unfinished command, then a JSON object once there was a promotion.
+//! The value is `CLUSTER/TOPIC`, then the stage of an unfinished command, then a JSON object with the other fields.
 //! Brokers only compare it with the text in each write. So every change of it fences the processes that have not seen it.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::mirror::{MirrorState, REGISTRY_OWNER, state_of};
 use flowstone_client::{Configs, Topic};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -43,7 +43,7 @@ pub struct Mark {
     pub stage: Option<Stage>,
     /// The number of the latest promotion that the topic knows of. Of two promoted topics, the higher one is in use.
     pub promotion: u32,
-    /// The alias of the source at that promotion. A site that is rebuilt has new ids, but the same alias.
+    /// The alias of the source when the topic began to follow, or at that promotion. A site that is rebuilt has new ids, but the same alias.
     pub alias: String,
     /// For each partition: the offset at which the source's records end, and the offset after the promotion's control
     /// records. Empty if they are not recorded. While a fork is saved: the offsets from which its keys get their tokens.
@@ -87,6 +87,11 @@ impl Mark {
         let (state, text) = state_of(configs);
         let mark = Self::parse(text);
         (state, Self { stage: mark.stage.filter(|_| !state.is_writable()), ..mark })
+    }
+
+    /// Whether the topic with these configs is a mirror topic that no command has closed.
+    pub fn follows(configs: &Configs) -> bool {
+        matches!(Self::of(configs), (MirrorState::Following, Self { stage: None, .. }))
     }
 
     /// Whether a command has left the topic with these configs at this stage, also if an operator has made it writable since.
@@ -170,7 +175,8 @@ impl fmt::Display for Mark {
 
 /// The value of [`Mark::base_configs`] for a topic with these own configs. Some configs are never copied, and may be long.
 pub fn base_of(mut own: Configs) -> Configs {
-    own.retain(|key, _| !(key.starts_with("flowstone.") || key.ends_with(".throttled.replicas")));
+    let stays = |key: &str| key.starts_with("flowstone.") || key.ends_with(".throttled.replicas");
+    own.retain(|key, _| key == REGISTRY_OWNER || !stays(key));
     own
 }
 

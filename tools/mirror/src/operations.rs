@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flowstone_batch::{Limits, Record, records};
-use flowstone_client::mirror::MirrorState;
+use flowstone_client::mirror::{MirrorState, SCHEMAS};
 use flowstone_client::{Cluster, Error, Network, TopicConfigs};
 use flowstone_wire::ErrorCode;
 
@@ -16,7 +16,6 @@ use crate::groups::divided;
 use crate::lane::resume::LATEST;
 use crate::mark::{Mark, Stage};
 use crate::names::original_of_fork;
-use crate::progress::{Changes, ProgressReader};
 use crate::reader::{Reader, ranges};
 use crate::state::ADVICE;
 use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
@@ -189,7 +188,7 @@ impl<N: Network + Clone> Flow<N> {
         let is_selected = |name: &&String| {
             let name = original_of_fork(name).unwrap_or(name);
             !self.config.policy.is_internal(name)
-                && self.config.topics.selects(&self.name_in_source(name))
+                && self.names_in_source(name).any(|it| self.config.topics.selects(&it))
         };
         target.topics().keys().filter(is_selected).cloned().collect()
     }
@@ -201,13 +200,7 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         topics: &[Surveyed],
     ) -> Result<Vec<Vec<PartitionStatus>>, Error> {
-        let progress = match self.config.mode {
-            Mode::Exact => Changes::new(),
-            Mode::Copy => match ProgressReader::default().read_to_end(target, &self.config).await {
-                Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Changes::new(),
-                read => read?,
-            },
-        };
+        let progress = self.stored_progress(target).await?;
         let mut all = Vec::new();
         for topic in topics {
             let (name, indices) = (&topic.source.name, topic.source.indices());
@@ -278,7 +271,7 @@ impl<N: Network + Clone> Flow<N> {
         for name in names {
             let original = self.name_in_source(name);
             // The list also lacks a topic that the mirror may not describe.
-            if !source.topics().contains_key(&original)
+            if !self.names_in_source(name).any(|it| source.topics().contains_key(&it))
                 && source
                     .topic(&original)
                     .await
@@ -311,9 +304,16 @@ impl<N: Network + Clone> Flow<N> {
             .collect())
     }
 
+    /// The source of `_schemas` may also be a renamed copy that was promoted.
+    fn names_in_source(&self, name: &str) -> impl Iterator<Item = String> + use<N> {
+        let renamed = self.config.policy.remote(&self.config.target.label, SCHEMAS);
+        [self.name_in_source(name)].into_iter().chain((name == SCHEMAS).then_some(renamed))
+    }
+
     pub(crate) fn name_in_source(&self, name: &str) -> String {
         let config = &self.config;
         match config.policy.origin(name) {
+            _ if name == SCHEMAS => name.to_owned(),
             Some((from, original)) if from == config.source.label => original.to_owned(),
             // The name was kept, or the topic is an original that has returned.
             _ => config.policy.remote(&config.target.label, name),
@@ -346,6 +346,22 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(())
+    }
+
+    /// The read-only topics that a cluster with the source's alias has written, among those that [`Self::mirror_topics`] has
+    /// left out: that site has lost its data since. Also returns whether they are all that is left, and of one cluster.
+    pub async fn copies_of_lost_site(
+        &self,
+        target: &mut Cluster<N>,
+        is_left_out: impl Fn(&String) -> bool,
+    ) -> Result<(Vec<String>, bool), Error> {
+        let is_wanted = |name: &String| original_of_fork(name).is_none() && is_left_out(name);
+        let mut all = self.marks_in(target, is_wanted).await?;
+        all.retain(|(_, _, mark)| mark.alias == self.config.source.alias);
+        let clusters: BTreeSet<_> = all.iter().map(|(_, _, mark)| mark.cluster()).collect();
+        let has_one_source = clusters.len() == 1;
+        let read_only = all.into_iter().filter(|(_, state, _)| !state.is_writable());
+        Ok((read_only.map(|(name, ..)| name).collect(), has_one_source))
     }
 
     /// The chosen mirror topics of the target that this flow selects and that are still read-only. If their names do not tell
@@ -400,7 +416,7 @@ impl<N: Network + Clone> Flow<N> {
                 Some(source) => {
                     for (name, id) in topics.extract_if(.., |(_, id)| *id != source) {
                         self.warn(format_args!(
-                            "{name} is left out: it is a mirror topic of {id}, and {} has the cluster id {source}. If that site has lost its data, name the topic in `flowstone mirror promote --force`",
+                            "{name} is left out of this flow: it is a mirror topic of {id}, and {} has the cluster id {source}. If that site has lost its data, `flowstone mirror promote --force {name}` makes the topic writable",
                             config.source.alias
                         ));
                     }

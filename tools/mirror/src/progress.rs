@@ -5,8 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use flowstone_client::{Cluster, Error, Fetcher, IsolationLevel, Network};
+use flowstone_wire::ErrorCode;
 
-use crate::config::FlowConfig;
+use crate::config::{FlowConfig, Mode};
+use crate::flow::Flow;
 use crate::lane::resume::{EARLIEST, LATEST};
 use crate::records::Progress;
 use crate::state::Name;
@@ -17,6 +19,19 @@ pub(crate) type Changes = BTreeMap<Name, Option<Progress>>;
 /// The next offset to read in each partition of the offsets topic.
 #[derive(Clone, Default)]
 pub(crate) struct ProgressReader(BTreeMap<i32, i64>);
+
+impl<N: Network + Clone> Flow<N> {
+    /// All committed progress of the flow. `mode = exact` has none.
+    pub(crate) async fn stored_progress(&self, target: &mut Cluster<N>) -> Result<Changes, Error> {
+        if self.config.mode == Mode::Exact {
+            return Ok(Changes::new());
+        }
+        match ProgressReader::default().read_to_end(target, &self.config).await {
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Ok(Changes::new()),
+            read => read,
+        }
+    }
+}
 
 impl ProgressReader {
     /// Reads the committed records that were written since the last call. It waits for open transactions.

@@ -189,7 +189,9 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 ));
             };
             if !topic.source_configs.effective.contains_key(MirrorState::KEY) {
-                stays_writable("only Flowstone has read-only topics. Deny Write to its producers");
+                stays_writable(
+                    "only Flowstone has read-only topics. Stop its producers, or remove their ACLs for Write",
+                );
                 continue;
             }
             let mark = Mark {

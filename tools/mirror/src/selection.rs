@@ -28,6 +28,13 @@ pub struct LeftOut {
     why: String,
 }
 
+impl LeftOut {
+    /// It has no row in a table, and is no fault. `why` continues a sentence that begins with the name.
+    pub(crate) fn remark(name: &str, why: String) -> Self {
+        Self { name: name.to_owned(), state: None, is_fault: false, why }
+    }
+}
+
 impl fmt::Display for LeftOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
@@ -62,7 +69,12 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// Ends a survey. A process that copies logs what is new.
-    pub(crate) fn note_left_out(&self, source: &Topics, target: &Topics, surveyed: &[Surveyed]) {
+    pub(crate) fn note_left_out(
+        &self,
+        [source, target]: [&Topics; 2],
+        surveyed: &[Surveyed],
+        of_schemas: Option<LeftOut>,
+    ) {
         let (config, filter) = (&self.config, &self.config.topics);
         let surveyed: BTreeSet<&String> = surveyed.iter().map(|it| &it.source.name).collect();
         let others = source.keys().filter(|name| !surveyed.contains(name));
@@ -71,6 +83,7 @@ impl<N: Network + Clone> Flow<N> {
         all.extend(unmatched.map(|entry| config.missing(entry, source, target)));
         let unmatched = filter.exclude.unmatched(source).into_iter();
         all.extend(unmatched.map(|entry| config.without_match(entry, "topics.exclude")));
+        all.extend(of_schemas);
         let before = self.left_out.take();
         for new in all.iter().filter(|it| self.share.get().is_some() && !before.contains(it)) {
             self.warn(new);
@@ -140,7 +153,6 @@ impl FlowConfig {
     }
 
     fn without_match(&self, entry: &str, key: &str) -> LeftOut {
-        let why = format!("of {key} matches no topic in {}", self.source.alias);
-        LeftOut { name: entry.to_owned(), state: None, is_fault: false, why }
+        LeftOut::remark(entry, format!("of {key} matches no topic in {}", self.source.alias))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use flowstone_client::mirror::{MirrorState, state_of};
+use flowstone_client::mirror::{MirrorState, SCHEMAS, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
 
 use crate::config::Mode;
@@ -14,6 +14,8 @@ use crate::topic_configs::{has_policy, is_compacted, number};
 
 pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
+const MUTUAL: &str = "each cluster has it as a mirror topic of the other, as after the restore of a snapshot. \
+    Run `flowstone mirror promote --force` for the one with more records";
 /// Topics in one DescribeConfigs request. Each has about 3 KB in the response.
 pub const TOPICS_AT_ONCE: usize = 1000;
 
@@ -137,10 +139,11 @@ impl Surveyed {
         }
     }
 
-    /// The mark that makes the target's topic a mirror topic of the source's.
-    pub(crate) fn mark_of_copy(&self) -> Mark {
+    /// The mark that makes the target's topic a mirror topic of the source's, whose cluster has this alias.
+    pub(crate) fn mark_of_copy(&self, alias: &str) -> Mark {
         Mark {
             origin: self.identity.clone(),
+            alias: alias.to_owned(),
             promotion: self.source_mark.promotion,
             base_configs: self.source_mark.base_configs.clone().filter(|_| self.is_failed_over()),
             keeps_more: self.target_mark.keeps_more,
@@ -156,6 +159,11 @@ impl Surveyed {
     pub(crate) const fn is_protected(&self) -> bool {
         let (source, target) = (&self.source_mark, &self.target_mark);
         self.rule.is_some() || !target.rule.is_empty() || source.is_protected || target.is_protected
+    }
+
+    /// Whether a promotion has made the source read-only, and has not reached the copy.
+    pub fn is_half_promoted(&self) -> bool {
+        self.step == Step::Copy && self.source_mark.stage == Some(Stage::Fenced)
     }
 
     /// Whether the mirror has yet to add partitions to the copy.
@@ -197,23 +205,25 @@ impl<N: Network + Clone> Flow<N> {
                 "{source} and {target} have the same cluster id, {source_id}. Check their bootstrap.servers"
             )));
         }
-        let selected =
-            source.topics().values().filter(|topic| self.name_in_target(&topic.name).is_some());
-        let selected: Vec<Topic> =
-            selected.filter(|topic| !topic.partitions.is_empty()).cloned().collect();
-        self.note_used_rules(&selected);
-        let mut all = Vec::new();
+        let schemas = self.place_schemas(source, target).await;
+        let name_in_target = |name: &str| match name {
+            SCHEMAS => Some((schemas.name.clone()?, false)),
+            _ => self.name_in_target(name),
+        };
+        let selected = source.topics().values().filter(|topic| !topic.partitions.is_empty());
+        let selected: Vec<_> =
+            selected.filter_map(|it| Some((it.clone(), name_in_target(&it.name)?))).collect();
+        self.note_used_rules(selected.iter().map(|(topic, _)| &*topic.name));
+        let (mut all, mut awaited) = (Vec::new(), Vec::new());
         for topics in selected.chunks(TOPICS_AT_ONCE) {
-            let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
-            let remote = names.iter().filter_map(|name| Some(self.name_in_target(name)?.0));
+            let names: Vec<String> = topics.iter().map(|(topic, _)| topic.name.clone()).collect();
+            let remote = topics.iter().map(|(_, (name, _))| name.clone());
             let remote: Vec<String> =
                 remote.filter(|name| target.topics().contains_key(name)).collect();
             let source_configs = source.topic_configs(&names).await?;
             let target_configs = target.topic_configs(&remote).await?;
-            for topic in topics {
-                let (name, only_returns) =
-                    self.name_in_target(&topic.name).expect("it is selected");
-                let found = [source_configs.get(&topic.name), target_configs.get(&name)];
+            for (topic, (name, only_returns)) in topics {
+                let found = [source_configs.get(&topic.name), target_configs.get(name)];
                 let failure =
                     found.iter().flatten().find_map(|configs| configs.as_ref().err()).cloned();
                 let [source_configs, target_configs] =
@@ -223,25 +233,30 @@ impl<N: Network + Clone> Flow<N> {
                 let is_of_target = source_mark.cluster() == Some(&target_id);
                 // A site that was rebuilt has another cluster id.
                 let names_target = source_mark.alias == config.target.alias
-                    || (only_returns && source_mark.cluster().is_some());
+                    || (*only_returns && source_mark.cluster().is_some());
                 let returns = state == MirrorState::Promoted && (is_of_target || names_target);
                 let is_fenced = is_of_target && source_mark.stage == Some(Stage::Fenced);
                 // An operator may have made a read-only source writable again, without any promotion.
                 let was_promoted =
                     source_mark.promotion > 0 || !Mark::was_at(&source_configs.own, Stage::Fenced);
-                if !is_fenced
-                    && ((is_of_target && !state.is_writable())
-                        || (only_returns && !returns && failure.is_none()))
-                {
-                    continue; // Its records come from the target.
+                let follows = Mark::follows(&target_configs.own);
+                awaited.extend((!follows && config.mode == Mode::Exact).then(|| name.clone()));
+                let is_mutual = is_of_target
+                    && Mark::follows(&source_configs.own)
+                    && follows
+                    && target_mark.names(topic);
+                let is_from_target = (is_of_target && !state.is_writable())
+                    || (*only_returns && !returns && failure.is_none());
+                if is_from_target && !is_fenced && !is_mutual {
+                    continue;
                 }
                 let mut surveyed = Surveyed {
                     identity: format!("{source_id}/{}", topic.id),
                     source: topic.clone(),
                     source_configs,
-                    target: target.topics().get(&name).cloned(),
+                    target: target.topics().get(name).cloned(),
                     target_configs,
-                    name,
+                    name: name.clone(),
                     rule: None,
                     step: Step::Create,
                     is_back: (returns || is_fenced) && was_promoted,
@@ -250,9 +265,10 @@ impl<N: Network + Clone> Flow<N> {
                     returns,
                     is_rebuilt: returns && !is_of_target,
                 };
-                let has_fork_topic = target.topics().contains_key(&fork_topic(&surveyed.name));
+                let has_fork_topic = target.topics().contains_key(&fork_topic(name));
                 match (failure, self.rule_for(&surveyed)) {
                     (Some(error), _) => surveyed.step = Step::Unknown(error),
+                    _ if is_mutual => surveyed.step = Step::Refused(MUTUAL.to_owned()),
                     (None, Err(why)) => surveyed.step = Step::Refused(why),
                     (None, Ok(rule)) => {
                         surveyed.rule = rule;
@@ -262,7 +278,8 @@ impl<N: Network + Clone> Flow<N> {
                 all.push(surveyed);
             }
         }
-        self.note_left_out(source.topics(), target.topics(), &all);
+        self.awaited.replace(awaited);
+        self.note_left_out([source.topics(), target.topics()], &all, schemas.remark);
         Ok(all)
     }
 
@@ -273,9 +290,8 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// An entry that has matched once is not misspelt, so the deletion of its topic stops no other topic.
-    fn note_used_rules(&self, selected: &[Topic]) {
-        let names: Vec<&str> = selected.iter().map(|topic| &*topic.name).collect();
-        let unused = self.host.unused_rules(&names);
+    fn note_used_rules<'a>(&self, selected: impl Iterator<Item = &'a str>) {
+        let unused = self.host.unused_rules(&selected.collect::<Vec<_>>());
         self.unused_entries.borrow_mut().retain(|entry| unused.contains(entry));
     }
 
@@ -283,6 +299,11 @@ impl<N: Network + Clone> Flow<N> {
     fn rule_for(&self, topic: &Surveyed) -> Result<Option<String>, String> {
         let name = &topic.source.name;
         let rule = self.host.rule_for(name, is_compacted(&topic.source_configs))?;
+        if name == SCHEMAS && rule.is_none() {
+            // A pattern of a rule may have matched it in 0.3.0. That must not end the flow.
+            let fits = self.host.fingerprint(name).after(&topic.target_mark.rule);
+            return fits.map(|_| None).map_err(|why| format!("{} {why}", topic.name));
+        }
         match self.unused_rules().first() {
             Some(unused) if rule.is_none() && name != HEARTBEATS => Err(format!(
                 "it has no field rule, and {unused}. Correct that entry, or create its topic"

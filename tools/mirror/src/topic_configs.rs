@@ -2,6 +2,7 @@
 //!
 //! Invariant: unless [`Following::may_shorten`] is set, no change lets the topic delete a record that it would have kept.
 
+use flowstone_client::mirror::REGISTRY_OWNER;
 use flowstone_client::topic_configs::fit;
 use flowstone_client::{Configs, TopicConfigs};
 use flowstone_config::{TopicTiering, is_tiering_key};
@@ -21,6 +22,8 @@ const RETENTIONS: [&str; 4] =
 const CLEANUP_POLICY: &str = "cleanup.policy";
 /// With another value, a topic keeps other records.
 const POLICIES: [&str; 2] = [CLEANUP_POLICY, "message.timestamp.type"];
+/// The prefixes of the configs with which a broker validates the records of producers.
+const VALIDATION: [&str; 2] = ["confluent.key.", "confluent.value."];
 /// Further configs whose difference is reported even if both topics have their brokers' defaults.
 const GUARANTEES: [&str; 4] =
     [BATCH_LIMIT, "max.compaction.lag.ms", "min.insync.replicas", "unclean.leader.election.enable"];
@@ -76,7 +79,16 @@ pub fn decide(
     // Turning tiered storage off would delete the target's older records.
     let tiers_alone = TopicTiering::is_set(&target.own) && !TopicTiering::is_set(&source.own);
     // Flowstone's own configs stay in their cluster: Apache Kafka refuses them, and some mark a mirror topic.
-    let stays = |key: &str| key.starts_with("flowstone.") || (tiers_alone && is_tiering_key(key));
+    // The owner of `_schemas` follows, so that a forced promotion needs no source.
+    let has_owner = flow.mode == Mode::Exact
+        && source.effective.contains_key(REGISTRY_OWNER)
+        && [source, target].iter().any(|it| it.own.contains_key(REGISTRY_OWNER));
+    let stays = |key: &str| match key {
+        REGISTRY_OWNER => !has_owner,
+        // The target would check the copied records against its own schemas.
+        _ if VALIDATION.iter().any(|it| key.starts_with(it)) => flow.mode == Mode::Copy,
+        _ => key.starts_with("flowstone.") || (tiers_alone && is_tiering_key(key)),
+    };
     let is_copied = |key: &str| !stays(key) && flow.configs.selects(key);
     let follows = |key: &str| is_copied(key) && following.has(key, source, target);
     let mut copied = source.effective.clone();
@@ -225,6 +237,8 @@ mod tests {
         let (kept, append) =
             ("retention.ms=-1 cleanup.policy=compact", "message.timestamp.type=LogAppendTime");
         let inherited = &*format!("|{kept}");
+        let (validates, can_validate) =
+            ("confluent.value.schema.validation=true", "|confluent.value.schema.validation=false");
         for (keys, source, target, set, differences) in [
             ("mode=exact", inherited, "", kept, 0),
             ("mode=exact", inherited, kept, "", 0),
@@ -242,6 +256,9 @@ mod tests {
             ("mode=exact", "remote.storage.enable=true", "", "", 1),
             ("mode=copy", append, "", "", 1),
             ("mode=copy", inherited, "", "", 2),
+            ("mode=copy", validates, can_validate, "", 1),
+            ("mode=exact", validates, can_validate, validates, 0),
+            ("mode=exact", validates, "", "", 1),
             ("mode=copy", "message.format.version=2.8", "", "", 1),
             (
                 "mode=exact use.defaults.from=source",
@@ -313,6 +330,25 @@ mod tests {
                 Following { changed_since: Some(before.each_ref()), may_shorten: false };
             let it = decided("mode=exact", promoted, target, following, 0);
             assert_eq!((it.set, &*it.delete.concat()), (configs(set), delete), "{target}");
+        }
+    }
+
+    #[test]
+    fn a_mirror_topic_has_the_owner_of_a_source_that_knows_owners() {
+        let (owned, unowned) = ("flowstone.registry.owner=true", "|flowstone.registry.owner=false");
+        for (keys, source, target, set, delete) in [
+            ("mode=exact", owned, unowned, owned, ""),
+            ("mode=exact", unowned, owned, "", REGISTRY_OWNER),
+            ("mode=exact", "", owned, "", ""),
+            ("mode=exact", owned, "", "", ""),
+            ("mode=copy", owned, unowned, "", ""),
+        ] {
+            let it = decided(keys, source, target, Following::ALL, 0);
+            assert_eq!(
+                (it.set, &*it.delete.concat()),
+                (configs(set), delete),
+                "{source} / {target}"
+            );
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::{Codec, Limits, records};
-use flowstone_client::mirror::marking;
+use flowstone_client::mirror::{MirrorState, marking};
 use flowstone_client::{
     Acks, Cluster, Configs, Error, Network, NewTopic, Outgoing, Producer, Topic, TopicConfigs,
 };
@@ -17,9 +17,10 @@ use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
 use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
+use crate::mark::Mark;
 use crate::reader::Reader;
 use crate::state::{Leaders, Name, Partition, Route, Shared};
-use crate::survey::{Step, Surveyed};
+use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
 use crate::tasks::{Tasks, race};
 use crate::topic_configs::{
     BATCH_LIMIT, Decision, Following, Refused, decide, is_compacted, number,
@@ -28,6 +29,8 @@ use crate::topic_configs::{
 /// Another process has created the topic, or its new partitions.
 const DONE_BY_ANOTHER: [ErrorCode; 2] =
     [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions];
+/// How often the target is asked for returns between two surveys. A failback waits for that, with its clients stopped.
+const RETURNS_EVERY: Duration = Duration::from_secs(5);
 /// Records in one batch of an internal topic.
 const RECORDS_AT_ONCE: usize = 50;
 
@@ -65,11 +68,35 @@ impl<N: Network + Clone> Flow<N> {
                 }
             }
             self.sleep(RETRY_AFTER).await;
-            let has_refused = !self.state.borrow().refused_topics.is_empty();
-            let every =
-                self.config.every.topics.min(if has_refused { STOPPED_FOR } else { Duration::MAX });
-            race(self.until(|state| state.is_stale), self.sleep(every)).await;
+            self.until_survey_is_due(&mut clients.1).await;
         }
+    }
+
+    async fn until_survey_is_due(&self, target: &mut Cluster<N>) {
+        let has_refused = !self.state.borrow().refused_topics.is_empty();
+        let every =
+            self.config.every.topics.min(if has_refused { STOPPED_FOR } else { Duration::MAX });
+        let due = self.now().after(every);
+        loop {
+            let pause = self.sleep(due.since(self.now()).min(RETURNS_EVERY));
+            race(self.until(|state| state.is_stale), pause).await;
+            if self.state.borrow().is_stale || self.now() >= due || self.has_return(target).await {
+                return;
+            }
+        }
+    }
+
+    /// Whether a topic of the target has become a mirror topic since the last survey.
+    async fn has_return(&self, target: &mut Cluster<N>) -> bool {
+        let awaited = self.awaited.borrow().clone();
+        let keys = [MirrorState::KEY, MirrorState::SOURCE_KEY];
+        for names in awaited.chunks(TOPICS_AT_ONCE) {
+            let Ok(all) = target.some_topic_configs(names, &keys).await else { return false };
+            if all.values().flatten().any(|it| Mark::follows(&it.own)) {
+                return true;
+            }
+        }
+        false
     }
 
     async fn prepare_all(&self, clients: &mut Clients<N>, topics: &[Surveyed]) {
@@ -226,7 +253,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(NewTopic, Decision), Error> {
         let (mut configs, mut replicas) = (Configs::new(), 2);
         if self.config.mode == Mode::Exact {
-            configs = marking(&topic.mark_of_copy().to_string());
+            configs = marking(&topic.mark_of_copy(&self.config.source.alias).to_string());
             replicas = topic.source.partitions[0].replicas.len().max(replicas);
         }
         let mut new = NewTopic {

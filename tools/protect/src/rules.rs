@@ -43,6 +43,8 @@ pub struct Rules {
     named: Vec<(Vec<Entry>, Rule)>,
     /// The topics that may leave without a rule. `None` allows all.
     unchanged: Option<Vec<Entry>>,
+    /// Only an entry with exactly this name gives this topic a rule.
+    pub spared: Option<&'static str>,
     pub(crate) version: u32,
     /// The keys that decide what leaves, in one spelling.
     pub(crate) canonical: String,
@@ -166,7 +168,10 @@ impl Rules {
 
     /// The rule of a topic of the source. A topic that matches several rules has a rule that refuses every record.
     pub fn for_topic(&self, topic: &str) -> Option<&Rule> {
-        let matches = |entries: &[Entry]| entries.iter().any(|it| may_match(&it.exactly, topic));
+        let is_spared = self.spared == Some(topic);
+        let applies =
+            |it: &Entry| if is_spared { it.text == topic } else { may_match(&it.exactly, topic) };
+        let matches = |entries: &[Entry]| entries.iter().any(applies);
         let mut matching = self.named.iter().filter(|(entries, _)| matches(entries));
         let (_, rule) = matching.next()?;
         Some(if matching.next().is_some() { &SEVERAL_RULES } else { rule })

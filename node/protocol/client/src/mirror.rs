@@ -15,6 +15,10 @@ use flowstone_wire::{ErrorCode, topic_name};
 
 use crate::{Cluster, Configs, Error, IsolationLevel, Network, Topic, check};
 
+/// The topic of a schema registry.
+pub const SCHEMAS: &str = "_schemas";
+/// With this config, the broker's registry is the only writer of that topic, unless it is a mirror topic.
+pub const REGISTRY_OWNER: &str = "flowstone.registry.owner";
 /// The timestamp of ListOffsets for the end of a log.
 const LATEST: i64 = -1;
 

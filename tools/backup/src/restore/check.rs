@@ -163,7 +163,7 @@ impl<'a, N: Network> Target<'a, N> {
         let mut sum: i64 = 0;
         for key in self.manifest.keys_of(generation) {
             let mut end = self.manifest.partition(key).end.unwrap_or_default();
-            if let Some(until) = self.options.until
+            if let Some(until) = self.options.end_of(&self.manifest.topics[&generation])
                 && let Some(ends) = self.archive.end_at(self.manifest, key, until).await
             {
                 end = ends.start;

@@ -121,7 +121,7 @@ pub fn raised_limits(topic: &Topic, effective: &Configs, overrides: &Configs, no
         {
             raised.configs.insert(key.to_owned(), value.to_string());
             raised.warnings.push(format!(
-                "{key}={value} is set instead of {limit}, which would not keep all restored records"
+                "{key}={value} is set instead of {limit}, which would not keep all restored records. `flowstone configs set --topic TOPIC {key}={limit}` sets the limit again"
             ));
         }
     }

@@ -9,16 +9,18 @@ mod configs;
 mod cut;
 mod plan;
 mod records;
+mod schemas;
 mod topic;
 
 pub use acls::{Authorizer, RestoredAcls};
 pub use configs::{overrides_at, raised_limits, restored_configs};
 pub use cut::{Cut, cut};
+pub use schemas::SchemasUntil;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flowstone_client::mirror::state_of;
+use flowstone_client::mirror::{SCHEMAS, state_of};
 use flowstone_client::{Cluster, Error, Network, RETRY_EVERY};
 
 use crate::{Archive, CommandError, Configs, Event, Host, Manifest, Segments, Topic};
@@ -85,11 +87,9 @@ impl Options {
         (archive, manifest): (&Archive, &Manifest),
         host: &dyn Host,
     ) -> Result<Vec<Restored>, CommandError> {
-        let former =
-            manifest.former_acls.as_ref().filter(|it| self.until.is_some_and(|at| at < it.0));
-        let former = former.map(|(_, acls)| Manifest { acls: acls.clone(), ..manifest.clone() });
-        let manifest = former.as_ref().unwrap_or(manifest);
-        let chosen = self.chosen(manifest, host)?;
+        let mut chosen = self.chosen(manifest, host)?;
+        // A producer of a restored topic must not find a registry without schemas.
+        chosen.sort_by_key(|generation| manifest.topics[generation].name != SCHEMAS);
         cluster.any().await?;
         let segments = Segments::new(archive, manifest);
         let mut target = Target { options: self, archive, manifest, host, cluster, segments };
@@ -103,7 +103,8 @@ impl Options {
             host.report(Event::Planned(plan.topic.sum().bytes));
             for key in manifest.keys_of(plan.generation) {
                 // The last batch of an earlier attempt is read again: it may have the record at which --until ends.
-                target.segments.add(key, plan.written(key.index) - 1);
+                let is_filtered = self.until.is_some() && self.end_of(plan.topic).is_none();
+                target.segments.add(key, if is_filtered { 0 } else { plan.written(key.index) - 1 });
             }
         }
         let mut restored = Vec::new();
@@ -128,6 +129,11 @@ impl Options {
             target.create_acls(&(&acls - &present)).await?;
         }
         Ok(restored)
+    }
+
+    /// The time at which the partitions of a topic end. [`SchemasUntil`] filters those of `_schemas` instead.
+    fn end_of(&self, topic: &Topic) -> Option<i64> {
+        self.until.filter(|_| topic.name != SCHEMAS)
     }
 
     /// The generations to restore.
@@ -162,7 +168,7 @@ impl Options {
                 ));
             }
             for topic in chosen.iter().map(|it| &manifest.topics[it]) {
-                if self.until.is_some_and(|time| !topic.has_begun(time)) {
+                if self.end_of(topic).is_some_and(|time| !topic.has_begun(time)) {
                     host.warn(format!(
                         "--all restores {} without records. The cluster may have got it after --until",
                         topic.name

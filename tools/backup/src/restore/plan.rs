@@ -118,7 +118,7 @@ impl<N: Network> Target<'_, N> {
             let mut log = Log::new(all.from, all.end);
             let start = partition.source_start.unwrap_or(0).min(log.end).max(log.start);
             before.logs.insert(key.index, Log { start, ..log });
-            if let Some(until) = options.until
+            if let Some(until) = options.end_of(topic)
                 && let Some(ends) = self.archive.end_at(manifest, key, until).await
             {
                 let wrong = manifest.wrong_keys_from(key, &ends);

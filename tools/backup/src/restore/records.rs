@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use bytes::Bytes;
-use flowstone_batch::gap_batch;
+use flowstone_batch::{BatchError, gap_batch};
 use flowstone_client::{Error, Network};
 use flowstone_types::{Offset, Timestamp};
 
 use super::check::Plan;
-use super::{GAPS, Target, cut};
+use super::{GAPS, SchemasUntil, Target, cut};
 use crate::{CommandError, Event, PartitionKey, Unreadable};
 
 /// Small segments are collected up to this size, because each write waits for all replicas.
@@ -50,8 +50,11 @@ impl<N: Network> Target<'_, N> {
         key: PartitionKey,
     ) -> Result<i64, CommandError> {
         let (index, mut end, mut batches) = (key.index, plan.written(key.index), Vec::new());
+        let until = self.options.end_of(plan.topic);
+        let mut schemas = self.options.until.filter(|_| until.is_none()).map(SchemasUntil::new);
+        let unreadable = |why: BatchError| CommandError::Failed(why.to_string());
         while let Some(segment) = self.segments.read(key).await {
-            let segment = match segment {
+            let mut segment = match segment {
                 Ok(segment) => segment,
                 Err(unreadable) => {
                     end = self.write(plan, index, end, take(&mut batches).into()).await?;
@@ -60,8 +63,11 @@ impl<N: Network> Target<'_, N> {
                 }
             };
             self.host.report(Event::Advanced(segment.entry.bytes));
-            let last = self.options.until.map_or(Ok(None), |until| cut(&segment, until));
-            if let Some(last) = last.map_err(|why| CommandError::Failed(why.to_string()))? {
+            if let Some(schemas) = &mut schemas {
+                segment.batches = schemas.filter(&segment).map_err(unreadable)?;
+            }
+            let last = until.map_or(Ok(None), |until| cut(&segment, until));
+            if let Some(last) = last.map_err(unreadable)? {
                 self.segments.skip(key);
                 batches.extend_from_slice(&last.batches);
                 return Ok(self.write(plan, index, end, batches.into()).await?.min(last.end));

@@ -1,17 +1,24 @@
 //! Which metadata a run reads again, and what it forgets of topics and brokers that are gone.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use flowstone_client::{Error, Network};
+use flowstone_client::{Error, Lineage, Network};
 
 use super::problems::Subject;
 use super::{Session, survey};
 use crate::CommandError;
 
+/// How often a cluster that has its topics is asked for its lineage. Without a quorum, that takes a whole timeout.
+const LINEAGE_EVERY: Duration = Duration::from_hours(1);
+
 impl<N: Network> Session<'_, N> {
     /// Reads the cluster's metadata. It reads configs, ACLs and groups too if `all` is set, or if they have a problem.
     pub(super) async fn survey(&mut self, all: bool) -> Result<(), CommandError> {
         let Some(unlisted) = self.metadata().await else { return Ok(()) };
+        if !Box::pin(self.check_lineage(&unlisted)).await? {
+            return Ok(());
+        }
         let (options, now) = (self.options, self.host.wall_clock());
         let is_chosen = |name: &str| options.selection.is_chosen(name);
         let topics = self.writer.manifest().topics.iter();
@@ -66,6 +73,33 @@ impl<N: Network> Session<'_, N> {
             self.problems.note_request(Subject::Groups, read, self.is_timeout(began));
         }
         Ok(())
+    }
+
+    /// Refuses a cluster that has the backup's id, but has lost its metadata and all topics. It would erase the backup's ACLs.
+    /// Returns false while a cluster without the topics does not answer.
+    async fn check_lineage(&mut self, unlisted: &survey::Codes) -> Result<bool, CommandError> {
+        let id = self.writer.manifest().cluster_id.clone();
+        let is_empty = survey::lacks_all_topics(&self.cluster, unlisted, &self.writer);
+        let is_due = is_empty || self.lineage_at.is_none_or(|at| self.elapsed(at) >= LINEAGE_EVERY);
+        if !is_due || !["", survey::cluster_id(&self.cluster)].contains(&&*id) {
+            return Ok(true);
+        }
+        let (began, before) = (self.now(), Lineage(self.writer.manifest().lineage.clone()));
+        self.lineage_at = Some(began);
+        match self.cluster.lineage().await {
+            Ok(now) if is_empty && now.has_lost(&before) => {
+                let found = "a cluster with that id which has lost all its topics".to_owned();
+                return Err(crate::Error::OtherCluster { backup: id, found }.into());
+            }
+            Ok(now) => self.writer.manifest.lineage = now.0,
+            Err(error) if is_empty && !before.0.is_empty() => {
+                let failed: Result<(), _> = Err(error);
+                self.problems.note_request(Subject::Metadata, failed, self.is_timeout(began));
+                return Ok(false);
+            }
+            Err(_) => {}
+        }
+        Ok(true)
     }
 
     /// If the cluster has just deleted this topic, the records that the backup has not read count as missed.

@@ -63,6 +63,7 @@ impl Options {
             problems: Problems::new(host),
             remarks: Vec::new(),
             resting: BTreeMap::new(),
+            lineage_at: None,
             rounds: 0,
             is_behind: false,
             merged_last: None,
@@ -95,6 +96,8 @@ struct Session<'a, N: Network> {
     remarks: Vec<Remark>,
     /// Brokers that have failed, and when they are asked again. Their timeouts must not slow the others.
     resting: BTreeMap<i32, Instant>,
+    /// When the cluster was last asked for its lineage.
+    lineage_at: Option<Instant>,
     rounds: usize,
     /// Whether the last round has left records unread. They go before any merge.
     is_behind: bool,

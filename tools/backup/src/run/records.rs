@@ -29,8 +29,8 @@ pub(super) struct Goal {
 
 impl<N: Network> Session<'_, N> {
     /// Fetches from one leader after the other, while the writer has room. Returns the bytes that were taken.
-    /// It pauses if it has got none of the records that are missing.
-    pub(super) async fn round(&mut self) -> Result<usize, CommandError> {
+    /// It pauses if it has got none of the records that are missing. It reads `only` that generation, or all.
+    pub(super) async fn round(&mut self, only: Option<u32>) -> Result<usize, CommandError> {
         let room = self.writer.make_room().await;
         if !self.problems.note_store(Subject::Segments, room)? {
             self.cluster.network().sleep(RETRY_EVERY).await;
@@ -38,8 +38,10 @@ impl<N: Network> Session<'_, N> {
         }
         let before = self.bytes;
         (self.rounds, self.is_behind) = (self.rounds + 1, false);
-        for (leader, wanted) in self.wanted() {
-            if self.resting.get(&leader).is_some_and(|until| self.now() < *until)
+        for (leader, mut wanted) in self.wanted() {
+            wanted.retain(|it| only.is_none_or(|generation| it.generation == generation));
+            if wanted.is_empty()
+                || self.resting.get(&leader).is_some_and(|until| self.now() < *until)
                 || self.writer.make_room().await.is_err()
             {
                 continue;
@@ -77,9 +79,10 @@ impl<N: Network> Session<'_, N> {
         Ok(self.bytes - before)
     }
 
-    /// The next round asks for the source's end offsets again.
-    pub(super) fn renew_goals(&mut self) {
-        for (key, goal) in std::mem::take(&mut self.goals) {
+    /// The next round asks for the source's end offsets again, in `only` that generation or in all.
+    pub(super) fn renew_goals(&mut self, only: Option<u32>) {
+        let is_renewed = |key: &PartitionKey| only.is_none_or(|it| it == key.generation);
+        for (key, goal) in self.goals.extract_if(.., |key, _| is_renewed(key)) {
             if !goal.is_reached {
                 self.overdue.entry(key).or_insert(goal);
             }
@@ -296,7 +299,7 @@ impl<N: Network> Session<'_, N> {
             .map_or(0, |goal| (goal.offset - self.writer.position(key).0).max(0) as u64)
     }
 
-    fn has_reached(&self, key: PartitionKey) -> bool {
+    pub(super) fn has_reached(&self, key: PartitionKey) -> bool {
         self.goals.get(&key).is_some_and(|goal| goal.is_reached)
     }
 

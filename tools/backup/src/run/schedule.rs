@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flowstone_client::Network;
+use flowstone_client::mirror::SCHEMAS;
 
 use super::problems::Subject;
 use super::{Options, Session};
@@ -26,7 +27,7 @@ impl<N: Network> Session<'_, N> {
         let (mut surveyed, mut committed) = (self.now(), self.now());
         let (mut expired, mut idle_since) = (None, None);
         while !(self.host.is_stopping() || once && self.is_complete()) {
-            let bytes = self.round().await?;
+            let bytes = self.round(None).await?;
             idle_since = (bytes == 0).then(|| idle_since.unwrap_or_else(|| self.now()));
             let idle = idle_since.map(|since| self.elapsed(since)).unwrap_or_default();
             if once && idle > self.cluster.timeout {
@@ -41,6 +42,7 @@ impl<N: Network> Session<'_, N> {
             }
             if is_due {
                 self.catch_up().await?;
+                self.read_schemas().await?;
                 let commit = self.commit().await;
                 committed = self.now();
                 if self.problems.note_store(Subject::Manifest, commit)?
@@ -59,6 +61,7 @@ impl<N: Network> Session<'_, N> {
         if !once && !self.problems.has_timeout() {
             self.catch_up().await?;
         }
+        self.read_schemas().await?;
         self.commit().await?;
         if !once {
             return Ok(());
@@ -96,15 +99,42 @@ impl<N: Network> Session<'_, N> {
     async fn catch_up(&mut self) -> Result<(), CommandError> {
         self.survey(true).await?;
         if !self.options.once {
-            self.renew_goals();
+            self.renew_goals(None);
         }
+        self.read_to_goals(None).await
+    }
+
+    /// Reads `only` that generation, or all.
+    async fn read_to_goals(&mut self, only: Option<u32>) -> Result<(), CommandError> {
         let began = self.now();
         loop {
-            let is_stuck = self.round().await? == 0 && !self.problems.is_empty();
-            if is_stuck || self.is_complete() || self.elapsed(began) >= CATCH_UP_MAX {
+            let is_stuck = self.round(only).await? == 0 && !self.problems.is_empty();
+            let is_complete = match only {
+                Some(it) => self.writer.manifest().keys_of(it).all(|key| self.has_reached(key)),
+                None => self.is_complete(),
+            };
+            if is_stuck || is_complete || self.elapsed(began) >= CATCH_UP_MAX {
                 return Ok(());
             }
         }
+    }
+
+    /// Reads `_schemas` after all other topics, so that the next manifest has the schema of each record.
+    async fn read_schemas(&mut self) -> Result<(), CommandError> {
+        if self.bytes == 0 || !self.options.selection.is_chosen(SCHEMAS) {
+            return Ok(());
+        }
+        // The registry creates the topic with its first schema, which may have come since the last survey.
+        if !self.generations.contains_key(SCHEMAS)
+            && !self.problems.has_timeout()
+            && self.cluster.refresh(None).await.is_ok()
+            && self.cluster.topics().contains_key(SCHEMAS)
+        {
+            Box::pin(self.catch_up()).await?;
+        }
+        let Some(&generation) = self.generations.get(SCHEMAS) else { return Ok(()) };
+        self.renew_goals(Some(generation));
+        Box::pin(self.read_to_goals(Some(generation))).await
     }
 
     async fn commit(&mut self) -> Result<(), Error> {

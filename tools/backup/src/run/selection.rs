@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use flowstone_client::Topic;
+use flowstone_client::mirror::SCHEMAS;
 use flowstone_types::valid_topic_name;
 use flowstone_wire::ErrorCode;
 use regex::Regex;
@@ -134,6 +135,14 @@ impl Selection {
                     is_failure: false,
                 });
             }
+        }
+        if listed.contains_key(SCHEMAS)
+            && !self.is_included(SCHEMAS)
+            && !matches(&self.exclude, SCHEMAS)
+        {
+            let text =
+                format!("--topics leaves out {SCHEMAS}, which has the schemas of the records");
+            remarks.push(Remark { text, is_failure: false });
         }
         if !kept().any(|name| self.is_included(name)) && !remarks.iter().any(|it| it.is_failure) {
             let text = if is_empty {

@@ -86,6 +86,23 @@ pub fn check_unlisted(unlisted: &Codes, is_chosen: impl Fn(&str) -> bool) -> Res
     check(|| what, if *code == 0 { ErrorCode::LeaderNotAvailable as i16 } else { *code }, None)
 }
 
+pub fn cluster_id(cluster: &Cluster<impl Network>) -> &str {
+    cluster.id.as_deref().unwrap_or("unknown")
+}
+
+/// Whether the cluster's last [`metadata`] has none of the backup's present topics, and hides none.
+pub fn lacks_all_topics(
+    cluster: &Cluster<impl Network>,
+    unlisted: &Codes,
+    writer: &Writer,
+) -> bool {
+    let is_gone = |topic: &Topic| match cluster.topics().get(&topic.name) {
+        Some(listed) => flowstone_wire::hyphenated(listed.id) != topic.id,
+        None => unlisted.get(&topic.name) == Some(&DELETED),
+    };
+    writer.manifest().topics.values().filter(|it| it.ended.is_none()).all(is_gone)
+}
+
 /// Notes the topics of the cluster's last [`metadata`].
 pub fn topics(
     cluster: &Cluster<impl Network>,
@@ -100,15 +117,7 @@ pub fn topics(
         None if all.contains_key(name) => Presence::Listed,
         _ => Presence::Hidden,
     };
-    let id = cluster.id.as_deref().unwrap_or("unknown");
-    if [id, ""].contains(&writer.manifest().cluster_id.as_str()) {
-        let id_of = |name: &str| all.get(name).map(|it| flowstone_wire::hyphenated(it.id));
-        let is_gone = |it: &Topic| {
-            presence(&it.name) == Presence::Deleted || id_of(&it.name).is_some_and(|id| id != it.id)
-        };
-        writer.see_origin(id_of("__consumer_offsets"), is_gone, now)?;
-    }
-    writer.see_cluster(id, presence, now)?;
+    writer.see_cluster(cluster_id(cluster), presence, now)?;
     let chosen = || all.values().filter(|topic| !topic.internal && is_chosen(&topic.name));
     let seen = chosen().map(|topic| Topic {
         name: topic.name.clone(),

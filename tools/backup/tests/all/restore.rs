@@ -1,6 +1,7 @@
-use flowstone_backup::restore::{cut, overrides_at, raised_limits, restored_configs};
+use flowstone_backup::restore::{SchemasUntil, cut, overrides_at, raised_limits, restored_configs};
 use flowstone_backup::{Compaction, Entry, Manifest, Partition, Segment, Topic};
-use flowstone_batch::{Limits, batches, records};
+use flowstone_batch::{BatchBuilder, Limits, batches, records};
+use flowstone_types::{Offset, Timestamp};
 
 use crate::common::{Memory, configs, log, see};
 
@@ -17,6 +18,35 @@ fn a_restore_ends_before_the_first_later_record() {
     assert_eq!(restored(19), Some((vec![0, 1], 2)));
     assert_eq!(restored(20), Some((vec![0, 1, 2], 3)));
     assert_eq!(restored(50), None);
+}
+
+#[test]
+fn a_restore_at_a_time_has_each_later_schema_and_no_later_deletion() {
+    // The type and the subject of each key, and whether the record has a value. The restore ends after the third.
+    let log = [
+        ("SCHEMA", "a", true),
+        ("SCHEMA", "b", true),
+        ("SCHEMA", "b", false),
+        ("SCHEMA", "a", true),
+        ("DELETE_SUBJECT", "a", true),
+        ("SCHEMA", "a", false),
+        ("SCHEMA", "a", true),
+        ("SCHEMA", "b", true),
+        ("SCHEMA", "c", true),
+        ("SCHEMA", "c", false),
+    ];
+    let (mut schemas, mut offsets) = (SchemasUntil::new(2), Vec::new());
+    for (base, pair) in (0..).step_by(2).zip(log.chunks(2)) {
+        let mut batch = BatchBuilder::new(Offset(base));
+        for (time, (kind, subject, has_value)) in (base..).zip(pair) {
+            let key = format!(r#"{{"keytype":"{kind}","subject":"{subject}","version":1}}"#);
+            batch.push(Timestamp(time), Some(key.as_bytes()), has_value.then_some(b"{}"), &[]);
+        }
+        let kept = schemas.filter(&Segment { entry: Entry::default(), batches: batch.build() });
+        let kept = records(&kept.unwrap(), &Limits::default()).unwrap();
+        offsets.extend(kept.map(|record| record.unwrap().offset.0));
+    }
+    assert_eq!(offsets, [0, 1, 2, 7, 8]);
 }
 
 #[test]

@@ -22,8 +22,8 @@ use flowstone_wire::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use flowstone_wire::messages::{
-    ApiVersionsResponse, DescribeConfigsResponse, FetchResponse, ListGroupsResponse,
-    ListOffsetsResponse, MetadataResponse,
+    ApiVersionsResponse, DescribeConfigsResponse, DescribeQuorumResponse, FetchResponse,
+    ListGroupsResponse, ListOffsetsResponse, MetadataResponse,
 };
 use flowstone_wire::{Api, RequestBody, ResponseBody, string, topic_name};
 
@@ -71,6 +71,7 @@ impl Broker {
                     .with_configs(configs.collect());
                 DescribeConfigsResponse::default().with_results(vec![result]).into()
             }
+            RequestBody::DescribeQuorum(_) => DescribeQuorumResponse::default().into(),
             RequestBody::ListGroups(_) => ListGroupsResponse::default().into(),
             RequestBody::ListOffsets(_) => {
                 let end = ListOffsetsPartitionResponse::default().with_offset(4);

@@ -76,7 +76,7 @@ pub async fn following(
     let (topics, mut all) = (topics.into_iter().cloned().collect::<Vec<_>>(), BTreeSet::new());
     let keys = [MirrorState::KEY, MirrorState::SOURCE_KEY];
     for (name, configs) in cluster.some_topic_configs(&topics, &keys).await? {
-        if let (MirrorState::Following, Mark { stage: None, .. }) = Mark::of(&configs?.own) {
+        if Mark::follows(&configs?.own) {
             all.insert(name);
         }
     }

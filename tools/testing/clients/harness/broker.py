@@ -11,7 +11,7 @@ import subprocess
 import time
 
 from harness import wire
-from harness.places import FLOWSTONED, HERE, KAFKA_LIBS, free_port
+from harness.places import FLOWSTONE, FLOWSTONED, HERE, KAFKA_LIBS, free_port
 from harness.until import HANG_SECONDS
 
 # One node needs one replica; the rest makes tests quick: no wait before a group's first rebalance, deleted files gone after a second.
@@ -180,6 +180,15 @@ class Flowstone(Broker):
             return flowstone_command(self.properties)
         sets = [word for key, value in (FLOWSTONE_ALONE | self.settings).items() for word in ("--set", f"{key}={value}")]
         return [str(FLOWSTONED), "dev", "--data", str(self.data), "--port", str(self.port), *sets]
+
+    def lose_disk(self, cluster_id):
+        """Kills the node, and starts it empty at the same address."""
+        self.kill()
+        shutil.rmtree(self.data)
+        self.properties = self.folder / "server.properties"
+        self.properties.write_text(server_properties(self, free_port(), FLOWSTONE_ALONE | self.settings))
+        subprocess.run([FLOWSTONE, "format", f"--cluster-id={cluster_id}", "-c", self.properties, "--standalone"], check=True, capture_output=True)
+        self.start()
 
 
 def kafka_command(properties, libs=KAFKA_LIBS):

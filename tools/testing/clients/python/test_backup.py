@@ -546,27 +546,22 @@ def test_records_that_the_cluster_has_lost_stay_in_their_generation(name, place,
         assert values(command, f"copy-{generation}") == expected
 
 
-@pytest.mark.parametrize("has_groups", [False, True])
-def test_a_cluster_that_starts_empty_with_its_id_erases_no_acl(name, place, new_broker, has_groups):
-    broker = new_broker(settings={"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"})
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_only_a_cluster_that_has_lost_its_metadata_is_refused(name, place, new_broker, is_lost):
+    broker = new_broker(settings={"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}).start()
     command, run = Command(broker.bootstrap, "--timeout", "60s"), f"backup run {place} --once"
-    broker.start().stop()
-    empty = brokers.copy_of(broker.data, broker.folder / "empty")
-    broker.start()
     do(command, f"topics create {name} -p 1")
     produce(command, name, ["a"])
-    values(command, name, "--from beginning" + f" --group {name}" * has_groups)
     do(command, "acls add --principal User:shop --operation Write --transactional-id shop")
     do(command, run)
-    before = time.time_ns() // 1_000_000
-    broker.stop()
-    shutil.rmtree(broker.data)
-    empty.rename(broker.data)
-    broker.start()
-    done = command.run(run)
-    assert (done.returncode != 0, "has lost all its topics" in done.stderr) == (has_groups, has_groups), done.stderr
     restore = f"backup restore {place} --all --all-acls --yes"
-    if not has_groups:
+    if is_lost:
+        broker.lose_disk(do(command, "cluster id").strip())
+        assert "has lost all its topics" in command.run(run).stderr
+    else:
+        before = time.time_ns() // 1_000_000
+        delete(command, name)
+        do(command, run)
         assert "--all omits all topics" in command.fails(restore, 1)
         restore += f" --until {before}"
     do(command, restore)

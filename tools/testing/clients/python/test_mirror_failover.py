@@ -1251,3 +1251,45 @@ def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_pat
     finally:
         a.close()
         b.close()
+
+
+def test_status_names_an_interrupted_promotion_and_topics_that_follow_each_other(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    before = b.cli(f"topics describe {name}")[0]["configs"]["flowstone.mirror.source"].split()[0]
+    mirror.rows("promote --to b --all")
+    as_before = f"configs set --topic {name} flowstone.mirror.state=following flowstone.mirror.source={before}"
+    b.cli(as_before)
+    assert f"{name} is read-only in both clusters" in mirror.fails("status", 0)
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    b.cli(as_before)
+    assert [row["state"] for row in mirror.rows("status")] == ["refused"] * 2
+
+
+def test_a_failback_does_not_wait_for_the_next_survey(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    mirror = new_mirror(IDENTITY | {"refresh.topics.interval.seconds": "86400"})
+    mirror.start()
+    eventually(mirror.has_caught_up)
+    # The only survey of the flow back must see the copy.
+    mirror.stop()
+    mirror.start()
+    eventually(lambda: mirror.has_caught_up() and mirror.metric("active") == 2)
+    mirror.rows("promote --to b --all")
+    b.write(name, "new")
+    mirror.rows("return --to a --all")
+    eventually(lambda: a.read(name) == ["new"])
+
+
+def test_verify_fails_at_a_gap(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    a.write(name, "copied")
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.write(name, "deleted", "last")
+    assert "lacks the last 2 offsets" in mirror.fails("verify", 0)
+    a.cli(f"topics trim {name} --before 2 --yes")
+    assert "has the state `gap`" in mirror.fails("verify", 1)

@@ -59,9 +59,9 @@ impl Promote {
         block_on(async {
             let mut target = flows[0].clients().1;
             let deadline = target.network().now().after(self.wait);
-            let mut wanted = self.wanted(&flows, &mut target).await?;
+            let (mut wanted, left) = self.wanted(&flows, &mut target).await?;
             if self.confirm.dry_run {
-                return self.show_plan(common, wanted).await;
+                return self.show_plan(common, wanted).await.and(check_left(&left));
             }
             let mut is_reachable = Vec::new();
             for flow in &flows {
@@ -79,7 +79,7 @@ impl Promote {
             }
             if self.chosen.all && !self.force {
                 // The mirror may have created topics during the wait.
-                wanted = self.wanted(&flows, &mut target).await?;
+                wanted = self.wanted(&flows, &mut target).await?.0;
             }
             let mut promotions = Vec::new();
             for (flow, mut names) in wanted {
@@ -137,7 +137,7 @@ impl Promote {
                 is_complete || self.force || self.keep_source_writable,
                 "the topics are promoted, but the source may have records that they lack. Stop its producers. `flowstone mirror return` saves these records"
             );
-            Ok(())
+            check_left(&left)
         })
     }
 
@@ -170,12 +170,12 @@ impl Promote {
         result
     }
 
-    /// The chosen mirror topics of each flow that has some.
+    /// The chosen mirror topics of each flow that has some, and the copies of lost sites that `--all --force` leaves out.
     async fn wanted<'a>(
         &self,
         flows: &'a [Flow],
         target: &mut Cluster<Sockets>,
-    ) -> anyhow::Result<Vec<(&'a Flow, Vec<String>)>> {
+    ) -> anyhow::Result<(Vec<(&'a Flow, Vec<String>)>, Vec<String>)> {
         let mut wanted: Vec<(&Flow, Vec<String>)> = Vec::new();
         for flow in flows {
             let is_free = |name: &String| wanted.iter().all(|(_, taken)| !taken.contains(name));
@@ -188,9 +188,25 @@ impl Promote {
                 .await?;
             wanted.extend((!names.is_empty()).then_some((flow, names)));
         }
+        let mut left = Vec::new();
+        for flow in flows.iter().filter(|_| self.chosen.all && self.force) {
+            let is_free = |name: &String| wanted.iter().all(|(_, taken)| !taken.contains(name));
+            let (names, has_one_source) = flow.copies_of_lost_site(target, is_free).await?;
+            let has_others = wanted.iter().any(|(it, _)| std::ptr::eq(*it, flow));
+            if has_others || !has_one_source {
+                left.extend(names);
+            } else if !names.is_empty() {
+                let alias = &flow.config.source.alias;
+                note(format!("{alias} has lost its data, so --all includes {}", names.join(", ")));
+                wanted.push((flow, names));
+            }
+        }
+        if wanted.is_empty() {
+            check_left(&left)?;
+        }
         let found: Vec<_> = wanted.iter().flat_map(|(_, names)| names).collect();
         self.chosen.check_found(&found, "a read-only mirror topic of these flows")?;
-        Ok(wanted)
+        Ok((wanted, left))
     }
 
     async fn prepare(
@@ -323,6 +339,16 @@ impl Promote {
         }
         Ok(())
     }
+}
+
+/// Fails for the copies of a lost site that are not promoted.
+fn check_left(names: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        names.is_empty(),
+        "these topics stay read-only, because their source had another cluster id: {}. Name them to promote them",
+        names.join(" ")
+    );
+    Ok(())
 }
 
 /// Names the topics that `--all` leaves out, and whose sources cannot be compared with them.

@@ -17,8 +17,9 @@ use std::rc::Rc;
 
 use clap::{Args, Subcommand};
 use flowstone_audit::utc;
+use flowstone_client::mirror::SCHEMAS;
 use flowstone_config::hide;
-use flowstone_mirror::{ClusterConfig, Config};
+use flowstone_mirror::{ClusterConfig, Config, Mode};
 use flowstone_plan::{Difference, Subject};
 use flowstone_protect::Rules;
 
@@ -95,7 +96,8 @@ impl File {
         let mut loaded = Loaded { flows: Vec::new(), processes: Vec::new(), without_effect };
         let process = |config: &flowstone_mirror::FlowConfig| {
             let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
-            let rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
+            let mut rules = rules.map_err(|why| wrong(format!("{}.{why}", config.name())))?;
+            rules.spared = (config.mode == Mode::Exact).then_some(SCHEMAS);
             Process::new(rules).map(Rc::new)
         };
         for config in

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use flowstone_client::mirror::SCHEMAS;
 use flowstone_mirror::{HEARTBEATS, Host};
 use flowstone_protect::{Coverage, Fingerprint, Rule, Rules};
 use flowstone_types::Timestamp;
@@ -47,6 +48,7 @@ impl Host for Process {
             return rule.check_topic(is_compacted).map(|()| Some(rule.name().to_owned()));
         }
         let why = match self.rules.in_any_case(topic) {
+            _ if topic == SCHEMAS => return Ok(None),
             Some(entry) => format!("because {entry} differs in upper and lower case"),
             None if topic == HEARTBEATS || self.rules.allows_unchanged(topic) => return Ok(None),
             None => "and protect.unchanged does not list it".to_owned(),

@@ -3,17 +3,19 @@
 use anyhow::{bail, ensure};
 use clap::Args;
 use flowstone_batch::Record;
-use flowstone_client::Error;
+use flowstone_client::{Cluster, Error};
+use flowstone_mirror::operations::PartitionStatus;
 use flowstone_mirror::verify::verify;
-use flowstone_mirror::{Mode, Step};
+use flowstone_mirror::{Mode, Step, Surveyed};
 use flowstone_protect::Comparison;
 use flowstone_runtime::block_on;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::File;
 use super::trial::try_rules;
+use super::{File, Flow, note};
 use crate::Common;
+use crate::client::Sockets;
 use crate::failure::Failure;
 use crate::output::Table;
 
@@ -48,7 +50,7 @@ pub struct Status {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 It needs mode = exact, and reads the topics in both clusters. It applies the field rules to the source first.
-The exit status is 1 if they differ.
+The exit status is 1 if they differ, or if a partition is stopped.
 
 Examples:
   flowstone mirror verify -c mm2.properties
@@ -92,12 +94,12 @@ impl Plan {
             problems.extend(ring.map(|why| format!("{name}: {why}")));
             let copies: Vec<_> = topics.iter().filter(|it| it.step == Step::Copy).collect();
             for why in block_on(flow.acl_notes(&mut flow.clients(), &copies)) {
-                super::note(format!("{name}: {why}"));
+                note(format!("{name}: {why}"));
             }
             for mut topic in topics {
                 let mut sample = None;
                 if let Some(bytes) = topic.retention_bytes() {
-                    super::note(format!(
+                    note(format!(
                         "{name}: {}: a cut of the link must also end before a partition has grown by retention.bytes={bytes}",
                         topic.source.name
                     ));
@@ -109,7 +111,7 @@ impl Plan {
                     }
                 }
                 for line in block_on(flow.config_notes(&mut target, &topic))? {
-                    super::note(format!("{name}: {}: {line}", topic.name));
+                    note(format!("{name}: {}: {line}", topic.name));
                 }
                 // A promoted topic that has all records of its source is only named.
                 let mut check = |may_stay_writable| {
@@ -118,7 +120,7 @@ impl Plan {
                 };
                 match check(true) {
                     Some(why) if flow.config.names(&topic.source.name) => problems.push(why),
-                    other => other.or_else(|| check(false)).into_iter().for_each(super::note),
+                    other => other.or_else(|| check(false)).into_iter().for_each(note),
                 }
                 let why = problem(&topic.step);
                 problems
@@ -177,18 +179,14 @@ impl Status {
         for flow in &loaded.flows {
             let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
             let mut topics = block_on(flow.survey(&mut source, &mut target))?;
-            let mut push_topic = |topic: &str, state: &str| {
-                let row = [Some(&*name), Some(topic), None, Some(state), None, None, None];
-                table.push(row.map(|cell| json!(cell)));
-            };
             for it in block_on(flow.left_out(&mut source))? {
                 if let Some(state) = it.state {
-                    push_topic(&it.name, state);
+                    push_topic(&mut table, &name, &it.name, state);
                     refused(format!("{name}: {it}"));
                 }
             }
             for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
-                push_topic(&topic.source.name, state(&topic.step));
+                push_topic(&mut table, &name, &topic.source.name, state(&topic.step));
                 let why = problem(&topic.step).unwrap_or_default();
                 refused(format!("{name}: topic {}: {why}", topic.source.name));
             }
@@ -207,15 +205,16 @@ impl Status {
                 refused(format!("{name}: {why}"));
             }
             for (topic, partitions) in topics.iter().zip(partitions) {
+                if topic.is_half_promoted() {
+                    refused(format!(
+                        "{name}: {} is read-only in both clusters, because its promotion has not ended. Run `flowstone mirror promote` again, or set flowstone.mirror.state=promoted on the source to call it off",
+                        topic.source.name
+                    ));
+                }
                 for it in partitions {
                     let is_copied = matches!(topic.step, Step::Create | Step::Copy);
-                    let state = match it.copied {
-                        _ if it.differs_from.is_some() => "forked",
-                        Some(copied) if is_copied && copied < it.start => "gap",
-                        Some(copied) if is_copied && copied > it.end => "ahead",
-                        _ if is_copied && it.problem.is_some() => "stopped",
-                        _ => state(&topic.step),
-                    };
+                    let state = stop_of(&it).filter(|_| is_copied).unwrap_or(state(&topic.step));
+                    let state = if it.differs_from.is_some() { "forked" } else { state };
                     if let ("stopped" | "gap" | "ahead", Some(why)) = (state, &it.problem) {
                         refused(format!(
                             "{name}: {}-{} is stopped: {why}",
@@ -239,27 +238,64 @@ impl Status {
                 }
             }
             if flow.config.mode == Mode::Exact {
-                let deleted = async {
-                    let is_other = |name: &String| topics.iter().all(|it| it.name != *name);
-                    flow.without_source(&flow.mirror_topics(&mut target, is_other, false).await?)
-                        .await
-                };
-                let deleted = block_on(deleted).map_err(|why| refused(format!("{name}: {why}")));
-                for (_, topic) in deleted.unwrap_or_default() {
-                    table.push([
-                        json!(name),
-                        json!(topic),
-                        json!(null),
-                        json!("source deleted"),
-                        json!(null),
-                        json!(null),
-                        json!(null),
-                    ]);
+                let orphans = block_on(orphans(flow, &mut target, &topics));
+                let orphans = orphans.map_err(|why| refused(format!("{name}: {why}")));
+                for (topic, state) in orphans.unwrap_or_default() {
+                    push_topic(&mut table, &name, &topic, state);
                 }
             }
         }
         Ok(table)
     }
+}
+
+/// A row of the status for a whole topic.
+fn push_topic(table: &mut Table, flow: &str, topic: &str, state: &str) {
+    let row = [Some(flow), Some(topic), None, Some(state), None, None, None];
+    table.push(row.map(|cell| json!(cell)));
+}
+
+/// The name and the state of each mirror topic that is not `surveyed`, because its source is gone.
+async fn orphans(
+    flow: &Flow,
+    target: &mut Cluster<Sockets>,
+    surveyed: &[Surveyed],
+) -> Result<Vec<(String, &'static str)>, Error> {
+    let is_other = |name: &String| surveyed.iter().all(|it| it.name != *name);
+    let copies = flow.mirror_topics(target, is_other, false).await?;
+    let deleted = flow.without_source(&copies).await?.into_iter();
+    let lost = flow.copies_of_lost_site(target, |it| is_other(it) && !copies.contains(it)).await?.0;
+    let deleted = deleted.map(|(_, source)| (source, "source deleted"));
+    Ok(deleted.chain(lost.into_iter().map(|name| (name, "source lost"))).collect())
+}
+
+/// The state of a partition that the mirror cannot continue.
+fn stop_of(partition: &PartitionStatus) -> Option<&'static str> {
+    match partition.copied {
+        Some(copied) if copied < partition.start => Some("gap"),
+        Some(copied) if copied > partition.end => Some("ahead"),
+        _ => partition.problem.as_ref().map(|_| "stopped"),
+    }
+}
+
+/// Names the offsets that a comparison of these mirror topics leaves out. Returns the number of stopped partitions.
+async fn note_uncompared(flow: &Flow, topics: &[Surveyed]) -> Result<usize, Error> {
+    let (mut source, mut target) = flow.clients();
+    let (mut all, mut stopped) = (flow.status(&mut source, &mut target, topics).await?, 0);
+    flow.find_stops(topics, &mut all).await;
+    for (topic, partitions) in topics.iter().zip(&all) {
+        for it in partitions {
+            let name = format!("{}-{}", topic.name, it.index);
+            if it.lag() > 0 {
+                note(format!("{name} lacks the last {} offsets, which are not compared", it.lag()));
+            }
+            if let Some(state) = stop_of(it) {
+                stopped += 1;
+                note(format!("{name} has the state `{state}`. See `flowstone mirror status`"));
+            }
+        }
+    }
+    Ok(stopped)
 }
 
 impl Verify {
@@ -276,11 +312,12 @@ impl Verify {
             "dropped_records",
         ]);
         let (mut missing, mut differences, mut refused) = (self.topics.clone(), 0, 0);
+        let mut stopped = 0;
         let style = ProgressStyle::with_template("{bar:30} {percent}%  {msg}")
             .expect("the template is right");
         let flows = loaded.flows.iter().zip(&loaded.processes);
         for (flow, process) in flows.filter(|(flow, _)| flow.config.mode == Mode::Exact) {
-            let (mut source, mut target) = flow.clients();
+            let ((mut source, mut target), mut compared) = (flow.clients(), Vec::new());
             for topic in block_on(flow.survey(&mut source, &mut target))? {
                 let is_wanted = self.topics.is_empty() || self.topics.contains(&topic.name);
                 let Some(copy) =
@@ -340,7 +377,9 @@ impl Verify {
                         json!(found.dropped),
                     ]);
                 }
+                compared.push(topic);
             }
+            stopped += block_on(note_uncompared(flow, &compared))?;
         }
         if table.len() == 0 || !missing.is_empty() {
             let names = missing.first().map(|name| format!(" named {name}")).unwrap_or_default();
@@ -348,6 +387,7 @@ impl Verify {
         }
         table.print(common.json)?;
         ensure!(differences == 0, "{differences} partitions differ from their source");
+        ensure!(stopped == 0, "{stopped} partitions are stopped, and do not follow their source");
         ensure!(refused == 0, "{refused} selected topics cannot be compared");
         Ok(())
     }

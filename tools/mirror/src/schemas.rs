@@ -1,0 +1,160 @@
+//! Where a flow copies the schema registry's topic. A registry reads that topic only under its own name.
+//!
+//! Invariant: the mirror never writes to a `_schemas` that has other schemas than the source's.
+
+use flowstone_client::mirror::{MirrorState, REGISTRY_OWNER, SCHEMAS};
+use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, Topic};
+use flowstone_wire::ErrorCode;
+
+use crate::config::Mode;
+use crate::flow::Flow;
+use crate::mark::Mark;
+use crate::reader::Reader;
+use crate::selection::LeftOut;
+
+/// What a flow does with the source's `_schemas`.
+#[derive(Default)]
+pub(crate) struct Placement {
+    /// Its name in the target. `None` if it is not copied.
+    pub name: Option<String>,
+    /// Why the target's registry lacks the source's schemas.
+    pub remark: Option<LeftOut>,
+}
+
+/// The `_schemas` of the target.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InTarget {
+    /// The target has none, or one into which this flow may copy.
+    Free,
+    /// It is or was the copy of the source's topic, or its original.
+    Related,
+    /// It belongs to the target, or to another source. A topic that the mirror may not describe counts too.
+    Other,
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Both clients have just read all topics. A failure leaves out only the schemas.
+    pub(crate) async fn place_schemas(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+    ) -> Placement {
+        if !source.topics().contains_key(SCHEMAS) || self.config.topics.excludes(SCHEMAS) {
+            return Placement::default();
+        }
+        let placed = Box::pin(self.placement(source, target)).await;
+        placed.unwrap_or_else(|error| self.left_behind(&error.to_string()))
+    }
+
+    async fn placement(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+    ) -> Result<Placement, Error> {
+        let (config, alias) = (&self.config, &self.config.target.alias);
+        let [renamed, renamed_back] =
+            [&config.source, &config.target].map(|it| config.policy.remote(&it.label, SCHEMAS));
+        let is_selected = config.topics.selects(SCHEMAS);
+        let is_exact = config.mode == Mode::Exact;
+        // Clusters that have a renamed copy stay with it. It may be promoted, and return to the name `_schemas`.
+        let has_renamed_copy =
+            target.topics().contains_key(&renamed) || source.topics().contains_key(&renamed_back);
+        let may_keep_name = renamed == SCHEMAS
+            || (is_exact && !has_renamed_copy && self.host.rule_for(SCHEMAS, true) == Ok(None));
+        // The flow for a return selects the copies by their renamed form, such as `plant\..*`.
+        let may_return = is_exact && config.topics.selects(&renamed_back);
+        let mut in_target = InTarget::Other;
+        if may_keep_name && (is_selected || may_return) {
+            in_target = self.schemas_in_target(source, target).await?;
+        }
+        let kept = Placement { name: Some(SCHEMAS.to_owned()), remark: None };
+        Ok(match in_target {
+            InTarget::Related => kept,
+            _ if !is_selected => self.left_behind("topics does not select it. Add it to topics"),
+            InTarget::Free => kept,
+            InTarget::Other if renamed != SCHEMAS => {
+                let why = format!(
+                    "is copied as {renamed}, which the schema registry in {alias} does not read. Only mode = exact keeps the name, and only if {alias} has neither of the two topics"
+                );
+                Placement { name: Some(renamed), remark: Some(LeftOut::remark(SCHEMAS, why)) }
+            }
+            // The survey refuses a topic that is not a mirror topic of its source.
+            InTarget::Other if is_exact && config.names(SCHEMAS) => kept,
+            InTarget::Other => self.left_behind(&format!(
+                "{alias} has its own topic of that name, or the mirror lacks the permissions for it"
+            )),
+        })
+    }
+
+    fn left_behind(&self, why: &str) -> Placement {
+        let alias = &self.config.target.alias;
+        let why = format!("is not copied, so consumers in {alias} may lack their schemas: {why}");
+        let mut remark = LeftOut::remark(SCHEMAS, why);
+        remark.is_fault = self.config.names(SCHEMAS);
+        Placement { name: None, remark: Some(remark) }
+    }
+
+    async fn schemas_in_target(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+    ) -> Result<InTarget, Error> {
+        let exists = match target.refresh(Some(&[SCHEMAS.to_owned()])).await {
+            Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
+                return Ok(InTarget::Other);
+            }
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => false,
+            listed => listed.map(|()| true)?,
+        };
+        let theirs = if exists { own_configs(target).await? } else { Configs::new() };
+        let ((state, of_source), (_, of_target)) =
+            (Mark::of(&own_configs(source).await?), Mark::of(&theirs));
+        let names = |mark: &Mark, cluster: &Cluster<N>| {
+            mark.cluster().is_some() && mark.cluster() == cluster.id.as_deref()
+        };
+        // A site that was rebuilt has only its alias in the marks.
+        let is_related = names(&of_source, target)
+            || names(&of_target, source)
+            || (state == MirrorState::Promoted && of_source.alias == self.config.target.alias)
+            || of_target.alias == self.config.source.alias;
+        let is_owned = theirs.get(REGISTRY_OWNER).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        Ok(match target.topics().get(SCHEMAS).cloned() {
+            _ if is_related => InTarget::Related,
+            None => InTarget::Free,
+            Some(_) if is_owned || self.config.mode == Mode::Exact => InTarget::Other,
+            Some(topic) => self.schemas_by_progress(target, &topic).await?,
+        })
+    }
+
+    /// `mode = copy` commits each record with its progress. So a committed record without progress has another writer.
+    async fn schemas_by_progress(
+        &self,
+        target: &mut Cluster<N>,
+        topic: &Topic,
+    ) -> Result<InTarget, Error> {
+        if self.judged_schemas.get().is_none_or(|(id, _)| id != topic.id) {
+            let mut reader = Reader::new(target, SCHEMAS, 0);
+            reader.isolation = IsolationLevel::ReadCommitted;
+            match reader.next().await {
+                Ok(None) => return Ok(InTarget::Free),
+                Err(error) if error.may_pass() => return Err(error),
+                Ok(Some(_)) | Err(_) => {}
+            }
+            let progress = self.stored_progress(target).await?.remove(&(SCHEMAS.to_owned(), 0));
+            let is_copy = progress.flatten().is_some_and(|it| {
+                it.topic_ids.is_none_or(|(_, target_id)| target_id == topic.id.to_string())
+            });
+            self.judged_schemas.set(Some((topic.id, is_copy)));
+        }
+        let is_copy = self.judged_schemas.get().is_some_and(|(_, is_copy)| is_copy);
+        Ok(if is_copy { InTarget::Free } else { InTarget::Other })
+    }
+}
+
+/// They are empty if the mirror may not read them.
+async fn own_configs(cluster: &mut Cluster<impl Network>) -> Result<Configs, Error> {
+    match cluster.topic_config(SCHEMAS).await {
+        Err(error) if error.may_pass() => Err(error),
+        configs => Ok(configs.unwrap_or_default().own),
+    }
+}
