@@ -72,7 +72,13 @@ def new_mirror(sites: Sites, run_folder: Path, name: str) -> Iterator[NewMirror]
     made: list[Mirror] = []
 
     def make(keys: dict[str, str]) -> Mirror:
-        common = {"a->b.enabled": "true", "b->a.enabled": "true", "mode": "exact", "sync.topic.acls.interval.seconds": "1", "refresh.topics.interval.seconds": "1"}
+        common = {
+            "a->b.enabled": "true",
+            "b->a.enabled": "true",
+            "mode": "exact",
+            "sync.topic.acls.interval.seconds": "1",
+            "refresh.topics.interval.seconds": "1",
+        }
         clusters = {alias: {"bootstrap.servers": site.bootstrap} for alias, site in zip("ab", sites, strict=True)}
         made.append(Mirror(run_folder / f"{name}-{len(made)}.properties", clusters, common | keys))
         return made[-1]
