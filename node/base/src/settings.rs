@@ -4,6 +4,7 @@ use crate::memory_plan::MemoryPlan;
 use crate::refusal::Refusal;
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
 use flowstone_config::{self as config, Config, MirrorState, Settings, TopicConfig, TopicTiering};
+use flowstone_controller::{REGISTRY_OWNER_KEY, is_owned_by_registry};
 use flowstone_log::{Compaction, Durability, LogConfig};
 use flowstone_metadata::{ConfigResource, Image};
 use flowstone_partition::ThrottledReplicas;
@@ -39,6 +40,8 @@ pub struct TopicSettings {
     pub mirror_state: MirrorState,
     /// `flowstone.mirror.source`.
     pub mirror_source: String,
+    /// Whether producers may write. Otherwise the mirror or the schema registry is the only writer.
+    takes_producers: bool,
     rules: Rules,
 }
 
@@ -50,6 +53,10 @@ impl TopicSettings {
         if is_repair_pending {
             (config.retention_ms, config.retention_bytes) = (-1, -1);
             (config.local_retention_ms, config.local_retention_bytes) = (-1, -1);
+        }
+        let is_of_registry = is_owned_by_registry(image, topic);
+        if is_of_registry {
+            config.durability = config::Durability::Flushed; // Also if the broker's default is weaker.
         }
         let internal = is_internal_topic(topic);
         // As in Kafka, the config has no effect on these topics.
@@ -100,19 +107,26 @@ impl TopicSettings {
             follower_throttled: throttled(&config.follower_throttled),
             mirror_state: config.mirror_state,
             mirror_source: config.mirror_source,
+            takes_producers: config.mirror_state.is_writable() && !is_of_registry,
             rules,
         }
     }
 
-    /// Refuses a producer of a mirror topic, with an error that no client retries.
+    /// Refuses a producer of a mirror topic or of the schema registry's topic, with an error that no client retries.
     pub fn check_writable(&self) -> Result<(), Refusal> {
-        if self.mirror_state.is_writable() {
+        if self.takes_producers {
             return Ok(());
         }
         let topic = &self.topic;
-        let text = format!(
-            "{topic} is a read-only mirror topic. `flowstone mirror promote` makes it writable"
-        );
+        let text = if self.mirror_state.is_writable() {
+            format!(
+                "only the schema registry writes to {topic}. Its config {REGISTRY_OWNER_KEY}=false admits producers"
+            )
+        } else {
+            format!(
+                "{topic} is a read-only mirror topic. `flowstone mirror promote` makes it writable"
+            )
+        };
         Err(Refusal::new(ErrorCode::InvalidRequest, text))
     }
 

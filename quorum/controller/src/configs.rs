@@ -6,6 +6,7 @@ use crate::batch::{check_batch, refuse_all};
 use crate::error::{ApiError, ErrorKind};
 use crate::min_isr::{check_min_isr, clear_elr_for_config_change};
 use crate::mirror::check_mirror;
+use crate::registry::check_owner;
 use crate::repaired::REPAIR_PENDING_KEY;
 use crate::tiered::check_tiering;
 use crate::undelete::check_undelete_time;
@@ -233,7 +234,12 @@ fn alter_one(
     }
     let refuse = |kind| move |what| ApiError::new(kind, what);
     match resource.kind {
-        ResourceKind::Topic => check_topic_configs(image, &resource.name, before, &after, config)?,
+        ResourceKind::Topic => {
+            check_topic_configs(image, &resource.name, before, &after, config)?;
+            let partitions =
+                image.topics.named(&resource.name).map_or(0, |it| it.partition_count());
+            check_owner(image, (&resource.name, partitions), &after)?;
+        }
         ResourceKind::Broker if sender != Sender::OwnClient => check_sizes(&after)?,
         ResourceKind::Broker => {
             check_sizes(&after)?;

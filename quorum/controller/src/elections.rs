@@ -10,6 +10,7 @@ use crate::active::Active;
 use crate::change::{Change, Election, Mover};
 use crate::error::{ApiError, ErrorKind};
 use crate::moves::Reason;
+use crate::registry::check_not_owned;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -116,6 +117,7 @@ impl Active {
                 Err(ErrorKind::ElectionNotNeeded)
             }
             ElectionType::Unclean => {
+                check_not_owned(&self.image, &topic.name, "have an unclean election")?;
                 let record =
                     self.election(id, Election::Unclean).or_else(|| self.elect_new_disk(id));
                 record.map(Some).ok_or(ErrorKind::EligibleLeadersNotAvailable)

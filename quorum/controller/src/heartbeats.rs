@@ -17,6 +17,7 @@ use crate::change::{Change, Mover, TopicRules, topic_config};
 use crate::directories::told_directory;
 use crate::error::{ApiError, ErrorKind};
 use crate::ids::check_epoch;
+use crate::registry::is_owned_by_registry;
 use crate::repaired::{INSPECTED_INCARNATION, check_inspection};
 use crate::sessions::Silence;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -422,8 +423,12 @@ impl Active {
 }
 
 /// `unclean.leader.election.enable` of the topic, else of this controller, else of the cluster. `None` if no dynamic config has it.
+/// The topic of the schema registry allows none.
 pub fn unclean_enabled(image: &Image, controller: NodeId, topic: &str) -> Option<bool> {
     const KEY: &str = "unclean.leader.election.enable";
+    if is_owned_by_registry(image, topic) {
+        return Some(false);
+    }
     let own = image.config(&ConfigResource::topic(topic), KEY);
     let of_node = || image.config(&ConfigResource::broker(controller), KEY);
     let of_all = || image.config(&ConfigResource::all_brokers(), KEY);

@@ -36,6 +36,7 @@ mod mutations;
 mod partitions;
 mod placement;
 mod reassignments;
+mod registry;
 mod repaired;
 mod scram;
 mod sessions;
@@ -77,6 +78,7 @@ pub use mutations::{Allowance, Enforcement, MutationQuota, MutationQuotas, Mutat
 pub use partitions::{NewPartitions, Placer, create_partitions, create_partitions_within};
 pub use placement::{UsableBroker, place};
 pub use reassignments::{Reassigned, Reassignment, Target};
+pub use registry::{REGISTRY_OWNER_KEY, SCHEMAS_TOPIC, is_owned_by_registry};
 pub use repaired::{INSPECTED_INCARNATION, REPAIR_PENDING_KEY, mark_inspected};
 pub use scram::{
     DescribedScram, SCRAM_ITERATIONS, ScramDeletion, ScramMechanism, ScramUpsertion,

@@ -5,6 +5,7 @@ use crate::change::topic_config;
 use crate::error::{ApiError, ErrorKind};
 use crate::mutations::Allowance;
 use crate::placement::{UsableBroker, place};
+use crate::registry::check_not_owned;
 use crate::topics::named_twice;
 use crate::{Decision, Random, repeated};
 use alloc::format;
@@ -137,6 +138,7 @@ fn add_partitions(
             wish.name
         ));
     }
+    check_not_owned(image, &wish.name, "get more partitions")?;
     let added = (wish.count - before) as usize;
     let first = topic.partition(0).ok_or(ErrorKind::UnknownServer)?;
     let replication_factor = first.replicas.len();

@@ -9,6 +9,7 @@ use crate::error::{ApiError, ErrorKind};
 use crate::mirror::check_mirror;
 use crate::mutations::Allowance;
 use crate::partitions::{Placer, check_assignment, place_partitions};
+use crate::registry::{check_not_owned, check_owner};
 use crate::{Decision, Random, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -145,6 +146,7 @@ fn create_topic(
         check_room(records.len() + configs.len(), topic.assignments.len())?;
         assigned(image, topic)?
     };
+    check_owner(image, (&topic.name, assignment.len()), &configs)?;
     allowance.take(assignment.len())?;
     let id = random.id();
     let created = CreatedTopic {
@@ -376,5 +378,6 @@ fn choose(image: &Image, choice: &TopicChoice) -> Result<(String, Uuid), ApiErro
             "__consumer_offsets cannot be deleted: it holds the committed offsets of all groups. To drop them, delete the groups.",
         );
     }
+    check_not_owned(image, &found.name, "be deleted")?;
     Ok((found.name.to_string(), found.id))
 }

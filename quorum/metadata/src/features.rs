@@ -260,6 +260,9 @@ pub const SHARE_GROUPS: &str = "flowstone.share.groups";
 /// Flowstone's brokers list this if they write dead-letter topics. Flowstone 0.1.0 accepts their `share.version`, but writes none.
 pub const DEAD_LETTERS: &str = "flowstone.dead.letters";
 
+/// Flowstone's brokers list this if they take the requests of the schema registry, and refuse other producers of its topic.
+const REGISTRY: &str = "flowstone.registry";
+
 /// Flowstone's brokers list this if they coordinate streams groups.
 pub const STREAMS_GROUPS: &str = "flowstone.streams.groups";
 
@@ -277,6 +280,7 @@ const OWN_FEATURES: &[(&str, i16)] = &[
     (DEAD_LETTERS, 1),
     (HAND_OVER, 1),
     (MIRROR, 1),
+    (REGISTRY, 1),
     (SHARE_GROUPS, 1),
     (STREAMS_GROUPS, 1),
     (TIERED, 0),
@@ -339,6 +343,11 @@ pub fn serves(registered: &[BrokerFeature], name: &str) -> bool {
 /// Whether a broker that is registered with these features takes part in a hand-over. A broker of Apache Kafka does not.
 pub fn hands_over(registered: &[BrokerFeature]) -> bool {
     registered.iter().any(|it| it.name == HAND_OVER && it.max_supported_version > 0)
+}
+
+/// Whether a broker that is registered with these features knows the schema registry. A broker of Apache Kafka does not.
+pub fn has_registry(registered: &[BrokerFeature]) -> bool {
+    registered.iter().any(|it| it.name == REGISTRY && it.max_supported_version > 0)
 }
 
 /// Whether a broker that is registered with these features compacts logs.

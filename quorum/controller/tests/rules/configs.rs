@@ -1,6 +1,6 @@
 //! Config changes: each of Kafka's rules once.
 
-use crate::common::{after, apply, broker_without_compaction, cluster, config};
+use crate::common::{Cluster, after, apply, broker_without_compaction, cluster, config, topic};
 use flowstone_controller::ErrorKind::{self, *};
 use flowstone_controller::{
     ApiError, BrokerRegistration, ConfigChange, ConfigOp, Decision, NewTopic, Random, Restore,
@@ -70,6 +70,24 @@ fn a_mirror_topic_needs_new_brokers_and_ends_only_by_a_promotion() {
     assert!(error(replaced).contains("mirror promote"));
     let promoting = after(&following, &alter(&following, t(), &state("promoting")));
     assert_eq!(alter(&promoting, t(), &state("promoted")).records.len(), 1);
+}
+
+#[test]
+fn the_registry_owns_only_one_compacted_partition_among_new_brokers() {
+    let own = |partitions: &[&[i32]], policy, other: Option<MetadataRecord>| {
+        let mut cluster = Cluster::new(&[1]);
+        cluster.create(topic("_schemas", partitions));
+        let mut image = Image::clone(cluster.controller.image());
+        apply(&mut image, other);
+        let changes = [set("cleanup.policy", policy), set("flowstone.registry.owner", "true")];
+        let mut decision = alter(&image, ConfigResource::topic("_schemas"), &changes);
+        decision.response.remove(0).1.map_err(|error| error.message)
+    };
+    let of_kafka = RegisterBrokerRecord { broker_id: 9, ..Default::default() };
+    assert_eq!(own(&[&[1]], "compact", None), Ok(()));
+    assert!(own(&[&[1], &[1]], "compact", None).unwrap_err().contains("exactly one partition"));
+    assert!(own(&[&[1]], "compact,delete", None).unwrap_err().contains("cleanup.policy=compact"));
+    assert!(own(&[&[1]], "compact", Some(of_kafka.into())).unwrap_err().contains("broker 9"));
 }
 
 #[test]

@@ -226,6 +226,25 @@ fn an_unclean_leader_is_elected_only_where_allowed() {
     assert!(!cluster.alter(2, recovered).unwrap().recovering);
 }
 
+/// A lost record would let the schema registry give one id to two schemas.
+#[test]
+fn the_topic_of_the_registry_has_no_unclean_election_while_it_is_owned() {
+    let mut cluster = without_elr(&[1, 2]);
+    let t = cluster.create(topic("_schemas", &[&[1, 2]]));
+    cluster.configure("_schemas", "flowstone.registry.owner", "true");
+    cluster.configure("_schemas", "unclean.leader.election.enable", "true");
+    cluster.fence(2);
+    cluster.fence(1);
+    cluster.start(2);
+    cluster.pass(Duration::from_mins(5));
+    let asked = cluster.decide(|it| it.elect_leaders(ElectionType::Unclean, None, Duration::ZERO));
+    assert!(asked[0].1[0].1.as_ref().unwrap_err().message.contains("registry.owner=false"));
+    assert_eq!(cluster.led(t, 0).0, -1);
+    cluster.configure("_schemas", "flowstone.registry.owner", "false");
+    cluster.pass(Duration::from_mins(5));
+    assert_eq!(cluster.led(t, 0).0, 2);
+}
+
 /// ElectLeaders: what each type of election does, and does not need to do.
 #[test]
 fn operators_elect_leaders() {
