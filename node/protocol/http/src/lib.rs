@@ -1,4 +1,4 @@
-//! Parses HTTP/1.1: the head of a request for our servers, and a response for our clients. This
+//! Parses HTTP/1.1: a request for our servers, and a response for our clients. This
 //! crate does no I/O, so the caller reads the socket.
 
 mod escape;
@@ -6,5 +6,5 @@ mod request;
 mod response;
 
 pub use escape::{escaped, unescaped};
-pub use request::Request;
+pub use request::{Request, RequestHead};
 pub use response::{Head, HttpError, Parser, Response};

@@ -61,7 +61,7 @@ pub enum HttpError {
     Header(String),
 }
 
-/// Reads one response.
+/// Reads one response, or the body of a request.
 pub struct Parser {
     body_bytes_max: usize,
     /// What has arrived and is not read yet.
@@ -100,6 +100,16 @@ impl Parser {
             has_begun: false,
             closes: false,
         }
+    }
+
+    /// A parser of a body with this length, or with chunks if there is none.
+    pub(crate) fn of_body(length: Option<usize>, body_bytes_max: usize) -> Self {
+        Self { next: length.map_or(Next::ChunkSize, Next::Body), ..Self::new(body_bytes_max) }
+    }
+
+    /// The body, and the bytes that have arrived after it.
+    pub fn into_body(self) -> (Vec<u8>, Vec<u8>) {
+        (self.body, self.unread)
     }
 
     /// Whether any byte has arrived.
