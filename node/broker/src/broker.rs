@@ -10,6 +10,7 @@ use crate::cluster::producer_ids::ProducerIds;
 use crate::cluster::quorum::Quorum;
 use crate::coordinator::all::AllCoordinators;
 use crate::coordinator::memory::CoordinatorMemory;
+use crate::registry::state::{Registry, Shared};
 use crate::share::partitions::Shares;
 use crate::transactions::peers::TransactionPeers;
 use flowstone_links::Links;
@@ -19,6 +20,7 @@ use flowstone_types::PartitionId;
 use std::any::Any;
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The node's state on one core. Each field has a type of its own, and only that type's module
 /// changes the field.
@@ -32,11 +34,16 @@ pub struct Broker {
     shares: Shares,
     transaction_peers: TransactionPeers,
     to_leaders: Links,
+    registry: Registry,
 }
 
 impl Broker {
     /// Creates the state that a broker has before it has reached any other node.
-    pub fn new(shard: Rc<Shard>, coordinator_memory: CoordinatorMemory) -> Rc<Self> {
+    pub fn new(
+        shard: Rc<Shard>,
+        coordinator_memory: CoordinatorMemory,
+        registry: Arc<Shared>,
+    ) -> Rc<Self> {
         let (node, tls) = (&shard.node, &shard.security.tls);
         Rc::new(Self {
             quorum: Quorum::new(node, &tls.to_controllers),
@@ -47,6 +54,7 @@ impl Broker {
             shares: Shares::new(node.id, &tls.to_brokers),
             transaction_peers: TransactionPeers::new(node.id, &tls.to_brokers),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
+            registry: Registry::new(registry, node.id, &tls.to_brokers),
             shard,
         })
     }
@@ -97,6 +105,11 @@ impl Broker {
     /// groups.
     pub const fn to_leaders(&self) -> &Links {
         &self.to_leaders
+    }
+
+    /// The schema registry.
+    pub const fn registry(&self) -> &Registry {
+        &self.registry
     }
 }
 

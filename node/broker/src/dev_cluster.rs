@@ -223,6 +223,13 @@ fn configuration(options: &Options<'_>, node: &Node, all: &[Node]) -> anyhow::Re
         options.set,
     )?;
     keys.extend(options.set.iter().map(|(key, value)| (key.as_str(), value.clone())));
+    // As with `--port`, further nodes take the next ports.
+    if let Some(address) = keys.get_mut("flowstone.registry.listener")
+        && let Some((host, port)) = address.rsplit_once(':')
+        && let Ok(port @ 1..) = port.parse::<u16>()
+    {
+        *address = format!("{host}:{}", u32::from(port) + u32::from(node.id) - 1);
+    }
     Ok(text(&keys))
 }
 

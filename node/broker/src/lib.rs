@@ -15,6 +15,7 @@ mod disk_encryption;
 mod metrics;
 mod network;
 mod placement;
+mod registry;
 mod services;
 mod share;
 mod tiered_status;

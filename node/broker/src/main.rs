@@ -97,6 +97,7 @@ Examples:
   flowstoned dev                                  try it: data in ./flowstone-data, port 9092
   flowstoned dev --nodes 3                        a cluster on ports 9092 to 9094
   flowstoned dev --port 0 --set num.partitions=4
+  flowstoned dev --set flowstone.registry.listener=127.0.0.1:8081
   flowstone format --standalone -t $(flowstone random-uuid) -c server.properties
   flowstoned --config server.properties
   flowstoned config --list

@@ -2,8 +2,10 @@
 
 use crate::broker::Broker;
 use crate::network::{connection, sasl};
+use crate::registry;
 use crate::transactions::verification;
 use bytes::Bytes;
+use flowstone_base::refusal::Refusal;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_shard::connections::client::{Client, ConnectionState};
 use flowstone_shard::connections::end::End;
@@ -12,8 +14,10 @@ use flowstone_shard::connections::open_connections::Handle;
 use flowstone_shard::connections::replies::{Pending, Reply};
 use flowstone_shard::services::{Services, Work, Writer};
 use flowstone_transport::Stream;
-use flowstone_types::{LeaderEpoch, PartitionId};
+use flowstone_types::{LeaderEpoch, Offset, PartitionId};
+use flowstone_wire::mirror::RegistryRequest;
 use flowstone_wire::{ErrorCode, Request};
+use std::ops::Range;
 use std::rc::Rc;
 
 impl Services for Broker {
@@ -44,6 +48,14 @@ impl Services for Broker {
         frame: Bytes,
     ) -> Work<'a, Result<Reply, End>> {
         Box::pin(async move { connection::answer_node(&self, handle, client, frame).await })
+    }
+
+    fn answer_registry(
+        self: Rc<Self>,
+        request: RegistryRequest,
+        batch: Bytes,
+    ) -> Work<'static, Result<Range<Offset>, Refusal>> {
+        Box::pin(async move { registry::leader::answer(&self, request, batch).await })
     }
 
     fn disconnected<'a>(

@@ -68,6 +68,11 @@ impl<'a> Permissions<'a> {
         self.client.remembered.borrow().generation
     }
 
+    /// Whether the client may do everything: there is no authorizer, or the client is a super user.
+    pub fn allows_everything(&self) -> bool {
+        self.ask(|client| !client.is_super_user()) != Some(true)
+    }
+
     /// The answer to a question. A denial is not logged.
     pub fn answer(&self, question: Question<'_>) -> bool {
         if self.needs_foresight() {

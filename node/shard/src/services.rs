@@ -6,12 +6,15 @@ use crate::connections::frames::Frames;
 use crate::connections::open_connections::Handle;
 use crate::connections::replies::{Pending, Reply};
 use bytes::Bytes;
+use flowstone_base::refusal::Refusal;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_transactions::{Producer, Version};
 use flowstone_transport::Stream;
-use flowstone_types::{LeaderEpoch, PartitionId};
+use flowstone_types::{LeaderEpoch, Offset, PartitionId};
+use flowstone_wire::mirror::RegistryRequest;
 use flowstone_wire::{ErrorCode, Request};
 use std::any::Any;
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -56,6 +59,13 @@ pub trait Services: Any {
         client: &'a mut Client,
         frame: Bytes,
     ) -> Work<'a, Result<Reply, End>>;
+
+    /// Answers the schema registry of another broker, as the leader of its topic. Returns the committed offsets.
+    fn answer_registry(
+        self: Rc<Self>,
+        request: RegistryRequest,
+        batch: Bytes,
+    ) -> Work<'static, Result<Range<Offset>, Refusal>>;
 
     /// A connection has ended. `is_lost` says that its peer or the network has ended it.
     fn disconnected<'a>(

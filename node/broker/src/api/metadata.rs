@@ -5,6 +5,7 @@ use crate::cluster::auto_create;
 use crate::cluster::forward::Requester;
 use crate::cluster::kept_logs;
 use crate::cluster::stalls::cut_off;
+use crate::registry;
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Topic};
 use flowstone_security::permissions::Permissions;
@@ -81,7 +82,9 @@ impl Respond for MetadataRequest {
             if creates {
                 let missing = allowed.iter().filter(|named| missing(named));
                 let names = missing.filter_map(|named| named.name().map(str::to_owned));
-                let names = names.filter(|name| !kept_logs::reserves(&image, name));
+                let names = names.filter(|name| {
+                    !kept_logs::reserves(&image, name) && !registry::is_reserved(&broker.node, name)
+                });
                 auto_create::begin(broker, Requester::client(client), names.clone());
                 if client.has_joined_group.get() {
                     auto_create::wait_for(broker, names).await;

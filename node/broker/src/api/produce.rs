@@ -2,7 +2,7 @@
 
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve};
 use flowstone_shard::connections::replies::Pending;
-use flowstone_shard::handlers::{produce, produce_errors};
+use flowstone_shard::handlers::{produce, produce_errors, produce_registry};
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 
@@ -17,6 +17,9 @@ impl Handler for ProduceRequest {
     const CHANGES: Option<Changes<Self>> = None;
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        if produce_registry::find(request).is_some() {
+            return ask.cluster(AclOperation::ClusterAction);
+        }
         if let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
             ask.transactional_id(AclOperation::Write, id);
         }

@@ -90,13 +90,19 @@ pub async fn ensure(
     if broker.view.image().topics.named(name).is_some() {
         return Ok(());
     }
-    let failed = |why: &str| {
-        Refusal::new(ErrorCode::CoordinatorNotAvailable, format!("cannot create {name}: {why}"))
-    };
     let mut topic = describe(&broker.node.config.settings, name);
     topic
         .configs
         .extend(configs.iter().map(|&(key, value)| (key.to_owned(), Some(value.to_owned()))));
+    ensure_as_described(broker, topic).await
+}
+
+/// Asks the active controller for a topic with its own counts and configs. It may exist already.
+pub async fn ensure_as_described(broker: &Rc<Broker>, topic: NewTopic) -> Result<(), Refusal> {
+    let name = topic.name.clone();
+    let failed = |why: &str| {
+        Refusal::new(ErrorCode::CoordinatorNotAvailable, format!("cannot create {name}: {why}"))
+    };
     let response = controller_link::ask(broker, request(&[topic])).await;
     let response = response.map_err(|error| failed(&error.to_string()))?;
     let code = response.topics.first().map_or(0, |topic| topic.error_code);

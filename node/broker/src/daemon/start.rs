@@ -15,6 +15,7 @@ use crate::coordinator::memory::CoordinatorMemory;
 use crate::metrics::http;
 use crate::network::{connection_watch, listener, tls_renewal};
 use crate::placement;
+use crate::registry::{self, listener::Port};
 use anyhow::{Context, anyhow, bail};
 use flowstone_base::life::Stage;
 use flowstone_base::memory_plan::{CoordinatorPercents, MemoryPlan};
@@ -70,6 +71,7 @@ pub struct Boot {
     routing: OnceLock<RouteLimits>,
     audit: Way,
     coordinator_memory: CoordinatorMemory,
+    registry: Arc<registry::state::Shared>,
     /// Shard 0 reads them before it starts the others.
     accounts: OnceLock<Accounts>,
     /// Each shard takes its own mailboxes, once.
@@ -118,6 +120,7 @@ impl Boot {
         Arc::new(Self {
             audit: Way::new(&config),
             coordinator_memory: CoordinatorMemory::of_node(&memory),
+            registry: registry::state::Shared::new(&config),
             accounts: OnceLock::new(),
             config,
             shards,
@@ -219,7 +222,8 @@ impl Boot {
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
         let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
-        let broker = Broker::new(Rc::clone(&shard), self.coordinator_memory.clone());
+        let registry = Arc::clone(&self.registry);
+        let broker = Broker::new(Rc::clone(&shard), self.coordinator_memory.clone(), registry);
         shard.set_services(&broker);
         let Accounts { to_brokers, to_controllers } =
             self.accounts.get().expect("they were read").clone();
@@ -248,6 +252,7 @@ impl Boot {
         let audit = Writer::open(&self.config, &self.audit).await?;
         let metrics = http::open(&self.config, self.served, &tls).await?;
         let (listeners, plans) = listener::bind(&self.config).await?;
+        let registry = registry::listener::bind(&self.config, &listeners, &plans).await?;
         for (listener, plan) in listeners.iter().zip(&plans) {
             if let Some(keys) = listener.logins.as_ref().and_then(|logins| logins.signing_keys()) {
                 keys.start(plan.name).await?;
@@ -280,7 +285,7 @@ impl Boot {
             }
             Ok(())
         });
-        let mut served = self.serve(&broker, listeners, metrics, began, &mut told).await;
+        let mut served = self.serve(&broker, listeners, registry, metrics, began, &mut told).await;
         // The epoch in the marker is still the one that the controller knows.
         let is_unregistered = matches!(served, Ok(None)) && broker.node.broker_epoch() < 0;
         let has_not_served = served.is_err() || is_unregistered;
@@ -323,6 +328,7 @@ impl Boot {
         &self,
         broker: &Rc<Broker>,
         listeners: Vec<listener::Bound>,
+        registry: Option<Port>,
         metrics: Option<SocketAddr>,
         began: flowstone_types::Instant,
         told: impl Future<Output = anyhow::Result<()>>,
@@ -366,16 +372,28 @@ impl Boot {
             listener.socket.listen().with_context(|| format!("cannot listen on {shown}"))?;
             accept((listener, plan));
         }
+        let registry = registry.map(|port| port.start(broker)).transpose()?;
+        if registry.is_some() {
+            spawn(load_schemas(Rc::clone(broker)));
+        }
         broker.life.set(Stage::Ready);
-        announce(broker, metrics, now().since(began));
+        announce(broker, metrics, registry.as_deref(), now().since(began));
         systemd::tell_of_serving(broker);
         audit_topic::start(broker);
         placement::task::start(broker, self.cpus.get().copied().unwrap_or(self.shards));
         spawn(systemd::keep_watchdog(Rc::clone(broker), Stage::Stopping));
         if self.served == Served::Dev && io::stdout().is_terminal() {
-            welcome(&broker.node, metrics);
+            welcome(&broker.node, metrics, registry.as_deref());
         }
         Ok(Some(quorum))
+    }
+}
+
+/// Reads the schema registry's topic before the first request needs it.
+async fn load_schemas(broker: Rc<Broker>) {
+    let began = now();
+    if let Ok(table) = registry::caught_up(&broker).await {
+        info!(schemas = table.counts().schemas, took = ?now().since(began), "loaded the schema registry");
     }
 }
 
@@ -462,7 +480,7 @@ fn shown(listener: &ListenerPlan) -> String {
 }
 
 /// Logs one line that says what this node serves.
-fn announce(shard: &Shard, metrics: Option<SocketAddr>, took: Duration) {
+fn announce(shard: &Shard, metrics: Option<SocketAddr>, registry: Option<&str>, took: Duration) {
     let node = &shard.node;
     let is_open =
         |it: &&ListenerPlan| !it.protocol.has_tls() && !it.bound.ip().to_canonical().is_loopback();
@@ -478,6 +496,7 @@ fn announce(shard: &Shard, metrics: Option<SocketAddr>, took: Duration) {
         cluster = node.cluster_id,
         listeners = listeners.join(","),
         metrics = metrics.map_or("off".to_owned(), |address| http::url(&node.config, address)),
+        registry,
         io = if node.direct_io { "direct" } else { "buffered" },
         ?took,
         "ready"
@@ -489,7 +508,7 @@ fn announce(shard: &Shard, metrics: Option<SocketAddr>, took: Duration) {
 }
 
 /// Tells a user at a terminal how to go on.
-fn welcome(node: &Node, metrics: Option<SocketAddr>) {
+fn welcome(node: &Node, metrics: Option<SocketAddr>, registry: Option<&str>) {
     let Some(listener) = node.listeners.iter().find(|listener| !listener.for_controllers) else {
         return;
     };
@@ -508,6 +527,9 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>) {
     );
     if let Some(address) = metrics {
         println!("  Metrics  {}", http::url(&node.config, address));
+    }
+    if let Some(url) = registry {
+        println!("  Schemas  {url}");
     }
     println!("  Ctrl-C stops it; what was acknowledged stays.\n");
 }

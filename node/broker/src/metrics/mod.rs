@@ -12,6 +12,7 @@ pub mod http;
 mod partitions;
 mod process;
 mod quorum;
+mod registry;
 mod scrape;
 mod stages;
 mod text;
@@ -120,6 +121,29 @@ metrics! {
     Counter "kafka_server_brokertopicmetrics_replicationbytesout_total" []
         "Bytes of record batches sent to followers." =
         |all, out| out.put(&[], all.traffic_total(|t| t.replicated_out));
+
+    // The schema registry.
+    Counter "flowstone_registry_responses_total" [status]
+        "Responses of the schema registry, by HTTP status." =
+        |all, out| all.registry.responses.iter().for_each(|(status, count)| out.put(&[&status.to_string()], count));
+    Gauge "flowstone_registry_caught_up" []
+        "Whether this broker can read _schemas to its end. Otherwise it serves only the schemas that it knows." =
+        |all, out| all.registry.is_caught_up.iter().for_each(|it| out.put(&[], u8::from(*it)));
+    Gauge "flowstone_registry_subjects" []
+        "Subjects in the schema registry." =
+        |all, out| all.registry.table.iter().for_each(|(counts, _)| out.put(&[], counts.subjects));
+    Gauge "flowstone_registry_schemas" []
+        "Schemas in the schema registry." =
+        |all, out| all.registry.table.iter().for_each(|(counts, _)| out.put(&[], counts.schemas));
+    Gauge "flowstone_registry_unreadable_records" []
+        "Records of _schemas that the schema registry cannot read. `flowstone registry check` lists them." =
+        |all, out| all.registry.table.iter().for_each(|(counts, _)| out.put(&[], counts.unreadable_records));
+    Gauge "flowstone_registry_table_bytes" []
+        "Memory of the schema registry's table. Above flowstone.registry.memory.bytes, new schemas are refused." =
+        |all, out| all.registry.table.iter().for_each(|(_, bytes)| out.put(&[], bytes));
+    Gauge "flowstone_registry_compiled_bytes" []
+        "Memory of the schema registry's compiled schemas." =
+        |all, out| all.registry.compiled_bytes.iter().for_each(|bytes| out.put(&[], bytes));
 
     // Tiered storage. The series without a topic is the total.
     Counter "kafka_server_brokertopicmetrics_remotecopybytes_total" [topic]

@@ -256,6 +256,13 @@ impl Audit {
         }
     }
 
+    /// A client has changed the schema registry, or may have.
+    pub fn registry_changed(&self, client: &Identity, api: &'static str, change: Change) {
+        if let Some(post) = self.post.as_ref().filter(|post| post.changes) {
+            post.send(Event::Change(who(client), api, String::new(), change));
+        }
+    }
+
     /// This node has created topics, because a client uses them.
     pub fn created(&self, who: &Who, topics: &[(String, Option<ErrorCode>)]) {
         let Some(post) = self.post.as_ref().filter(|post| post.changes) else { return };

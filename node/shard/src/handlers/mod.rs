@@ -12,5 +12,6 @@ pub mod produce_errors;
 mod produce_mirror;
 mod produce_moved;
 mod produce_paused;
+pub mod produce_registry;
 mod produce_room;
 mod produce_tiered;

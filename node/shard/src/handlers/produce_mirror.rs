@@ -5,7 +5,7 @@
 
 use super::call::Call;
 use super::produce_errors::counted;
-use super::produce_room;
+use super::{produce_registry, produce_room};
 use crate::connections::client::Client;
 use crate::connections::replies::Pending;
 use crate::quotas::enforce;
@@ -44,6 +44,9 @@ pub fn is_of_mirror(request: &ProduceRequest) -> bool {
 
 /// Appends the writes. The result waits for their commit.
 pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
+    if let Some((asked, batch)) = produce_registry::find(&request) {
+        return produce_registry::serve(asked, batch, call);
+    }
     let Call { shard, client, permissions, reply_to, began } = call;
     let until = began.after(millis(request.timeout_ms));
     let mut response = ProduceResponse::default();
@@ -111,7 +114,8 @@ fn check(
 ) -> Result<Write, Refusal> {
     let invalid =
         || Refusal::new(ErrorCode::InvalidRequest, "this is not a valid write of a mirror");
-    let kind = MirrorWrite::of(&data).ok_or_else(invalid)?;
+    let kind = MirrorWrite::of(&data).filter(|it| !matches!(it, MirrorWrite::Registry(_)));
+    let kind = kind.ok_or_else(invalid)?;
     let rules = shard.view.settings(id.topic)?.rules(true);
     let records = data.records.unwrap_or_default();
     let batches = check_mirrored(&records, &rules);

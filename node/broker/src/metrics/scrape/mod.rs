@@ -3,6 +3,7 @@
 mod series;
 
 use super::process::{self, Process};
+use super::registry::OfRegistry;
 use super::transactions::OfTransactions;
 use crate::broker::Broker;
 use crate::share::figures::OfShares;
@@ -66,6 +67,8 @@ pub struct Scrape {
     pub dirs: Vec<OfDir>,
     /// Tiered storage, if this broker has a store.
     pub tiered: Option<TieredStatus>,
+    /// The schema registry.
+    pub registry: OfRegistry,
     stage: Stage,
     min_isr: i32,
     /// The configuration in force.
@@ -373,6 +376,7 @@ impl Scrape {
             process: offload(process::look).await,
             dirs,
             tiered,
+            registry: OfRegistry::look(broker),
             stage: broker.life.stage(),
             min_isr: broker.view.config().topic(None).min_insync_replicas,
             config: Box::new((*broker.view.config()).clone()),
