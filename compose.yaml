@@ -2,6 +2,7 @@
 #
 # Clients connect to 127.0.0.1:9092, and other services of this file to node-1:19092.
 # The console prints its URL, which has a new token after each start: docker compose logs console
+# Any value of SCHEMA_REGISTRY adds a schema registry at http://127.0.0.1:8081 and http://node-1:8081: SCHEMA_REGISTRY=on docker compose up
 name: flowstone
 
 x-image: &image
@@ -29,13 +30,16 @@ x-settings: &settings
   KAFKA_DEFAULT_REPLICATION_FACTOR: 3
   KAFKA_MIN_INSYNC_REPLICAS: 2
   KAFKA_FLOWSTONE_MEMORY_BYTES: 536870912
+  KAFKA_FLOWSTONE_REGISTRY_LISTENER: ${SCHEMA_REGISTRY:+0.0.0.0:8081}
+  FLOWSTONE_SCHEMA_REGISTRY: &registry ${SCHEMA_REGISTRY:+http://node-1:8081,http://node-2:8081,http://node-3:8081}
   FLOWSTONE_BOOTSTRAP: node-1:19092,node-2:19092,node-3:19092
 
 services:
   node-1:
     <<: *node
     build: .
-    ports: ["127.0.0.1:9092:9092"]
+    # Without the registry, Docker takes any free port, so that 8081 stays free for another service.
+    ports: ["127.0.0.1:9092:9092", "127.0.0.1:${SCHEMA_REGISTRY:+8081}:8081"]
     volumes: ["node-1:/var/lib/kafka/data"]
     environment:
       <<: *settings
@@ -64,6 +68,7 @@ services:
     ports: ["127.0.0.1:9645:9645"]
     environment:
       FLOWSTONE_BOOTSTRAP: node-1:19092,node-2:19092,node-3:19092
+      FLOWSTONE_SCHEMA_REGISTRY: *registry
     depends_on:
       node-1: {condition: service_healthy}
     # It has no state, and as a container's first process it ignores SIGTERM.

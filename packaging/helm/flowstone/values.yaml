@@ -43,11 +43,15 @@ external:
   # Allows the listener without scram.secret.
   allowAnonymous: false
 
+# Each broker serves the schema registry on port 8081, with the TLS and the users of the clients' listener.
+schemaRegistry:
+  enabled: false
+
 # Closes the controller port to other pods. Kubernetes adds up policies, so this one also admits its peers if yours refuse them.
 networkPolicy:
   enabled: false
   # The peers that may reach the ports 9092 and 9644, as in `from` of a NetworkPolicy. [{namespaceSelector: {}}] admits all pods.
-  # An external listener is open to all.
+  # The clients may also reach the schema registry. An external listener is open to all.
   clients: []
   metrics: []
   # The voters and brokers outside this release. They may reach the ports 9092 and 9093.

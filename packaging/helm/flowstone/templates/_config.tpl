@@ -33,6 +33,7 @@ The pods know their own addresses, and their volumes know which of them vote. So
   "node.id" $derived "broker.id" $derived "process.roles" $derived
   "controller.quorum.voters" $derived
   "listeners" $listeners "advertised.listeners" $listeners
+  "flowstone.registry.listener" "Use schemaRegistry.enabled"
   "log.dir" "Use log.dirs" }}
 {{- $fixed := dict
   "controller.listener.names" (list "CONTROLLER")
@@ -76,6 +77,9 @@ transaction.state.log.min.isr={{ $inSync }}
 share.coordinator.state.topic.replication.factor={{ $replicas }}
 share.coordinator.state.topic.min.isr={{ $inSync }}
 flowstone.memory.percent=50
+{{- if include "flowstone.hasRegistry" . }}
+flowstone.registry.listener=[::]:8081
+{{- end }}
 {{- if .Values.tls.secret }}
 config.providers=dir
 config.providers.dir.param.allowed.paths=/etc/kafka/tls

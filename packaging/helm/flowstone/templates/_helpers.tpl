@@ -22,6 +22,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ if .Values.scram.secret }}SASL_{{ end }}{{ if .Values.tls.secret }}SSL{{ else }}PLAINTEXT{{ end }}
 {{- end }}
 
+{{/* Empty unless the brokers serve the schema registry. */}}
+{{- define "flowstone.hasRegistry" -}}
+{{ if (.Values.schemaRegistry | default dict).enabled }}true{{ end }}
+{{- end }}
+
 {{/* The values of the external listener as JSON, with its port step. They are empty if there is none. */}}
 {{- define "flowstone.external" -}}
 {{- $external := merge (dict) (.Values.external | default dict) (dict "type" "LoadBalancer" "port" 9094) }}

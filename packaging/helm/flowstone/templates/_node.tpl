@@ -43,6 +43,9 @@ spec:
       ports:
         {{- if eq $role "broker" }}
         - {name: broker, containerPort: 9092}
+        {{- if include "flowstone.hasRegistry" $root }}
+        - {name: registry, containerPort: 8081}
+        {{- end }}
         {{- if include "flowstone.external" $root | fromJson }}
         - {name: external, containerPort: 9094}
         {{- end }}

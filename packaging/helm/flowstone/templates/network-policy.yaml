@@ -31,6 +31,10 @@ spec:
       from: {{ toJson . }}
     {{- end }}
     {{- end }}
+    {{- if include "flowstone.hasRegistry" . }}
+    - ports: [{port: 8081}]
+      from: {{ append ($policy.clients | default list) (dict "podSelector" (fromJson $nodes)) | toJson }}
+    {{- end }}
     {{- if $external }}
     - ports: [{port: 9094}]
     {{- end }}

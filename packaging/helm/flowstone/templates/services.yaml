@@ -14,6 +14,9 @@ spec:
     app.kubernetes.io/component: broker
   ports:
     - {name: kafka, port: 9092}
+    {{- if include "flowstone.hasRegistry" . }}
+    - {name: registry, port: 8081}
+    {{- end }}
 ---
 # The names of the pods. A pod becomes ready only after the others have reached it.
 apiVersion: v1

@@ -130,6 +130,17 @@ def test_only_the_nodes_reach_the_controller_port():
     assert [{"podSelector": {"matchLabels": pod(objects, "Job")["metadata"]["labels"]}}] in peers(objects, 9092)
 
 
+def test_one_value_turns_the_schema_registry_on():
+    apps = {"namespaceSelector": {}}
+    objects = render(schemaRegistry={"enabled": True}, networkPolicy={"enabled": True, "clients": [apps]})
+    policy = objects["NetworkPolicy"]["spec"]
+    assert "flowstone.registry.listener=[::]:8081" in config_maps(objects)
+    assert {"name": "registry", "port": 8081} in objects["Service"]["spec"]["ports"]
+    assert {"ports": [{"port": 8081}], "from": [apps, {"podSelector": policy["podSelector"]}]} in policy["ingress"]
+    assert not re.search(r"\b8081\b", json.dumps(render(schemaRegistry=None, networkPolicy={"enabled": True, "clients": [apps]})))
+    assert "schemaRegistry.enabled" in template({"config": {"flowstone.registry.listener": ":8081"}}).stderr
+
+
 def test_no_port_is_opened_by_default():
     assert "NetworkPolicy" not in render() | render(networkPolicy=None)
     assert "networkPolicy.clients" in template({"networkPolicy": {"enabled": True}}).stderr

@@ -23,6 +23,9 @@ flowstone_log_dirs: "{{ flowstone_disks | map('regex_replace', '^(.+)$', '/var/l
 # Runs `flowstone host tune`, and installs chrony if no time service runs.
 flowstone_tune: true
 
+# Each broker serves the schema registry on port 8081, with HTTPS and the SCRAM users. Open that port in the hosts' firewalls.
+flowstone_schema_registry: false
+
 # Keys for server.properties. They override the secured configuration, and null removes a key. super.users adds to the nodes and admin.
 # Each run also sets the cluster-wide min.insync.replicas to the value in that file.
 flowstone_config: {}

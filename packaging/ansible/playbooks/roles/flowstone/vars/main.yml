@@ -53,6 +53,7 @@ flowstone_keys: >-
   {{ flowstone_node_keys | combine(
     flowstone_small_cluster_keys if flowstone_brokers | length < 3 else {},
     {'flowstone.data.encryption': 'required'} if flowstone_disks else {},
+    {'flowstone.registry.listener': '0.0.0.0:8081'} if flowstone_schema_registry | bool and 'broker' in flowstone_node.roles else {},
     flowstone_config,
     {'super.users': flowstone_super_users | unique(case_sensitive=true) | join(';')}) }}
 # The values of these keys go into secrets.properties, so that --diff can show server.properties.
