@@ -283,11 +283,20 @@ pub fn partitions(
     cluster: &ClusterFacts,
     is_bad: impl Fn(&Topic, &Partition) -> bool,
 ) -> Vec<String> {
-    let of_topic = |topic: &'_ Topic| {
-        let bad = topic.partitions.iter().filter(|partition| is_bad(topic, partition));
-        bad.map(|partition| format!("{}-{}", topic.name, partition.index)).collect::<Vec<_>>()
-    };
-    cluster.topics.iter().flat_map(of_topic).collect()
+    described_partitions(cluster, |topic, partition| is_bad(topic, partition).then(String::new))
+}
+
+/// The partitions for which `describe` has a text, each followed by that text.
+fn described_partitions(
+    cluster: &ClusterFacts,
+    describe: impl Fn(&Topic, &Partition) -> Option<String>,
+) -> Vec<String> {
+    let all = cluster.topics.iter().flat_map(|it| std::iter::repeat(it).zip(&it.partitions));
+    all.filter_map(|(topic, partition)| {
+        let text = describe(topic, partition)?;
+        Some(format!("{}-{}{text}", topic.name, partition.index))
+    })
+    .collect()
 }
 
 fn leaderless(cluster: &ClusterFacts) -> Finding {
@@ -302,24 +311,22 @@ pub fn min_in_sync(topic: &Topic, replicas: usize) -> usize {
     set.unwrap_or(1).min(replicas)
 }
 
-/// The partitions with an in-sync replica that takes no records, such as `orders-3 (broker 4: its disk is full)`.
-fn broken_replicas(cluster: &ClusterFacts) -> Vec<String> {
-    let mut evidence = Vec::new();
-    for topic in &cluster.topics {
-        evidence.extend(topic.partitions.iter().filter(|it| it.leader >= 0).filter_map(
-            |partition| {
-                partition.isr.iter().find_map(|id| {
-                    let why = cluster.why_broken(topic, partition, *id)?;
-                    Some(format!("{}-{} (broker {id}: {why})", topic.name, partition.index))
-                })
-            },
-        ));
-    }
-    evidence
+/// Why the first of these replicas that takes no records takes none, such as ` (broker 4: its disk is full)`.
+fn first_broken<'a>(
+    cluster: &ClusterFacts,
+    (topic, partition): (&Topic, &Partition),
+    mut brokers: impl Iterator<Item = &'a i32>,
+) -> Option<String> {
+    brokers.find_map(|id| {
+        Some(format!(" (broker {id}: {})", cluster.why_broken(topic, partition, *id)?))
+    })
 }
 
 fn refusing(cluster: &ClusterFacts) -> Finding {
-    let mut broken = broken_replicas(cluster);
+    let mut broken = described_partitions(cluster, |topic, partition| {
+        let why = first_broken(cluster, (topic, partition), partition.isr.iter());
+        why.filter(|_| partition.leader >= 0)
+    });
     let evidence = partitions(cluster, |topic, partition| {
         partition.leader >= 0 && partition.isr.len() < min_in_sync(topic, partition.replicas.len())
     });
@@ -334,16 +341,11 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
 }
 
 fn lagging_replicas(cluster: &ClusterFacts) -> Finding {
-    let mut evidence = Vec::new();
-    for topic in &cluster.topics {
-        for partition in topic.partitions.iter().filter(|it| it.isr.len() < it.replicas.len()) {
-            let mut outside = partition.replicas.iter().filter(|id| !partition.isr.contains(id));
-            let why = outside.find_map(|id| {
-                Some(format!(" (broker {id}: {})", cluster.why_broken(topic, partition, *id)?))
-            });
-            evidence.push(format!("{}-{}{}", topic.name, partition.index, why.unwrap_or_default()));
-        }
-    }
+    let evidence = described_partitions(cluster, |topic, partition| {
+        let outside = partition.replicas.iter().filter(|id| !partition.isr.contains(id));
+        (partition.isr.len() < partition.replicas.len())
+            .then(|| first_broken(cluster, (topic, partition), outside).unwrap_or_default())
+    });
     let advice = "Some of their replicas are not in sync: a broker is down or slow, or its disk takes no records. `flowstone topics describe --under-replicated` shows which.";
     judge("replicas", State::Warning, &evidence, "all are in sync", advice)
 }

@@ -62,12 +62,11 @@ impl ClusterFacts {
 
     /// The brokers that report a damaged segment of a partition.
     pub fn damaged_replicas(&self, topic: &str, index: i32) -> Vec<i32> {
-        let broker = |subject: &str| {
-            let (partition, broker) = subject.split_once(" on broker ")?;
-            let (name, number) = partition.rsplit_once('-')?;
-            broker.parse().ok().filter(|_| name == topic && number.parse() == Ok(index))
-        };
         let damaged = self.symptoms.iter().filter(|it| it.kind == Kind::DamagedSegment as i8);
+        let broker = |subject: &str| {
+            let mut ids = self.brokers.iter().map(|it| it.id);
+            ids.find(|id| subject == Symptom::replica(topic, index, *id))
+        };
         damaged.filter_map(|it| broker(&it.subject)).collect()
     }
 

@@ -106,6 +106,13 @@ schema! {
     }
 }
 
+impl Symptom {
+    /// The subject of a [`Kind::DamagedSegment`].
+    pub fn replica(topic: &str, index: i32, broker: i32) -> String {
+        format!("{topic}-{index} on broker {broker}")
+    }
+}
+
 impl Symptoms {
     /// Adds the field to a request.
     pub fn ask(request: DescribeLogDirsRequest) -> DescribeLogDirsRequest {
