@@ -126,6 +126,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// Whether a connection that has sent a Produce with `acks=0` is still open.
+    pub fn has_acks_0_producer(&self) -> bool {
+        Arc::strong_count(&self.acks_0_producers) > 1
+    }
+
     /// Whether this broker has begun its controlled shutdown.
     pub fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::Relaxed)

@@ -65,13 +65,7 @@ pub async fn acquire(
         records.saturating_mul(led.record_bytes.get()).saturating_add(DISK_READ_BYTES_MIN);
     let wanted = wanted(led, from, expected.min(READ_BYTES_MAX));
     let id = ConsumerId::ShareGroup(led.group_hash());
-    let reader = Reader::Consumer {
-        id,
-        isolation: delivery.isolation,
-        rack: None,
-        racks: None,
-        is_repair: false,
-    };
+    let reader = Reader::of_leader(id, delivery.isolation);
     let room = Room { bytes: budget.bytes, is_empty: budget.is_empty, is_its_turn: true };
     let attempt = read_partition(&led.partition, &wanted, &reader, room, memory).await;
     if let Again::WithMemory(lack) = attempt.again {
@@ -133,13 +127,7 @@ pub async fn copy(
     budgets: &ResponseBudgets,
 ) -> Result<(Bytes, i64, Held), Refusal> {
     let id = ConsumerId::DeadLetters(led.group_hash());
-    let reader = Reader::Consumer {
-        id,
-        isolation: Isolation::ReadUncommitted,
-        rack: None,
-        racks: None,
-        is_repair: false,
-    };
+    let reader = Reader::of_leader(id, Isolation::ReadUncommitted);
     let (room, mut needed) = (Room { bytes, is_empty: true, is_its_turn: true }, memory_for(bytes));
     loop {
         let mut memory = budgets.response_with(needed).await;

@@ -65,6 +65,11 @@ pub enum MayRead {
 }
 
 impl Reader {
+    /// A consumer that reads only from leaders.
+    pub const fn of_leader(id: ConsumerId, isolation: Isolation) -> Self {
+        Self::Consumer { id, isolation, rack: None, racks: None, is_repair: false }
+    }
+
     /// Which transactions the reader gets.
     pub fn isolation(&self) -> Isolation {
         match self {

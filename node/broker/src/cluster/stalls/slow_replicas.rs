@@ -26,7 +26,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
@@ -148,10 +147,13 @@ async fn ask_who_may_leave(
     let has_old_metadata = speeds.has_old_metadata.get();
     if let Some(timing) = in_force(&broker.view).filter(|_| has_old_metadata || !slow.is_empty()) {
         let slow = slow.clone();
-        replicas = broker
-            .on_all(move |broker: Rc<Broker>| ready(in_sync_on(&broker, &slow, has_old_metadata)))
-            .await
-            .concat();
+        let of_shard = move |broker: Rc<Broker>| {
+            if !broker.node.status.has_acks_0_producer() {
+                broker.replicas.for_each(Partition::forget_acks_0);
+            }
+            ready(in_sync_on(&broker, &slow, has_old_metadata))
+        };
+        replicas = broker.on_all(of_shard).await.concat();
         peers.probe(broker, &replicas, timing).await;
     }
     let request = AssignReplicasToDirsRequest {
@@ -184,9 +186,6 @@ fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
 /// The in-sync replicas of a shard in these directories, and with `all_leaders` its other leaders. Leaders that must stay are
 /// left out.
 fn in_sync_on(shard: &Shard, directories: &[Uuid], all_leaders: bool) -> Vec<SlowReplica> {
-    if Arc::strong_count(&shard.node.status.acks_0_producers) == 1 {
-        shard.replicas.for_each(Partition::forget_acks_0);
-    }
     let image = shard.view.image();
     let is_in_sync =
         |id| image.topics.partition(id).is_some_and(|it| it.isr.contains(&shard.node.id));
