@@ -378,7 +378,7 @@ impl<C: Core> Coordinator<C> {
         let (partition, subject) = (self.partition.id.index, C::SUBJECT);
         let may_pass = |error: &ReadError| {
             matches!(error, ReadError::Storage(_))
-                || self.partition.while_repairing(error).is_some()
+                || (matches!(error, ReadError::Corrupt { .. }) && self.partition.may_be_repaired())
         };
         let mut pause = LOAD_RETRY_MIN;
         loop {

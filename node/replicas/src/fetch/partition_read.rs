@@ -261,9 +261,11 @@ async fn read_records<K>(
                 }
                 other => other,
             };
-            local.map_err(|error| {
-                let refusal = partition.while_repairing(&error).filter(|_| !reader.is_replica());
-                refusal.map_or_else(|| error.into(), NotRead::Refused)
+            local.map_err(|error| match error.into() {
+                NotRead::Refused(refusal) if !reader.is_replica() => {
+                    NotRead::Refused(partition.for_client(refusal))
+                }
+                other => other,
             })
         };
         match records {

@@ -92,11 +92,11 @@ pub async fn offset_for_timestamp(
     below: Offset,
     consumer: ConsumerId,
 ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, Refusal> {
-    if let Some(remote) = partition.remote() {
-        return Box::pin(remote.offset_for_timestamp(timestamp, below, consumer)).await;
-    }
-    let found = partition.log.offset_for_timestamp(timestamp, below).await;
-    found.map_err(|error| partition.while_repairing(&error).unwrap_or_else(|| error.into()))
+    let found = match partition.remote() {
+        Some(remote) => Box::pin(remote.offset_for_timestamp(timestamp, below, consumer)).await,
+        None => partition.log.offset_for_timestamp(timestamp, below).await.map_err(Refusal::from),
+    };
+    found.map_err(|refusal| partition.for_client(refusal))
 }
 
 /// The same for the largest timestamp.
@@ -106,7 +106,8 @@ pub async fn offset_of_max_timestamp(
     consumer: ConsumerId,
 ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, Refusal> {
     let Some(remote) = partition.remote() else {
-        return Ok(partition.log.offset_of_max_timestamp(below).await?);
+        let found = partition.log.offset_of_max_timestamp(below).await;
+        return found.map_err(|error| partition.for_client(error.into()));
     };
     match Box::pin(remote.largest_timestamp(consumer)).await? {
         Some(largest) => offset_for_timestamp(partition, largest, below, consumer).await,

@@ -29,7 +29,7 @@ use flowstone_partition::{
     Rack, Refused, Replica, Role, Rules, WaitKey, WhyOffline,
 };
 use flowstone_runtime::{now, wall_clock};
-use flowstone_store::{AppendError, Appended, Log, LogState, ReadError};
+use flowstone_store::{AppendError, Appended, Log, LogState};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
 use shell::{EpochsOf, Shell};
@@ -311,12 +311,18 @@ impl Partition {
         acks::has_followers(&self.shell.replica())
     }
 
-    /// What a client is told if a read has failed on damage that another replica may repair. Kafka's consumers give up after
-    /// CORRUPT_MESSAGE, and try again after this error.
-    pub fn while_repairing(&self, error: &ReadError) -> Option<Refusal> {
-        let may_repair =
-            matches!(error, ReadError::Corrupt { .. }) && (!self.is_led() || self.has_followers());
-        may_repair.then(|| Refusal::new(ErrorCode::KafkaStorageError, error.to_string()))
+    /// Whether another replica may have the batches that are damaged here.
+    pub fn may_be_repaired(&self) -> bool {
+        !self.is_led() || self.has_followers()
+    }
+
+    /// What a client is told of a read that has failed. Kafka's consumers give up after CORRUPT_MESSAGE, so damage that may be
+    /// repaired gets an error after which they try again.
+    pub fn for_client(&self, mut refusal: Refusal) -> Refusal {
+        if refusal.code == ErrorCode::CorruptMessage && self.may_be_repaired() {
+            refusal.code = ErrorCode::KafkaStorageError;
+        }
+        refusal
     }
 
     /// Asks the replica. It is told the log start first, because retention moves it.
