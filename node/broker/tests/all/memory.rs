@@ -6,6 +6,7 @@ use rustix::process::{Signal, kill_process};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -52,17 +53,32 @@ fn leave_unread(daemon: &Daemon, count: usize, fetch: Fetch<'_>) -> Vec<TcpStrea
 
 /// Waits until all responses have begun, and hold less than the memory for responses. Each then arrives whole.
 fn read_after_parking(daemon: &Daemon, clients: Vec<TcpStream>) {
-    for client in &clients {
-        assert_eq!(client.peek(&mut [0]).unwrap(), 1);
+    // The daemon closes a parked response after 30 s in which no byte moves, and a busy machine can take longer.
+    const SIP_EVERY: Duration = Duration::from_secs(10);
+    let (began, all_began) = mpsc::channel();
+    let (mut resumes, mut readers) = (Vec::new(), Vec::new());
+    for mut client in clients {
+        let ((resume, resumed), began) = (mpsc::channel::<()>(), began.clone());
+        resumes.push(resume);
+        readers.push(thread::spawn(move || {
+            let (mut size, mut response) = ([0; 4], Vec::new());
+            client.read_exact(&mut size).unwrap();
+            began.send(()).unwrap();
+            drop(began);
+            let mut rest = client.take(u32::from_be_bytes(size).into());
+            while resumed.recv_timeout(SIP_EVERY) == Err(RecvTimeoutError::Timeout) {
+                rest.by_ref().take(128 * KIB as u64).read_to_end(&mut response).unwrap();
+            }
+            rest.read_to_end(&mut response).unwrap();
+            assert_eq!(rest.limit(), 0, "the response is whole");
+            response
+        }));
     }
+    drop(began);
+    assert_eq!(all_began.iter().count(), readers.len());
     daemon.wait_for_metric(RESPONSE_MEMORY, |bytes| bytes < (12 * MIB) as f64);
-    let mut responses = clients.into_iter().map(|mut client| {
-        let mut size = [0; 4];
-        client.read_exact(&mut size).unwrap();
-        let mut response = vec![0; u32::from_be_bytes(size) as usize];
-        client.read_exact(&mut response).unwrap();
-        response
-    });
+    drop(resumes);
+    let mut responses = readers.into_iter().map(|reader| reader.join().unwrap());
     let first = responses.next().unwrap();
     assert!(responses.all(|response| response == first));
 }
