@@ -256,7 +256,7 @@ pub(crate) fn how_to_give_up() -> String {
     let name = flowstone_log::names::CUT_ALLOWED;
     format!(
         "Restore the partition's directory from a copy, or create an empty file {name} in it to accept the loss of all \
-         records from its oldest damage on, then restart. If another replica has the records, elect that replica first \
+         records from the damage on, then restart. If another replica has the records, elect that replica first \
          (\"Damaged files\" in docs/repair.md)"
     )
 }

@@ -78,23 +78,45 @@ pub(crate) struct Loaded {
 }
 
 /// Loads a partition's directory.
+///
+/// With [`names::CUT_ALLOWED`], the operator accepts the loss that was reported. If a start reports damage, the cut is in that
+/// segment, although an older one may be damaged too. Otherwise a read has reported it, and the cut is at the oldest damage.
 pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
-    let Found { path, .. } = *found;
+    let files = list_files(found.path).await?;
+    let uncut = recover(found, &files, None).await;
+    if !files.iter().any(|file| file.name == names::CUT_ALLOWED) {
+        return uncut;
+    }
+    let from = match uncut {
+        Err(StorageError::DamagedLog { offset, .. }) => offset,
+        _ => Offset::ZERO,
+    };
+    Box::pin(recover(found, &list_files(found.path).await?, Some(from))).await
+}
+
+/// The files of a partition's directory, once the swaps that a crash has interrupted are finished.
+async fn list_files(path: &Path) -> Result<Vec<recovery::Found>, StorageError> {
     let list = async || fs::read_dir(path).await.map_err(StorageError::io(Action::List, path));
     let mut listing = list().await?;
     if cleaning::finish_swaps(path, &listing).await? {
         listing = list().await?;
     }
-    let files: Vec<recovery::Found> = listing
-        .into_iter()
-        .filter(|entry| !entry.is_dir)
-        .map(|entry| recovery::Found {
-            name: entry.name,
-            bytes: entry.len,
-            modified: entry.modified,
-        })
-        .collect();
-    let remote = load_remote_part(path, &files, found.start).await?;
+    let files = listing.into_iter().filter(|entry| !entry.is_dir).map(|entry| recovery::Found {
+        name: entry.name,
+        bytes: entry.len,
+        modified: entry.modified,
+    });
+    Ok(files.collect())
+}
+
+/// With `cut_from`, the log is read from the segment of that offset on, and truncated at the first damage.
+async fn recover(
+    found: &Found<'_>,
+    files: &[recovery::Found],
+    cut_from: Option<Offset>,
+) -> Result<Loaded, StorageError> {
+    let Found { path, .. } = *found;
+    let remote = load_remote_part(path, files, found.start).await?;
     let log_start = remote.as_ref().map_or(found.start, |part| part.start);
     // Recovery reads nothing below the local start.
     let start = remote.as_ref().map_or(log_start, |part| part.end.max(log_start));
@@ -104,12 +126,11 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     let remote =
         remote.filter(|_| log_start < start).or_else(|| found.config.is_tiered.then(by_config));
     let is_distrusted = found.distrusted || files.iter().any(|file| file.name == names::DISTRUSTED);
-    // The operator accepts the loss: the log is read from the start, and truncated at the damage.
-    let may_cut = files.iter().any(|file| file.name == names::CUT_ALLOWED);
+    let may_cut = cut_from.is_some();
     let is_clean = found.clean && !is_distrusted && !may_cut;
     let known = if may_cut { None } else { found.recovery_point };
-    let recovery_point = known.unwrap_or(Offset::ZERO);
-    let mut plan = recovery::plan(&files, is_clean, recovery_point, found.start);
+    let recovery_point = cut_from.or(known).unwrap_or(Offset::ZERO);
+    let mut plan = recovery::plan(files, is_clean, recovery_point, found.start);
     remove(path, &plan.remove).await?;
     if is_distrusted {
         warn!(log = %path.display(), "a write or flush failed here in an earlier run, or a recovery was interrupted: records that may not be on the disk are written again");

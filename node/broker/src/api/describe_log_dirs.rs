@@ -149,7 +149,7 @@ fn damaged_segments(shard: &Shard) -> Vec<Symptom> {
         let Damage { path, offset } = log.damage().into_iter().next()?;
         Some(Symptom {
             kind: Kind::DamagedSegment as i8,
-            subject: Symptom::replica(&log.topic(), log.id().index, shard.node.id.0),
+            subject: Symptom::replica(log.topic(), log.id().index, shard.node.id.0),
             text: format!("offset {offset} cannot be read from {}", path.display()),
             ..Symptom::default()
         })

@@ -173,6 +173,24 @@ fn a_flipped_bit_behind_a_clean_stop_takes_the_log_offline_and_nothing_from_it()
     }
 }
 
+#[test]
+fn a_cut_drops_only_the_damage_that_the_start_has_reported() {
+    let batch = batch(0, BATCH_BYTES).bytes.len() as u64;
+    let folder = written("two-damages", true);
+    let segments = segments(&folder);
+    let flip = |at: usize, number| change(&segments[at], number * batch + 2000, |it| it[0] ^= 1, 1);
+    flip(0, 8);
+    flip(2, 17);
+    assert!(matches!(refusal(&folder), StorageError::DamagedLog { offset: Offset(59), .. }));
+    std::fs::write(folder.partition().join("flowstone-cut-allowed"), "").unwrap();
+    live(&folder, |path| async move {
+        let (_, store) = store_in(&path).await;
+        assert_eq!(open(&store, config()).await.0.log_end(), Offset(59));
+    });
+    flip(0, 8);
+    left_after_recovery(&folder, 59);
+}
+
 /// Below a recovery point that a checkpoint tells, after a kill; and segments that are gone altogether.
 #[test]
 fn what_was_flushed_once_is_never_cut_off_nor_taken_for_an_empty_log() {
