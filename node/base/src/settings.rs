@@ -3,7 +3,9 @@
 use crate::memory_plan::MemoryPlan;
 use crate::refusal::Refusal;
 use flowstone_batch::{Codec, Compression, Origin, Rules, TimestampType};
-use flowstone_config::{self as config, Config, MirrorState, Settings, TopicConfig, TopicTiering};
+use flowstone_config::{
+    self as config, Config, MirrorState, Settings, TopicConfig, TopicTiering, Validation,
+};
 use flowstone_controller::{REGISTRY_OWNER_KEY, is_owned_by_registry};
 use flowstone_log::{Compaction, Durability, LogConfig};
 use flowstone_metadata::{ConfigResource, Image};
@@ -28,6 +30,8 @@ pub struct TopicSettings {
     pub tiering: Option<TopicTiering>,
     /// `remote.log.delete.on.disable`.
     pub deletes_on_disable: bool,
+    /// The checks of its records against their schemas, if it has any.
+    pub validation: Option<Validation>,
     /// The settings of its logs.
     pub log: Arc<LogConfig>,
     /// `min.insync.replicas`.
@@ -101,6 +105,7 @@ impl TopicSettings {
             is_internal: internal,
             tiering,
             deletes_on_disable: config.remote_delete_on_disable,
+            validation: config.validation().filter(|_| !internal),
             log: Arc::new(log),
             min_insync_replicas: config.min_insync_replicas,
             leader_throttled: throttled(&config.leader_throttled),

@@ -6,19 +6,21 @@ use crate::registry;
 use crate::transactions::verification;
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
+use flowstone_config::Validation;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_shard::connections::client::{Client, ConnectionState};
 use flowstone_shard::connections::end::End;
 use flowstone_shard::connections::frames::Frames;
 use flowstone_shard::connections::open_connections::Handle;
 use flowstone_shard::connections::replies::{Pending, Reply};
-use flowstone_shard::services::{Services, Work, Writer};
+use flowstone_shard::services::{Findings, Services, Work, Writer};
 use flowstone_transport::Stream;
 use flowstone_types::{LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::mirror::RegistryRequest;
 use flowstone_wire::{ErrorCode, Request};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 impl Services for Broker {
     fn log_in<'a>(
@@ -65,6 +67,17 @@ impl Services for Broker {
         is_lost: bool,
     ) -> Work<'a, ()> {
         Box::pin(async move { connection::disconnected(&self, state, end, is_lost).await })
+    }
+
+    fn validate(
+        self: Rc<Self>,
+        topic: Arc<str>,
+        validation: Validation,
+        batch: Bytes,
+    ) -> Work<'static, Findings> {
+        Box::pin(
+            async move { registry::validation::validate(&self, topic, validation, batch).await },
+        )
     }
 
     fn verify<'a>(

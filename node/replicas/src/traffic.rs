@@ -38,6 +38,8 @@ pub struct Totals {
     pub bytes_out: u64,
     /// Bytes of batches that were refused before they reached their partition.
     pub bytes_rejected: u64,
+    /// Records that did not fit their schemas, whether they were refused or only reported.
+    pub invalid_records: u64,
     /// Produce requests, and those of them that failed.
     pub produce_requests: u64,
     /// See `produce_requests`.
@@ -67,6 +69,7 @@ impl Traffic {
             bytes_in: self.bytes_in.get(),
             bytes_out: self.bytes_out.get(),
             bytes_rejected: 0,
+            invalid_records: 0,
             produce_requests: self.produce_requests.get(),
             produce_failed: self.produce_failed.get(),
             fetch_requests: self.fetch_requests.get(),
@@ -86,6 +89,7 @@ impl Totals {
             bytes_in: self.bytes_in + other.bytes_in,
             bytes_out: self.bytes_out + other.bytes_out,
             bytes_rejected: self.bytes_rejected + other.bytes_rejected,
+            invalid_records: self.invalid_records + other.invalid_records,
             produce_requests: self.produce_requests + other.produce_requests,
             produce_failed: self.produce_failed + other.produce_failed,
             fetch_requests: self.fetch_requests + other.fetch_requests,

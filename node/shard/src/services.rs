@@ -7,6 +7,7 @@ use crate::connections::open_connections::Handle;
 use crate::connections::replies::{Pending, Reply};
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
+use flowstone_config::Validation;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_transactions::{Producer, Version};
 use flowstone_transport::Stream;
@@ -17,6 +18,7 @@ use std::any::Any;
 use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The transaction that a request writes in.
 pub struct Writer<'a> {
@@ -28,6 +30,17 @@ pub struct Writer<'a> {
     pub version: Version,
     /// Whether the client knows TRANSACTION_ABORTABLE.
     pub knows_abortable: bool,
+}
+
+/// What the check of a batch against its schemas has found.
+#[derive(Default)]
+pub struct Findings {
+    /// How many records do not fit.
+    pub invalid_records: u64,
+    /// Why the batch is refused.
+    pub refusal: Option<Refusal>,
+    /// The first fault that is only reported.
+    pub reported: Option<String>,
 }
 
 /// Work that the broker does for its shard.
@@ -74,6 +87,14 @@ pub trait Services: Any {
         end: &'a End,
         is_lost: bool,
     ) -> Work<'a, ()>;
+
+    /// Checks the records of a producer's batch against the schema registry.
+    fn validate(
+        self: Rc<Self>,
+        topic: Arc<str>,
+        validation: Validation,
+        batch: Bytes,
+    ) -> Work<'static, Findings>;
 
     /// Asks the transaction coordinator whether these partitions are part of the writer's transaction. A coordinator below
     /// `epoch_min` was replaced, but may not know that. It would verify a write for a transaction that its successor has ended.

@@ -34,6 +34,7 @@ mod sasl;
 mod secrets;
 mod tiered;
 mod topic;
+mod validation;
 mod value;
 
 pub use config::{Config, Roles};
@@ -53,6 +54,7 @@ pub use providers::{Outside, References, resolve_references};
 pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use tiered::{AccessKey, Backend, KeyPairFiles, Tiered, TopicTiering, is_tiering_key};
+pub use validation::Validation;
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,
     List, LogFormat, MirrorState, Range, ShardPlacement, SubjectNameStrategy, TimestampType, Value,

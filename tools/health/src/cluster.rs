@@ -88,6 +88,11 @@ const SYMPTOMS: [(Kind, &str, &str); 6] = [
         "refused batches",
         "These records were not written. Correct the producer, or change the topic's limits with `flowstone configs set`.",
     ),
+    (
+        Kind::InvalidRecords,
+        "invalid records",
+        "These records were written, but consumers may fail to read them. Correct the producer before you set flowstone.value.validation=refuse.",
+    ),
 ];
 
 /// `None` without such a symptom: Apache Kafka reports none, so that does not show that all is well.

@@ -54,11 +54,7 @@ impl<'a> Encoded<'a> {
         } else {
             Vec::new()
         };
-        let payload = match part.framing_header(record) {
-            Some(_) if rest.is_empty() => bytes,
-            Some(_) => return Err(NOT_FRAMED),
-            None => rest,
-        };
+        let payload = part.payload(record, rest).ok_or(NOT_FRAMED)?;
         let prefix = &bytes[..bytes.len() - payload.len()];
         Ok(Some(Self { id: Some(id), indexes, prefix, payload }))
     }

@@ -106,6 +106,8 @@ metrics! {
         "Bytes of record batches sent to consumers." = |all, out| all.traffic(out, |t| t.bytes_out);
     Counter "kafka_server_brokertopicmetrics_bytesrejected_total" [topic]
         "Bytes of record batches that were refused as invalid or too large." = |all, out| all.traffic(out, |t| t.bytes_rejected);
+    Counter "flowstone_topic_invalid_records_total" [topic]
+        "Records that do not fit their schemas, whether they were refused or only reported." = |all, out| all.invalid_records(out);
     Counter "kafka_server_brokertopicmetrics_totalproducerequests_total" [topic]
         "Batches in produce requests." = |all, out| all.traffic(out, |t| t.produce_requests);
     Counter "kafka_server_brokertopicmetrics_failedproducerequests_total" [topic]

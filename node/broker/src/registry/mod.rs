@@ -9,6 +9,7 @@
 //! | HTTP | `listener` accepts, `connection` reads and sends, `logins` finds the principal |
 //! | one request | `calls` decides it, and appends its records |
 //! | the table | `follower` keeps it current with what `log` reads |
+//! | Produce | `validation` checks the records of a batch |
 //! | the topic | `topic` finds its leader and its owner, and creates it; `leader` is what the leader does |
 
 mod calls;
@@ -20,6 +21,7 @@ mod log;
 mod logins;
 pub mod state;
 mod topic;
+pub mod validation;
 
 pub use follower::{caught_up, compiled, table};
 pub use topic::is_reserved;

@@ -114,6 +114,8 @@ pub struct Registry {
     pub(super) responses: Rc<Budget>,
     /// The HTTP connections.
     pub(super) connections: Connections,
+    /// Until then, topics that only report invalid records do not wait for a newer table.
+    pub(super) reports_pause_until: Cell<Instant>,
 }
 
 impl Registry {
@@ -132,6 +134,7 @@ impl Registry {
             bodies: Budget::new(BODIES_BYTES_MAX),
             responses: Budget::new(RESPONSES_BYTES_MAX),
             connections: Connections::default(),
+            reports_pause_until: Cell::default(),
         }
     }
 

@@ -30,6 +30,8 @@ pub enum Kind {
     SlowReplicas = 8,
     /// A replica has records that it cannot read.
     DamagedSegment = 9,
+    /// A topic with `flowstone.value.validation=report` has taken records that do not fit their schemas.
+    InvalidRecords = 10,
 }
 
 schema! {

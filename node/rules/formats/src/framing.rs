@@ -47,6 +47,14 @@ pub enum Part {
 }
 
 impl Part {
+    /// `key` or `value`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Value => "value",
+        }
+    }
+
     /// Its bytes, unless it is null.
     pub fn of(self, record: &Record) -> Option<&[u8]> {
         if self == Self::Key { record.key.as_deref() } else { record.value.as_deref() }
@@ -69,6 +77,14 @@ impl Part {
             id => id,
         };
         Some((id, rest))
+    }
+
+    /// The encoded value, given the `rest` after the id and the message indexes. `None` if a header has more than those.
+    pub fn payload<'a>(self, record: &'a Record, rest: &'a [u8]) -> Option<&'a [u8]> {
+        match self.framing_header(record) {
+            Some(_) => self.of(record).filter(|_| rest.is_empty()),
+            None => Some(rest),
+        }
     }
 }
 

@@ -23,6 +23,7 @@ mod settings;
 mod stored;
 mod subject;
 mod table;
+pub mod validation;
 
 pub use access::{Access, Question};
 pub use call::Call;

@@ -26,7 +26,7 @@ pub struct ShardMetrics {
     idle: Cell<Idle>,
     /// Traffic of deleted partitions. Without it, totals would go back.
     apart: Cell<Totals>,
-    /// The batches that never reached a partition, by topic.
+    /// What the checks before a partition have refused or reported, by topic.
     refused: RefCell<BTreeMap<Uuid, Totals>>,
     /// Partitions that this shard has taken over from others.
     pub partitions_moved: Cell<u64>,
@@ -166,9 +166,18 @@ impl ShardMetrics {
             bytes_rejected: bytes as u64,
             ..Totals::default()
         };
+        self.add_refused(topic, one);
+    }
+
+    /// Counts records that do not fit their schemas.
+    pub fn records_invalid(&self, topic: Uuid, invalid_records: u64) {
+        self.add_refused(topic, Totals { invalid_records, ..Totals::default() });
+    }
+
+    fn add_refused(&self, topic: Uuid, more: Totals) {
         let mut refused = self.refused.borrow_mut();
         let totals = refused.entry(topic).or_default();
-        *totals = totals.plus(one);
+        *totals = totals.plus(more);
     }
 
     /// Keeps the refused batches of a deleted topic in the totals.

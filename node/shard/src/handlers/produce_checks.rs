@@ -1,4 +1,4 @@
-//! Checks a produced batch against the settings of its topic. A batch that takes long is checked on another thread.
+//! Checks a produced batch against the settings of its topic, and against its schemas. A batch that takes long is checked on another thread.
 
 use crate::connections::client::Client;
 use crate::shard::Shard;
@@ -6,10 +6,16 @@ use bytes::Bytes;
 use flowstone_audit::kept;
 use flowstone_base::refusal::Refusal;
 use flowstone_batch::{self as batch, Checked, Rules};
+use flowstone_config::Validation;
 use flowstone_runtime::{now, offload, wall_clock, yield_now};
 use flowstone_types::{Instant, PartitionId, Timestamp};
 use flowstone_wire::ErrorCode;
-use flowstone_wire::symptoms::Kind::RefusedBatches;
+use flowstone_wire::symptoms::Kind;
+use std::fmt::Display;
+use std::future::ready;
+use std::iter::once;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// From this version on, batches may be compressed with zstd (KIP-110).
@@ -23,7 +29,7 @@ const INFLATED_HERE_BYTES_MAX: usize = 1 << 20;
 /// How long the batches of one request are decompressed before other clients of the shard are served.
 const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
 
-/// When a request began to inflate batches on the shard. Each may be small, and all together take long.
+/// When a request began to inflate or validate batches on the shard. Each may be small, and all together take long.
 #[derive(Default)]
 pub struct TimeSlice(Option<Instant>);
 
@@ -64,24 +70,69 @@ pub async fn check(
         shard.metrics.batch_refused(id.topic, bytes);
         note_refused(shard, client, &settings.topic, why.into())
     })?;
+    if let Some(validation) = settings.validation {
+        let topic = &settings.topic;
+        Box::pin(validate(shard, client, (topic, id), validation, &batch, slice)).await?;
+    }
     client.count_use(&shard.node.status.users, id.topic, true, bytes, now);
     Ok(batch)
+}
+
+/// Checks the records of a batch against their schemas.
+async fn validate(
+    shard: &Shard,
+    client: &Client,
+    (topic, id): (&Arc<str>, PartitionId),
+    validation: Validation,
+    batch: &Checked,
+    slice: &mut TimeSlice,
+) -> Result<(), Refusal> {
+    client.stay();
+    slice.yield_if_over().await;
+    let found = shard.services().validate(Arc::clone(topic), validation, batch.bytes.clone()).await;
+    if found.invalid_records > 0 {
+        shard.metrics.records_invalid(id.topic, found.invalid_records);
+    }
+    let Some(refusal) = found.refusal else {
+        if let Some(fault) = found.reported {
+            note(shard, client, topic, (Kind::InvalidRecords, "accepted"), &fault);
+        }
+        return Ok(());
+    };
+    if refusal.code == ErrorCode::NotEnoughReplicas {
+        // The producer sends this batch again, and its later batches must not overtake it.
+        let header = batch.header;
+        let note_refusal = move |owner: &Rc<Shard>| {
+            if let Some(partition) = owner.replicas.find(id) {
+                partition.note_refusal(&header);
+            }
+            ready(())
+        };
+        shard.owners.settled(once(id)).await;
+        shard.call(shard.owners.of(id), note_refusal).await;
+    }
+    shard.metrics.batch_refused(id.topic, batch.bytes.len());
+    Err(note_refused(shard, client, topic, refusal))
 }
 
 /// Tells the operator of a batch that is invalid or too large, because its producer may drop the error.
 #[cold]
 fn note_refused(shard: &Shard, client: &Client, topic: &str, refusal: Refusal) -> Refusal {
-    shard.metrics.symptoms.borrow_mut().note(
-        now(),
-        RefusedBatches,
-        format!("topic {topic}"),
-        || {
-            let id = kept(client.id.as_deref().unwrap_or(""));
-            let host = client.address.ip();
-            format!("refused a batch of client {id:?} at {host}: {}", kept(&refusal.to_string()))
-        },
-    );
+    note(shard, client, topic, (Kind::RefusedBatches, "refused"), &refusal);
     refusal
+}
+
+fn note(
+    shard: &Shard,
+    client: &Client,
+    topic: &str,
+    (kind, verb): (Kind, &str),
+    why: &dyn Display,
+) {
+    shard.metrics.symptoms.borrow_mut().note(now(), kind, format!("topic {topic}"), || {
+        let (id, host) = (kept(client.id.as_deref().unwrap_or("")), client.address.ip());
+        format!("{verb} a batch of client {id:?} at {host}: {}", kept(&why.to_string()))
+    });
 }
 
 /// Whether the check of a batch neither decompresses nor compresses.

@@ -90,6 +90,21 @@ impl Scrape {
         }
     }
 
+    /// The records that do not fit their schemas. Only topics that had some get a series.
+    pub fn invalid_records(&self, out: &mut Series<'_>) {
+        let mut by_topic: BTreeMap<&str, u64> = BTreeMap::new();
+        let all = self.shards.iter().flat_map(|shard| &shard.refused);
+        for (id, totals) in all.filter(|(_, totals)| totals.invalid_records > 0) {
+            if let Some(topic) = self.image.topics.with_id(*id) {
+                *by_topic.entry(&topic.name).or_default() += totals.invalid_records;
+            }
+        }
+        out.put(&[""], self.traffic_total(|totals| totals.invalid_records));
+        for (topic, count) in by_topic {
+            out.put(&[topic], count);
+        }
+    }
+
     /// One traffic counter of all partitions together.
     pub fn traffic_total(&self, of: fn(&Totals) -> u64) -> u64 {
         let apart =
