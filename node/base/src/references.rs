@@ -25,7 +25,7 @@ pub async fn read<'a>(config: &Config, values: impl Iterator<Item = &'a String>)
     if READS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_err() {
         return failed;
     }
-    let config = config.clone();
+    let config = Box::new(config.clone());
     let read = offload(move || {
         let references = config.read_references(&texts);
         READS.fetch_sub(1, Ordering::Relaxed);
