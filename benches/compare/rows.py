@@ -11,6 +11,7 @@ import keyed
 import latency
 import mirroring
 import omb
+import registry
 import replicated
 import saturated
 import secured
@@ -609,6 +610,24 @@ ROWS = [
         extra=(Metric("cpu_seconds", "broker CPU-s", 1), MIB, Metric("committed_mib", "MiB before the SIGKILL", 0)),
         limits=(Limit("load_seconds", 10, 5),),
         rounds_max=2,
+    ),
+    Row(
+        "registry-100k",
+        "A schema registry with 100,000 schemas: from the start of the process to the last schema, its memory, and lookups by id",
+        ("flowstone",),
+        Metric("start_seconds", "s until all are served"),
+        run=registry.many_schemas,
+        extra=(Metric("times_text", "x their text in memory"), Metric("lookups_s", "lookups/CPU-s", 0, more_is_better=True)),
+        limits=(Limit("start_seconds", 2, 1), Limit("times_text", 3, 2), Limit("lookups_s", 20_000, 50_000)),
+    ),
+    Row(
+        "registry-validation",
+        "flowstone.value.validation=refuse with values of 1 KiB: MB for each CPU second that the validation adds",
+        ("flowstone",),
+        Metric("avro_mb_s", "MB/s of Avro", 0, more_is_better=True),
+        run=registry.validation,
+        extra=(Metric("protobuf_mb_s", "MB/s of Protobuf", 0, more_is_better=True), Metric("json_mb_s", "MB/s of JSON", 0, more_is_better=True)),
+        limits=(Limit("avro_mb_s", 200, 400), Limit("protobuf_mb_s", 200, 400), Limit("json_mb_s", 80, 160)),
     ),
 ]
 

@@ -1,0 +1,174 @@
+"""The rows of the schema registry: a start with many schemas, lookups, and the validation of whole values."""
+
+import contextlib
+import http.client
+import io
+import json
+import random
+import socket
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import brokers
+import fastavro  # type: ignore[import-not-found]
+import measure
+import starts
+import steady
+from brokers import Side
+from clients import ClientFailed
+from confluent_kafka import Producer  # type: ignore[import-not-found]
+from harness.places import free_port
+from harness.until import until
+from secured import Untyped
+
+SCHEMAS = 100_000
+CONNECTIONS = 16
+LOOKUP_SECONDS = 3
+# So much is produced for each format, with and without validation.
+VALIDATED_BYTES = 200e6
+
+Sample = dict[str, Any]
+Fields = dict[str, str | int]
+
+
+@contextlib.contextmanager
+def with_registry(side: Side) -> Iterator[tuple[Untyped, int]]:
+    """A running broker, and the port of its registry."""
+    port = free_port()
+    kind = replace(side.kind, settings=side.kind.settings | {"flowstone.registry.listener": f"127.0.0.1:{port}"})
+    with brokers.running(brokers.new(kind)) as broker:
+        yield broker, port
+
+
+def call(port: int, path: str, body: object = None) -> Untyped:
+    """The JSON of a response with status 200. Otherwise None."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection, contextlib.suppress(ConnectionError):
+        connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        return json.load(response) if response.status == http.HTTPStatus.OK else None
+    return None
+
+
+def send(broker: Untyped, topic: str, records: Iterator[tuple[bytes | None, bytes]]) -> None:
+    errors: list[object] = []
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.size": 64 << 10, "delivery.report.only.error": True})
+    for key, value in records:
+        while len(producer) > SCHEMAS / 2:
+            producer.poll(0.001)
+        producer.produce(topic, value, key, on_delivery=lambda error, _: errors.append(error))
+    if producer.flush(starts.PATIENCE_SECONDS) or errors:
+        raise ClientFailed(f"records for {topic} were refused: {errors[:1]}")
+
+
+def stored_schema(number: int) -> str:
+    fields = [{"name": f"field_{at}", "type": ["null", "string"], "default": None} for at in range(9)]
+    return json.dumps({"type": "record", "name": f"Event{number}", "namespace": "com.example", "fields": fields}, separators=(",", ":"))
+
+
+def schema_record(number: int) -> tuple[bytes, bytes]:
+    """As Confluent's registry writes it. Each subject has five versions."""
+    version = {"subject": f"topic-{number // 5}-value", "version": number % 5 + 1}
+    key, value = {"keytype": "SCHEMA", **version, "magic": 1}, version | {"id": number + 1, "schema": stored_schema(number), "deleted": False}
+    return json.dumps(key, separators=(",", ":")).encode(), json.dumps(value).encode()
+
+
+def lookups_per_cpu_second(broker: Untyped, port: int) -> float:
+    """Random schemas by their ids. Each connection has one request in flight."""
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(CONNECTIONS)]
+        count, before, end = 0, measure.cpu_of(*broker.pids), time.monotonic() + LOOKUP_SECONDS
+        while time.monotonic() < end:
+            for it in sockets:
+                it.sendall(f"GET /schemas/ids/{random.randint(1, SCHEMAS)} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+            for it in sockets:
+                response = it.recv(65536)
+                while response and not response.endswith(b"}"):
+                    response += it.recv(65536)
+                if not response.startswith(b"HTTP/1.1 200"):
+                    raise ClientFailed(f"a lookup has failed: {response!r}")
+            count += CONNECTIONS
+        return float(count / (measure.cpu_of(*broker.pids) - before))
+
+
+def many_schemas(bench: Untyped, _row: object, side: Side) -> Sample:
+    """The memory is the growth of the whole process against an empty registry, with the cached records of `_schemas`."""
+    with with_registry(side) as (broker, port):
+        steady.create(broker, "_schemas", 1, replace(side, topic={"cleanup.policy": "compact"}))
+        until(lambda: call(port, "/subjects") == [])
+        empty = measure.resident(broker.pids)[0]
+        bench.progress("writing")
+        send(broker, "_schemas", map(schema_record, range(SCHEMAS)))
+        broker.stop()
+        began = starts.launch(broker)
+        while not call(port, f"/schemas/ids/{SCHEMAS}"):
+            if not broker.alive() or time.monotonic() - began > starts.PATIENCE_SECONDS:
+                raise ClientFailed(f"the registry does not serve its last schema:\n{broker.log_tail()}")
+            time.sleep(0.005)
+        seconds, text_bytes = time.monotonic() - began, sum(len(stored_schema(number)) for number in range(SCHEMAS))
+        bench.sleep(starts.SETTLE_SECONDS)
+        times_text = (measure.resident(broker.pids)[0] - empty) / text_bytes
+        sample: Sample = starts.told({"start_seconds": seconds, "times_text": times_text, "lookups_s": lookups_per_cpu_second(broker, port)})
+        return sample
+
+
+def varint(number: int) -> bytes:
+    return bytes([number & 0x7F | 0x80]) + varint(number >> 7) if number > 0x7F else bytes([number])
+
+
+def delimited(number: int, content: bytes) -> bytes:
+    return varint(number << 3 | 2) + varint(len(content)) + content
+
+
+def protobuf_of(fields: Fields) -> bytes:
+    values = enumerate(fields.values(), 1)
+    return b"".join(varint(number << 3) + varint(it) if isinstance(it, int) else delimited(number, it.encode()) for number, it in values)
+
+
+def orders() -> dict[str, tuple[str, bytes]]:
+    """The schema of each format, and an order of about 1 KiB in it. Each item has four short fields."""
+    item: Fields = {"sku": "SKU-000123456", "name": "A short name of the article", "quantity": 3, "cents": 129_900}
+    head: Fields = {"id": "7d444840-9dc0-11d1-b245-5ffdce74fad2", "time": 1_798_900_000_000}
+
+    def types(fields: Fields, of_number: str) -> dict[str, str]:
+        return {name: of_number if isinstance(it, int) else "string" for name, it in fields.items()}
+
+    def record(name: str, fields: dict[str, Any]) -> dict[str, Any]:
+        return {"type": "record", "name": name, "fields": [{"name": field, "type": it} for field, it in fields.items()]}
+
+    def message(name: str, fields: dict[str, str]) -> str:
+        return f"message {name} {{ {' '.join(f'{it} {field} = {at};' for at, (field, it) in enumerate(fields.items(), 1))} }}"
+
+    def closed(fields: Fields, **more: object) -> dict[str, Any]:
+        properties = {name: {"type": it} for name, it in types(fields, "integer").items()} | more
+        return {"type": "object", "properties": properties, "required": list(properties), "additionalProperties": False}
+
+    avro, avro_value = record("Order", types(head, "long") | {"items": {"type": "array", "items": record("Item", types(item, "long"))}}), io.BytesIO()
+    fastavro.schemaless_writer(avro_value, avro, {**head, "items": [item] * 21})
+    proto = f'syntax = "proto3"; {message("Order", types(head, "int64") | {"items": "repeated Item"})} {message("Item", types(item, "int64"))}'
+    json_value = json.dumps({**head, "items": [item] * 11}, separators=(",", ":"))
+    return {
+        "AVRO": (json.dumps(avro), avro_value.getvalue()),
+        "PROTOBUF": (proto, b"\0" + protobuf_of(head) + delimited(3, protobuf_of(item)) * 19),
+        "JSON": (json.dumps(closed(head, items={"type": "array", "items": closed(item)})), json_value.encode()),
+    }
+
+
+def validation(bench: Untyped, _row: object, side: Side) -> Sample:
+    """The bytes of values for each second of CPU time that `refuse` adds to the broker."""
+    figures = {}
+    with with_registry(side) as (broker, port):
+        for name, (schema, payload) in orders().items():
+            bench.progress(name)
+            count, seconds = int(VALIDATED_BYTES / len(payload)), {}
+            for mode in ("off", "refuse"):
+                topic = f"{name}-{mode}"
+                steady.create(broker, topic, 1, replace(side, topic={"flowstone.value.validation": mode}))
+                value = b"\0" + call(port, f"/subjects/{topic}-value/versions", {"schemaType": name, "schema": schema})["id"].to_bytes(4) + payload
+                before = measure.cpu_of(*broker.pids)
+                send(broker, topic, ((None, it) for it in [value] * count))
+                seconds[mode] = measure.cpu_of(*broker.pids) - before
+            figures[f"{name.lower()}_mb_s"] = VALIDATED_BYTES / 1e6 / max(seconds["refuse"] - seconds["off"], 0.01)
+    sample: Sample = starts.told(figures)
+    return sample
