@@ -15,9 +15,8 @@ import brokers
 import fastavro  # type: ignore[import-not-found]
 import measure
 import starts
-import steady
 from brokers import Side
-from clients import ClientFailed
+from clients import ClientFailed, blast
 from confluent_kafka import Producer  # type: ignore[import-not-found]
 from harness.places import free_port
 from harness.until import until
@@ -95,7 +94,7 @@ def lookups_per_cpu_second(broker: Untyped, port: int) -> float:
 def many_schemas(bench: Untyped, _row: object, side: Side) -> Sample:
     """The memory is the growth of the whole process against an empty registry, with the cached records of `_schemas`."""
     with with_registry(side) as (broker, port):
-        steady.create(broker, "_schemas", 1, replace(side, topic={"cleanup.policy": "compact"}))
+        blast("create", broker, topic="_schemas", partitions=1, config="cleanup.policy=compact")
         until(lambda: call(port, "/subjects") == [])
         empty = measure.resident(broker.pids)[0]
         bench.progress("writing")
@@ -164,7 +163,7 @@ def validation(bench: Untyped, _row: object, side: Side) -> Sample:
             count, seconds = int(VALIDATED_BYTES / len(payload)), {}
             for mode in ("off", "refuse"):
                 topic = f"{name}-{mode}"
-                steady.create(broker, topic, 1, replace(side, topic={"flowstone.value.validation": mode}))
+                blast("create", broker, topic=topic, partitions=1, config=f"flowstone.value.validation={mode}")
                 value = b"\0" + call(port, f"/subjects/{topic}-value/versions", {"schemaType": name, "schema": schema})["id"].to_bytes(4) + payload
                 before = measure.cpu_of(*broker.pids)
                 send(broker, topic, ((None, it) for it in [value] * count))

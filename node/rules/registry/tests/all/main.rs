@@ -6,6 +6,7 @@ mod random;
 mod records;
 mod routes;
 mod scale;
+mod validation;
 
 #[global_allocator]
 static ALLOCATOR: flowstone_held::Counting = flowstone_held::Counting;
