@@ -17,8 +17,14 @@ use crate::{Compiled, Stored, Table};
 
 /// The most bytes of a batch that is checked on a shard, also after its decompression.
 const SHARD_BATCH_BYTES_MAX: usize = 256 << 10;
-/// The same for one value. The time is looked at only between records.
-const SHARD_VALUE_BYTES_MAX: usize = 8 << 10;
+
+/// The same for one value. The time is looked at only between records, and a JSON schema can take 10 microseconds for a byte.
+const fn shard_value_bytes_max(format: Format) -> usize {
+    match format {
+        Format::Avro | Format::Protobuf => 8 << 10,
+        Format::Json => 1536,
+    }
+}
 
 /// Where a check runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -240,7 +246,9 @@ impl<'a> PartCheck<'a> {
         }
         match self.content {
             ValueValidation::Off => Ok(()),
-            _ if self.place == Place::Shard && bytes.len() > SHARD_VALUE_BYTES_MAX => {
+            _ if self.place == Place::Shard
+                && bytes.len() > shard_value_bytes_max(schema.format()) =>
+            {
                 Err(Unfit::Stop(Stop::Large))
             }
             _ => schema

@@ -45,7 +45,7 @@ impl TimeSlice {
 
 /// Checks a client's batch for a partition that it may write to.
 pub async fn check(
-    shard: &Shard,
+    shard: &Rc<Shard>,
     client: &Client,
     id: PartitionId,
     records: Bytes,
@@ -80,7 +80,7 @@ pub async fn check(
 
 /// Checks the records of a batch against their schemas.
 async fn validate(
-    shard: &Shard,
+    shard: &Rc<Shard>,
     client: &Client,
     (topic, id): (&Arc<str>, PartitionId),
     validation: Validation,
