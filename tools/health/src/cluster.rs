@@ -57,7 +57,7 @@ pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
 }
 
 /// The check and the advice for each kind of symptom.
-const SYMPTOMS: [(Kind, &str, &str); 6] = [
+const SYMPTOMS: [(Kind, &str, &str); 7] = [
     (
         Kind::Restarts,
         "restarts",
