@@ -31,7 +31,7 @@ pub(super) fn incompatibilities<'a>(
 ) -> Result<Vec<Incompatibility>, TooComplex> {
     let mut comparison = Comparison { steps: COMPARISON_STEPS_MAX, ..Comparison::default() };
     let (writer, reader) = (comparison.shape(writer), comparison.shape(reader));
-    let root = comparison.pair(writer, reader)?;
+    let root = comparison.pair(writer, reader, false)?;
     while let Some(pair) = comparison.queue.pop_front() {
         comparison.pairs[pair].is_queued = false;
         comparison.decide(pair)?;
@@ -47,6 +47,8 @@ struct Pair<'a> {
     /// The pairs that rely on its compatibility.
     dependents: Vec<usize>,
     is_queued: bool,
+    /// Whether it was first reached by trying a branch. Only the verdict matters then, so the first difference is enough.
+    is_trial: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -90,7 +92,7 @@ impl<'a> Comparison<'a> {
 
     /// Whether the reader accepts what the writer allows, as far as is known.
     fn fits(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Result<bool, TooComplex> {
-        self.pair(writer, reader).map(|pair| self.pairs[pair].differences.is_empty())
+        self.pair(writer, reader, true).map(|pair| self.pairs[pair].differences.is_empty())
     }
 
     /// The same, and the differences of the two become differences of the current pair.
@@ -100,8 +102,13 @@ impl<'a> Comparison<'a> {
         writer: Subschema<'a>,
         reader: Subschema<'a>,
     ) -> Result<bool, TooComplex> {
+        let (current, differences) = self.open.last().expect("a pair is being compared");
+        let is_trial = self.pairs[*current].is_trial;
+        if is_trial && !differences.is_empty() {
+            return self.pay(1).map(|()| true);
+        }
         let (writer, reader) = (self.shape(writer), self.shape(reader));
-        let pair = self.pair(writer, reader)?;
+        let pair = self.pair(writer, reader, is_trial)?;
         let fits = self.pairs[pair].differences.is_empty();
         if !fits {
             self.note(place, Cause::Pair(pair));
@@ -120,7 +127,12 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn pair(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Result<usize, TooComplex> {
+    fn pair(
+        &mut self,
+        writer: Shape<'a>,
+        reader: Shape<'a>,
+        is_trial: bool,
+    ) -> Result<usize, TooComplex> {
         self.pay(1)?;
         let (writer, reader, new) = (self.target(writer)?, self.target(reader)?, self.pairs.len());
         let pair = *self.places.entry((writer, reader)).or_insert(new);
@@ -133,6 +145,7 @@ impl<'a> Comparison<'a> {
                 differences: Vec::new(),
                 dependents: Vec::new(),
                 is_queued,
+                is_trial,
             });
             if is_queued {
                 self.queue.push_back(pair);

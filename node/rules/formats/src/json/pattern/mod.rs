@@ -12,6 +12,8 @@ use regex::Regex;
 
 /// One step of a validation pays for so many instructions or characters.
 const OPERATIONS_PER_STEP: usize = 8;
+/// Looking a character up in a Unicode property costs so many.
+const OPERATIONS_PER_PROPERTY: usize = 24;
 /// The most choices that one search may return to.
 const FRAMES_MAX: usize = 1 << 21;
 
@@ -194,7 +196,9 @@ impl Search<'_> {
                         floor = if count == min { at } else { floor };
                     }
                     let lookups = at - start - count + usize::from(!set.properties.is_empty());
-                    self.pay(count + lookups * (1 + 4 * set.properties.len()))?;
+                    self.pay(
+                        count + lookups * (1 + OPERATIONS_PER_PROPERTY * set.properties.len()),
+                    )?;
                     holds = count >= min;
                     if count > min {
                         self.choice(next, floor, text.floor_char_boundary(at - 1));

@@ -135,3 +135,18 @@ fn relative_uris_cannot_multiply_a_long_base() {
         Schema::compile(Format::Json, &json(&text), &[]).unwrap_err().0.starts_with("the URIs")
     );
 }
+
+/// As in FHIR. Two different types would lead to all pairs of types, if their comparison went on after the tag.
+#[test]
+fn a_union_of_types_that_refer_to_each_other_can_be_reordered() {
+    const TYPES: usize = 600;
+    let to = |at: usize| format!("{{'$ref':'#/definitions/{}'}}", at % TYPES);
+    let types = joined(TYPES, |at| {
+        let fields =
+            joined(4, |field| format!("'{field}':{}", to(at * at / (field + 7) + at + field)));
+        format!("'{at}':{{'properties':{{'tag':{{'const':{at}}},{fields}}}}}")
+    });
+    let union =
+        |branches: String| schema(&format!("{{'oneOf':[{branches}],'definitions':{{{types}}}}}"));
+    assert_eq!(differences(&union(joined(30, to)), &union(joined(30, |at| to(29 - at)))), "");
+}
