@@ -16,6 +16,7 @@ mod ids;
 mod json;
 pub mod limits;
 mod metadata;
+mod outline;
 mod record;
 mod response;
 mod routes;

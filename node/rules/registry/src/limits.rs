@@ -18,6 +18,8 @@ pub const CONTEXTS_MAX: usize = 2000;
 pub const REFERENCE_DEPTH_MAX: usize = 32;
 /// The most schemas that one schema refers to, directly or indirectly.
 pub const REFERENCES_MAX: usize = 1000;
+/// The most schemas of other subjects that a new schema is compared with, to find its id in another spelling.
+pub const SIMILAR_MAX: usize = 16;
 /// The highest id or version. Clients read both as signed 32-bit numbers.
 pub const NUMBER_MAX: u32 = i32::MAX as u32;
 /// The highest id or version of an import. One import must not use up the numbers of all later schemas.

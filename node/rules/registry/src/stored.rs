@@ -23,8 +23,8 @@ pub struct Stored {
     pub(crate) references: Box<[Reference]>,
     pub(crate) metadata: Option<Box<RawValue>>,
     pub(crate) rule_set: Option<Box<RawValue>>,
-    /// Hashes of the stored and the normalized form, from the first compilation. They spare later lookups from compiling.
-    pub(crate) form_hashes: OnceLock<[u32; 2]>,
+    /// A hash of its text for lookups, from the first compilation. It spares later lookups from compiling.
+    pub(crate) lookup_hash: OnceLock<u32>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -96,8 +96,8 @@ impl Stored {
             md5.consume([1]);
             md5.consume(part);
         }
-        let (guid, form_hashes) = (md5.finalize().0, OnceLock::new());
-        Self { id: 0, format, text, guid, references, metadata, rule_set, form_hashes }
+        let (guid, lookup_hash) = (md5.finalize().0, OnceLock::new());
+        Self { id: 0, format, text, guid, references, metadata, rule_set, lookup_hash }
     }
 
     /// Whether both are the same, letter by letter.

@@ -28,8 +28,26 @@ pub struct Candidate<'a> {
     pub text: &'a str,
     /// None has the version [`LATEST`].
     pub references: Cow<'a, [Reference]>,
-    form: Form,
+    pub form: Form,
     parsed: OnceCell<Parsed>,
+}
+
+impl Candidate<'_> {
+    /// Base64 has neither of the characters that end a declaration.
+    pub fn is_descriptor(&self) -> bool {
+        self.format == Format::Protobuf && !self.text.contains([';', '}'])
+    }
+}
+
+/// How alike two schemas must be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Likeness {
+    /// Letter by letter.
+    Text,
+    /// They print the same.
+    Form,
+    /// They differ at most in what `normalize` ignores, or as a Protobuf text differs from its descriptor.
+    Meaning,
 }
 
 pub struct Parsed {
@@ -38,7 +56,8 @@ pub struct Parsed {
     pub bytes: usize,
     /// In the candidate's form.
     pub text: String,
-    hash: u32,
+    lookup_text: String,
+    lookup_hash: u32,
 }
 
 impl<'a> Deciding<'a> {
@@ -114,11 +133,12 @@ impl<'a> Deciding<'a> {
         let sources = Sources::of(self.table, candidate.text, &candidate.references)?;
         self.work(sources.bytes)?;
         let schema = sources.compile(candidate.format)?;
-        let text = schema.text(candidate.form);
+        let (text, lookup_text) = (schema.text(candidate.form), schema.lookup_text());
         Ok(candidate.parsed.get_or_init(|| Parsed {
             schema,
             bytes: sources.bytes,
-            hash: hash(&text),
+            lookup_hash: hash(&lookup_text),
+            lookup_text,
             text,
         }))
     }
@@ -152,13 +172,14 @@ impl<'a> Deciding<'a> {
                     || inherited.finds(stored, version.number)))
         };
         let versions = self.versions(candidate.subject)?;
-        for compares_forms in [false, true] {
-            if compares_forms {
+        for likeness in [Likeness::Text, Likeness::Form, Likeness::Meaning] {
+            if likeness == Likeness::Form {
                 self.parsed(candidate)?;
             }
             for version in versions.iter().rev().filter(|it| is_chosen(it)) {
-                let is_same = self.is_same(candidate, &version.schema, compares_forms)?
-                    || (compares_forms && self.is_resolved(candidate, &version.schema)?);
+                let is_same = self.is_same(candidate, &version.schema, likeness)?
+                    || (likeness == Likeness::Meaning
+                        && self.is_resolved(candidate, &version.schema)?);
                 if is_same && has_annotations(version)? {
                     return Ok(Some(version));
                 }
@@ -176,15 +197,15 @@ impl<'a> Deciding<'a> {
         [default, own, overriding].into_iter().flatten().reduce(Metadata::merged)
     }
 
-    /// Compares the formats, the references, and either the texts or their printed forms.
+    /// Compares the formats, the references and the texts.
     pub fn is_same(
         &self,
         candidate: &Candidate<'_>,
         stored: &Arc<Stored>,
-        compares_forms: bool,
+        likeness: Likeness,
     ) -> Step<bool> {
         if stored.format != candidate.format
-            || (!compares_forms && stored.text.len() != candidate.text.len())
+            || (likeness == Likeness::Text && stored.text.len() != candidate.text.len())
         {
             return Ok(false);
         }
@@ -192,18 +213,26 @@ impl<'a> Deciding<'a> {
         if !self.are_same_references(candidate, &stored.references) {
             return Ok(false);
         }
-        if !compares_forms {
+        if likeness == Likeness::Text {
             return Ok(*stored.text == *candidate.text);
         }
         let parsed = self.parsed(candidate)?;
-        let which = usize::from(candidate.form == Form::Normalized);
-        if stored.form_hashes.get().is_some_and(|hashes| hashes[which] != parsed.hash) {
+        if stored.lookup_hash.get().is_some_and(|hash| *hash != parsed.lookup_hash) {
             return Ok(false);
         }
         let Ok((schema, _)) = self.compile(stored)? else { return Ok(false) };
-        let forms = [Form::Stored, Form::Normalized].map(|form| schema.text(form));
-        stored.form_hashes.get_or_init(|| [hash(&forms[0]), hash(&forms[1])]);
-        Ok(forms[which] == parsed.text)
+        let lookup_text = schema.lookup_text();
+        stored.lookup_hash.get_or_init(|| hash(&lookup_text));
+        // Without `normalize`, the order of Protobuf's fields counts, as far as a descriptor can show it.
+        let means_the_same = || {
+            candidate.form == Form::Normalized
+                || candidate.is_descriptor()
+                || (candidate.format == Format::Protobuf
+                    && schema.serialized() == parsed.schema.serialized())
+        };
+        Ok(lookup_text == parsed.lookup_text
+            && (schema.text(Form::Stored) == parsed.text
+                || (likeness == Likeness::Meaning && means_the_same())))
     }
 
     /// Whether the candidate defines the types that a stored schema refers to. Java's generated Avro classes carry such a text.

@@ -3,15 +3,16 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use flowstone_formats::Format;
+use flowstone_formats::{Form, Format};
 use flowstone_types::AclOperation::{AlterConfigs, Describe, Write};
 
-use super::lookup::Candidate;
+use super::lookup::{Candidate, Likeness};
 use crate::body::{Posted, too_large};
 use crate::decide::{Change, Deciding, Decision, Step};
 use crate::json::Object;
-use crate::limits::{CONTEXTS_MAX, IMPORTED_MAX, NUMBER_MAX, SETTING_BYTES_MAX};
+use crate::limits::{CONTEXTS_MAX, IMPORTED_MAX, NUMBER_MAX, SETTING_BYTES_MAX, SIMILAR_MAX};
 use crate::metadata::{self, Metadata};
+use crate::outline::outline;
 use crate::record::{self, Key, Record};
 use crate::response::{ApiError, code};
 use crate::settings::{Mode, RULE_SETS, context_scope, is_turned_on};
@@ -152,7 +153,7 @@ impl Deciding<'_> {
         Ok((number, Arc::new(new)))
     }
 
-    /// A schema of the context that is equal to the new one: a soft-deleted version in any spelling, or the same text elsewhere.
+    /// A schema of the context that is equal to the new one: a soft-deleted version, or a version of another subject.
     fn equal_schema(
         &self,
         candidate: &Candidate<'_>,
@@ -162,15 +163,21 @@ impl Deciding<'_> {
         let Some(context) = self.table.contexts.get(subject::context(candidate.subject)) else {
             return Ok(None);
         };
-        let as_posted = stored(candidate, candidate.text, metadata)?;
+        // With `normalize`, the id's text must be the normalized one, and the GUID finds that.
+        let mut outlines =
+            vec![outline(new.format, &new.text), outline(new.format, candidate.text)];
+        outlines.dedup();
+        outlines.retain(|_| candidate.form == Form::Stored);
+        let similar =
+            outlines.into_iter().flat_map(|it| context.with_outline(it).take(SIMILAR_MAX));
         let own = self
             .table
             .versions(candidate.subject)
             .iter()
             .rev()
             .map(|it| &context.schemas[&it.schema.id]);
-        for it in own.chain(context.with_guid(new.guid)).chain(context.with_guid(as_posted.guid)) {
-            if self.is_same(candidate, it, true)?
+        for it in own.chain(context.with_guid(new.guid)).chain(similar) {
+            if self.is_same(candidate, it, Likeness::Meaning)?
                 && it.rules().is_none()
                 && it.metadata().as_ref() == metadata
             {
@@ -208,7 +215,7 @@ impl Deciding<'_> {
         }
         let context = subject::context(subject);
         if let Some(known) = self.table.contexts.get(context).and_then(|it| it.schemas.get(&id)) {
-            if self.is_same(candidate, known, true)?
+            if self.is_same(candidate, known, Likeness::Meaning)?
                 && known.rules().is_none()
                 && known.metadata().unwrap_or_default()
                     == posted.metadata.clone().unwrap_or_default()
@@ -226,8 +233,8 @@ impl Deciding<'_> {
         {
             self.require(AlterConfigs, "")?;
         }
-        // Registries print Protobuf differently, and the GUID must survive a migration. Base64 has no semicolon.
-        let keeps_text = candidate.format == Format::Protobuf && candidate.text.contains(';');
+        // Registries print Protobuf differently, and the GUID must survive a migration.
+        let keeps_text = candidate.format == Format::Protobuf && !candidate.is_descriptor();
         let text = if keeps_text { candidate.text } else { &self.parsed(candidate)?.text };
         Ok((number, Arc::new(Stored { id, ..stored(candidate, text, posted.metadata.as_ref())? })))
     }

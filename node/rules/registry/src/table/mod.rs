@@ -65,6 +65,8 @@ pub struct Context {
     pub schemas: OrdMap<u32, Arc<Stored>>,
     /// In ascending order.
     ids_by_guid: OrdMap<[u8; 16], Box<[u32]>>,
+    /// The outline and the id of each schema.
+    outlines: OrdSet<(u32, u32)>,
     /// How many versions of a subject have an id.
     holders: OrdMap<(u32, Arc<str>), u32>,
     /// The ids to which another registry gave several schemas. The oldest record wins, as in Confluent's registry.
@@ -78,6 +80,10 @@ pub struct Context {
 impl Context {
     pub fn with_guid(&self, guid: [u8; 16]) -> impl Iterator<Item = &Arc<Stored>> {
         self.ids_by_guid.get(&guid).into_iter().flatten().map(|id| &self.schemas[id])
+    }
+
+    pub fn with_outline(&self, outline: u32) -> impl Iterator<Item = &Arc<Stored>> {
+        self.outlines.range((outline, 0)..=(outline, u32::MAX)).map(|(_, id)| &self.schemas[id])
     }
 
     /// The subjects that have an id, in order.

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{Context, Table, Version, Versions};
 use crate::limits::NUMBER_MAX;
+use crate::outline::outline;
 use crate::record::{self, Key, Skip};
 use crate::settings::Config;
 use crate::stored::{LATEST, Stored, heap};
@@ -196,6 +197,7 @@ impl Table {
         let context = self.context_mut(subject::context(subject));
         let old = context.schemas.remove(&id);
         if let Some(old) = &old {
+            context.outlines.remove(&(outline(old.format, &old.text), id));
             let ids = context.ids_by_guid.remove(&old.guid).unwrap_or_default();
             let ids: Box<[u32]> = ids.into_iter().filter(|it| *it != id).collect();
             context.ids_by_guid.extend((!ids.is_empty()).then_some((old.guid, ids)));
@@ -204,9 +206,11 @@ impl Table {
             let ids = context.ids_by_guid.entry(schema.guid).or_default();
             let (below, above) = ids.split_at(ids.partition_point(|it| *it < id));
             *ids = [below, &[id], above].concat().into();
+            context.outlines.insert((outline(schema.format, &schema.text), id));
             context.schemas.insert(id, schema.clone());
         }
-        let bytes = |it: &Arc<Stored>| it.memory_bytes() + entry(16) + entry(32) + heap(4);
+        let bytes =
+            |it: &Arc<Stored>| it.memory_bytes() + entry(8) + entry(16) + entry(32) + heap(4);
         self.heap_bytes += schema.map_or(0, bytes);
         self.heap_bytes -= old.as_ref().map_or(0, bytes);
         self.schema_count += usize::from(schema.is_some());

@@ -18,9 +18,10 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
 fn draw(random: &mut Random) -> (String, Value) {
     let (subject, version) = (random.pick(&SUBJECTS), random.between(1, 4));
     let permanent = random.one_in(2);
-    let mut schema = avro(random.pick(&["a", "a b?", "a c?", "d?", "e?"]));
+    let mut schema = avro(random.pick::<&str>(&["a", "a b?", "a c?", "d?", "e?"]));
     if random.one_in(5) {
-        schema = referring("Top", &[("R", random.pick(&SUBJECTS), *random.pick(&[-1, 1, 2]))]);
+        schema =
+            referring("Top", &[("R", random.pick::<&str>(&SUBJECTS), *random.pick(&[-1, 1, 2]))]);
     }
     let register = format!("POST /subjects/{subject}/versions");
     match random.below(16) {

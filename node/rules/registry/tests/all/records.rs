@@ -128,6 +128,7 @@ fn a_schema_in_another_spelling_is_found_and_rewritten_whole() {
         assert_eq!((&found["id"], &found["schema"]), (&json!(9), &json!(sorted)));
     }
     assert_eq!(it.register("t", &json!({"schema": sorted})), 9);
+    assert_eq!(it.register("u", &avro("a")), 9);
     it.ask("DELETE /subjects/s/versions/1");
     let rewritten: Value =
         serde_json::from_slice(it.log.last().unwrap().2.as_ref().unwrap()).unwrap();

@@ -415,3 +415,38 @@ fn metadata_is_inherited_merged_and_searched() {
         assert_eq!(it.with("POST /subjects/s", &served), served);
     }
 }
+
+#[test]
+fn a_protobuf_file_and_its_descriptor_have_one_id() {
+    let proto = |text: &str| json!({"schemaType": "PROTOBUF", "schema": text});
+    let file = r#"syntax = "proto3"; package shop.v1; // a = 1
+        import "google/protobuf/timestamp.proto";
+        option java_package = "x"; option java_multiple_files = true;
+        message Order {
+          map<string, Line> lines = 1 [deprecated = true];
+          message Line { int32 count = 1; }
+          oneof payer { string name = 3; Kind kind = 4; }
+          google.protobuf.Timestamp time = 2;
+        }
+        enum Kind { A = 0; }"#;
+    let mut it = Registry::new();
+    assert_eq!(it.register("s", &proto(file)), 1);
+    let descriptor = it.ask("GET /schemas/ids/1?format=serialized");
+    assert!(!descriptor["schema"].as_str().unwrap().contains(' '));
+
+    for (first, second) in [(&proto(file), &descriptor), (&descriptor, &proto(file))] {
+        let mut it = Registry::new();
+        assert_eq!(it.register("s", first), 1);
+        assert_eq!((it.register("s", second), it.batches), (json!(1), 0));
+        assert_eq!(it.register("t", second), 1);
+        assert!(it.ask("GET /schemas/ids/1/schema").as_str().unwrap().contains("message Order"));
+    }
+
+    assert_eq!(
+        it.register("u", &proto("message M { optional int32 a = 1; optional int32 b = 2; }")),
+        2
+    );
+    let reordered = proto("message M { optional int32 b = 2; optional int32 a = 1; }");
+    assert_eq!(it.with("POST /subjects/u?normalize=true", &reordered)["id"], 2);
+    assert_eq!(it.register("u", &reordered), 3);
+}
