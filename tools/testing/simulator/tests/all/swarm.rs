@@ -204,6 +204,12 @@ macro_rules! histories {
 }
 
 histories! {
+    no_id_names_two_schemas_through_kills_and_moves:
+        "three-nodes short-timeouts plain acks-all quiet registry; +500 pause leader plain 5000; +6000 move-leader leader plain 1; \
+         +1000 kill leader plain 2000",
+    no_id_names_two_schemas_after_a_forced_promotion:
+        "one-node short-timeouts second-site plain acks-all quiet registry; +500 stop-mirror leader plain 9000; \
+         +2000 lose-site leader plain 1",
     a_restored_broker_keeps_its_new_records:
         "one-node short-timeouts tiered acks-all; +500 restore-disks leader tiered 6000",
     a_restored_broker_may_refuse_early_clients:

@@ -10,7 +10,7 @@ use flowstone_runtime::{deadline, now, sleep};
 use super::clients::{Producer, Style};
 use super::ledger::TopicPartition;
 use super::run::{Client, Run};
-use super::{UNDISTURBED, commands, consumers, copies, groups, guests};
+use super::{UNDISTURBED, commands, consumers, copies, groups, guests, registry};
 use crate::scenarios::transactions::mirrored::read;
 
 /// How long one attempt to read a topic may take.
@@ -32,6 +32,9 @@ pub async fn finish(run: &Run) {
             }
         }
         judge(run).await;
+    }
+    if run.has(registry::ROW) {
+        registry::judge(run).await;
     }
 }
 

@@ -23,13 +23,13 @@ use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::audit::audit;
 use super::consumers::EARLIEST;
-use super::copies;
 use super::history::Step;
 use super::ledger::{Excuse, Subject, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run};
 use super::site::SECOND_DISK;
 use super::table::{Kind, Row};
+use super::{copies, registry};
 use crate::scenarios::cluster::races::alteration;
 use crate::scenarios::cluster::{DATA, reassignment};
 
@@ -55,6 +55,9 @@ pub async fn create_topics(run: &Run) {
     if run.has("little-memory") && !run.has("second-site") {
         let partitions = if run.has("many-partitions") { 600 } else { 3 };
         create_unjudged(run, BULK, partitions, 2).await;
+    }
+    if run.has(registry::ROW) {
+        registry::prepare(run).await;
     }
     run.until_calm().await;
 }
@@ -121,6 +124,9 @@ pub async fn move_leader(run: &Run, step: Step) -> Option<()> {
             "Honest: an election is answered before its leader has moved: {partition}"
         );
         run.until_moved(partition, former).await;
+    }
+    if run.has(registry::ROW) {
+        registry::move_leader(run).await;
     }
     Some(())
 }
@@ -385,7 +391,7 @@ pub async fn configure(run: &Run, topic: &str, pairs: &[(&str, &str)]) {
     .await;
 }
 
-fn configs(pairs: &[(&str, &str)]) -> Configs {
+pub fn configs(pairs: &[(&str, &str)]) -> Configs {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 

@@ -24,6 +24,7 @@ use super::groups::{self, LOCAL_GROUP, TRAVELLING_GROUP};
 use super::guests;
 use super::history::Step;
 use super::ledger::{Excuse, Subject, TopicPartition};
+use super::registry::{self, SCHEMAS};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run, TICK};
 use super::site::Site;
@@ -69,10 +70,15 @@ impl Copies {
     }
 }
 
+/// The topics that the mirror copies.
+fn topics(run: &Run) -> Vec<&'static str> {
+    run.topics.iter().copied().chain(run.has(registry::ROW).then_some(SCHEMAS.topic)).collect()
+}
+
 /// The flow from each site.
 fn both_flows(run: &Run) -> [Flow<Simulated>; 2] {
     let host = Rc::new(mirrored::Process(run.control.clone()));
-    let keys = [("topics", &*run.topics.join(",")), ("sync.topic.acls.interval.seconds", "1")];
+    let keys = [("topics", &*topics(run).join(",")), ("sync.topic.acls.interval.seconds", "1")];
     let configs = flows(&run.sites[0].addresses(), &run.sites[1].addresses(), &keys);
     configs.map(|config| Flow::new(config, Simulated, Simulated, host.clone()))
 }
@@ -109,6 +115,7 @@ pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
     sleep(Duration::from_millis(random_u64() % 2 * 500)).await;
     halt(run).await;
     excuse_what_copy_lacks(run).await;
+    registry::excuse_what_copy_lacks(run).await;
     run.copies.start_mirror(run);
     let flow = &both_flows(run)[run.active.get()];
     repeat(run, "a forced promotion", async || promote(&run.control, flow, None, &|_| {}).await)
@@ -289,7 +296,7 @@ fn forks(run: &Run, site: &Site) -> Vec<(String, Uuid)> {
         let id = image.topics.named(&name)?.id;
         Some((name, id))
     };
-    run.topics.iter().copied().filter_map(fork).collect()
+    topics(run).into_iter().filter_map(fork).collect()
 }
 
 /// One attempt of a return. If it refuses because of one of the `earlier` fork topics, the operator deletes that topic.
@@ -312,7 +319,7 @@ async fn return_once(
 
 /// Waits until the other site has what the active one has now.
 async fn until_copied(run: &Run) {
-    for partition in run.partitions() {
+    for partition in run.partitions().into_iter().chain(run.has(registry::ROW).then_some(SCHEMAS)) {
         let TopicPartition { topic, index } = partition;
         let end = run.insist("ListOffsets", async |it| it.offsets(topic, &[index], -1).await).await
             [&index];

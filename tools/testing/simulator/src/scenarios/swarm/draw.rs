@@ -9,6 +9,7 @@ use flowstone_random::Random;
 
 use super::history::Target::{Controller, Follower, LastFollower, Leader, Voter};
 use super::history::{History, Step, Target};
+use super::registry;
 use super::table::{Kind, ROWS, Row};
 
 /// Leaders and controllers react to faults, so they get more of them.
@@ -64,6 +65,9 @@ pub fn history(seed: u64) -> History {
             let count = *draw.dice.pick(&[2, 2, 3, 3, 4]);
             draw.burst(count);
         }
+    }
+    if !registry::suits(&draw.history) {
+        draw.history.rows.retain(|row| row.name != registry::ROW);
     }
     draw.history
 }

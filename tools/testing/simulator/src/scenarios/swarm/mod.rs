@@ -10,6 +10,7 @@
 //! | `run.rs`, `site.rs` | the state of a run, and its clusters, each with a witness of all its steps |
 //! | `watch.rs` | restarts nodes, and tells the ledger what happens to the cluster |
 //! | `clients.rs`, `consumers.rs`, `groups.rs`, `guests.rs`, `large.rs` | the work |
+//! | `registry.rs` | writers of the schema registry, and the rules for their schemas |
 //! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
 //! | `faults.rs` | faults, which overlap |
 //! | `commands.rs`, `nodes.rs`, `damage.rs`, `disasters.rs`, `copies.rs` | the operator: changes of topics and nodes, damaged records, lost and restored disks, the mirror and the backup |
@@ -32,6 +33,7 @@ mod large;
 pub mod ledger;
 mod monitor;
 mod nodes;
+mod registry;
 pub mod report;
 mod run;
 mod shrink;

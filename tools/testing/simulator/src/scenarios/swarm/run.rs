@@ -19,6 +19,7 @@ use super::faults::Faults;
 use super::history::History;
 use super::kafka::Kafka;
 use super::ledger::{Excuse, Ledger, TopicPartition};
+use super::registry::Schemas;
 use super::report;
 use super::site::Site;
 use super::trouble::Trouble;
@@ -55,6 +56,7 @@ pub struct Run {
     pub faults: Faults,
     pub clients: Clients,
     pub copies: Copies,
+    pub schemas: Schemas,
     /// The last time at which the cluster had been settled for a while, without a fault or a command.
     pub calm_at: Cell<Instant>,
     /// The last time at which it was not.
@@ -97,6 +99,7 @@ impl Run {
             faults: Faults::new(world),
             clients: Clients::default(),
             copies: Copies::new(world),
+            schemas: Schemas::default(),
             calm_at: Cell::new(Instant(0)),
             disturbed_at: Cell::new(Instant(0)),
             replica_replaced_at: Cell::new(Instant(0)),

@@ -16,10 +16,10 @@ use flowstone_runtime::fs;
 use flowstone_runtime::sim::{Control, DiskFaults, World};
 use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 
-use super::guests;
 use super::history::{History, Step, Target};
 use super::ledger::TopicPartition;
 use super::table::Kind;
+use super::{guests, registry};
 use crate::scenarios::cluster::stalls::at_its_site;
 use crate::scenarios::cluster::witness::Witness;
 use crate::scenarios::cluster::{CLUSTER_ID, DATA, Layout, Member};
@@ -124,6 +124,8 @@ impl Site {
                 member
             };
             let member = if is_second { member.in_cluster(Uuid(8)) } else { member };
+            let has_registry = history.has(registry::ROW) && member.is_broker();
+            let member = if has_registry { registry::serving(world, &member) } else { member };
             if history.has("guests") { guests::admitting(world, &member) } else { member }
         });
         let mib = if history.has("sixteen-shards") { 128 } else { 16 };
@@ -297,7 +299,12 @@ impl Site {
             return Err(format!("a broker is fenced: {}", broker.id));
         }
         self.controller().ok_or("there is no active controller")?;
-        let internal = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+        let internal = [
+            "__consumer_offsets",
+            "__transaction_state",
+            "__share_group_state",
+            registry::SCHEMAS.topic,
+        ];
         let internal = internal.map(TopicPartition::first);
         for &partition in
             partitions.iter().chain(internal.iter().filter(|it| self.id(**it).is_some()))

@@ -5,7 +5,9 @@ use std::pin::Pin;
 use super::clients::Style;
 use super::history::Step;
 use super::run::Run;
-use super::{commands, copies, damage, disasters, faults, groups, guests, large, monitor, nodes};
+use super::{
+    commands, copies, damage, disasters, faults, groups, guests, large, monitor, nodes, registry,
+};
 
 /// The future of a row.
 pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -126,6 +128,7 @@ pub static ROWS: &[Row] = &[
     row("groups", 40, &[], work!(Work, groups::commit_offsets)),
     row("members", 15, &["!second-site"], work!(Work, groups::consume)),
     row("share-group", 12, &["!second-site", "!unclean-elections"], work!(Work, groups::share)),
+    row(registry::ROW, 40, &[], work!(Work, registry::race)),
     row("monitoring", 55, &[], work!(Work, monitor::monitor)),
     row("guests", 65, &[], work!(Preparation, guests::grant)),
     row("backup", 35, &["!second-site"], work!(Preparation, copies::back_up)),
