@@ -73,7 +73,7 @@ def done(futures: dict[Any, Future[Any]]) -> None:
         future.result(HANG_SECONDS)
 
 
-def configure(admin: Any, key: str, value: str) -> None:  # noqa: ANN401 (the client has no types)
+def configure(admin: Any, key: str, value: str) -> None:
     entry = kafka.ConfigEntry(key, value, incremental_operation=kafka.AlterConfigOpType.SET)
     done(admin.incremental_alter_configs([kafka.ConfigResource("topic", "_schemas", incremental_configs=[entry])]))
 
