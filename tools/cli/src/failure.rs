@@ -62,6 +62,19 @@ pub enum Failure {
         /// The request's name.
         api: &'static str,
     },
+    /// The schema registry does not answer.
+    #[error(
+        "the schema registry cannot be reached: {0}\nCheck its URL. A broker serves it only if `flowstone.registry.listener` is set."
+    )]
+    NoRegistry(String),
+    /// The schema registry said no.
+    #[error("{text}")]
+    RegistryRefused {
+        /// The `error_code`, or else the HTTP status.
+        code: u64,
+        /// What was asked, the registry's own words, and what to do.
+        text: String,
+    },
     /// Files that are not whole.
     #[error("{0}")]
     Damaged(String),
@@ -79,8 +92,8 @@ Exit status:
   0  done
   1  failed
   2  wrong usage
-  3  the broker or the active controller cannot be reached
-  4  the broker refused: the message has Kafka's error code
+  3  the broker, the active controller or the schema registry cannot be reached
+  4  the broker or the schema registry refused: the message has the error code
   5  files are damaged (log dump, audit verify, backup, tiered)
   78 the FIPS build has no usable module";
 
@@ -115,8 +128,11 @@ impl Failure {
     pub const fn status(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::Unreachable { .. } | Self::NoController { .. } | Self::SlowSearch { .. } => 3,
-            Self::Refused { .. } | Self::Unsupported { .. } => 4,
+            Self::Unreachable { .. }
+            | Self::NoController { .. }
+            | Self::SlowSearch { .. }
+            | Self::NoRegistry(_) => 3,
+            Self::Refused { .. } | Self::Unsupported { .. } | Self::RegistryRefused { .. } => 4,
             Self::Damaged(_) => 5,
             Self::Fips(_) => fips::EXIT_UNUSABLE,
         }
@@ -127,7 +143,12 @@ impl Failure {
         match self {
             Self::Refused { code, .. } => is_retriable(*code),
             Self::Unreachable { .. } | Self::NoController { .. } | Self::SlowSearch { .. } => true,
-            Self::Usage(_) | Self::Unsupported { .. } | Self::Damaged(_) | Self::Fips(_) => false,
+            Self::Usage(_)
+            | Self::Unsupported { .. }
+            | Self::NoRegistry(_)
+            | Self::RegistryRefused { .. }
+            | Self::Damaged(_)
+            | Self::Fips(_) => false,
         }
     }
 

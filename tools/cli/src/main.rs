@@ -28,6 +28,7 @@ mod outside;
 mod protection;
 mod random;
 mod record_json;
+mod schemas;
 mod size;
 mod survey;
 mod tiered;
@@ -180,6 +181,11 @@ enum Command {
     Produce(commands::produce::Produce),
     /// Print records
     Consume(commands::consume::Consume),
+    /// List, show, compare, register and delete the schemas of a schema registry
+    Schemas(commands::schemas::Schemas),
+    /// Check whether the brokers can take over a schema registry
+    #[command(subcommand)]
+    Registry(commands::registry::Registry),
     /// List, describe, reset and delete consumer groups
     #[command(subcommand)]
     Groups(commands::groups::Groups),
@@ -311,6 +317,8 @@ fn main() -> ExitCode {
         Command::Configs(configs) => configs.run(&common),
         Command::Produce(produce) => produce.run(&common),
         Command::Consume(consume) => consume.run(&common),
+        Command::Schemas(schemas) => schemas.run(&common),
+        Command::Registry(registry) => registry.run(&common),
         Command::Groups(groups) => groups.run(&common),
         Command::Transactions(transactions) => transactions.run(&common),
         Command::Cluster(cluster) => cluster.run(&common),

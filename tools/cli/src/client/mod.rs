@@ -22,7 +22,7 @@ pub use flowstone_links::{CLOSED, NOT_KAFKA};
 pub use flowstone_runtime::block_on;
 pub use group::{Member, assigned, commit_without_member, committed, subscribed};
 pub use own_node::{OwnNode, PACKAGED_FILE};
-pub use registry::Registry;
+pub use registry::{BUSY, Registry, in_context_of, split_context};
 pub use registry_login::Login;
 pub use security::{Security, clock, read_properties, server_tls};
 pub use timed::NO_ANSWER;

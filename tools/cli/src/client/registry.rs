@@ -1,4 +1,4 @@
-//! Reads schemas from a schema registry with Confluent's REST API.
+//! The client of a schema registry with Confluent's REST API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,13 +15,17 @@ use super::registry_login::Login;
 use super::security::clock;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// The list of a million subjects fits. Memory grows only as a response arrives.
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// The most schemas that one schema may refer to, directly or through others.
-const REFERENCES_MAX: usize = 256;
+const REFERENCES_MAX: usize = 1_000;
+/// The longest chain of references. It bounds the stack.
+const CHAIN_MAX: usize = 256;
+const CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/vnd.schemaregistry.v1+json");
 /// The registry's `error_code` for an unknown id. Another 404 may come from a wrong URL.
 const SCHEMA_NOT_FOUND: u64 = 40403;
 /// Confluent's clients repeat a request after these statuses, and after 500.
-const BUSY: [u16; 5] = [408, 429, 502, 503, 504];
+pub const BUSY: [u16; 5] = [408, 429, 502, 503, 504];
 const GUIDS: &str = "/schemas/guids/";
 
 const UNKNOWN_WAIT_KEY: &str = "unknown.wait.ms";
@@ -64,7 +68,7 @@ impl Registry {
         let server = |url: &str| {
             let url: Url = url.parse().map_err(|why| format!("schema.registry.url: {why}"))?;
             let tls = url.is_https().then(|| tls_of(settings)).transpose()?;
-            Ok(Server::new(url, tls, None, TIMEOUT, 0))
+            Ok(Server::new(url, tls, None, TIMEOUT, 1))
         };
         let servers = urls.split(',').map(server).collect::<Result<_, String>>()?;
         let wait = settings.get(UNKNOWN_WAIT_KEY).map(|ms| ms.parse().map(Duration::from_millis));
@@ -90,10 +94,43 @@ impl Registry {
             }
         };
         let Some(schema) = found? else { return Ok(None) };
+        self.with_references(&schema).await.map(Some)
+    }
+
+    /// The schema at the path of a version, with all that it refers to.
+    pub async fn fetch_version(&self, path: &str) -> Result<SchemaText, Unanswered> {
+        let schema = self.get(path, None).await?.ok_or(format!("{path} is missing"))?;
+        self.with_references(&schema).await
+    }
+
+    /// The status and the JSON of any request. The next server is asked if one does not answer, or is busy.
+    pub async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(u16, Value), String> {
+        let headers = self.login.headers().await?;
+        let headers = headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let headers: Vec<_> = headers.chain([CONTENT_TYPE]).collect();
+        let mut last = Err(String::new());
+        for server in &self.servers {
+            match call(server, method, path, &headers, body).await {
+                Ok((status, json)) if !BUSY.contains(&status) => return Ok((status, json)),
+                Ok(busy) => last = Ok(busy),
+                Err(error) => {
+                    last = last.map_err(|_| format!("{}: {error}", server.url().authority()));
+                }
+            }
+        }
+        last
+    }
+
+    async fn with_references(&self, schema: &Value) -> Result<SchemaText, Unanswered> {
         let schema_type = schema["schemaType"].as_str().unwrap_or("AVRO").to_owned();
         let mut text = SchemaText { schema_type, texts: Vec::new(), names: Vec::new() };
-        self.collect(&schema, &mut BTreeSet::new(), &mut text).await?;
-        Ok(Some(text))
+        self.collect(schema, 0, &mut BTreeSet::new(), &mut text).await?;
+        Ok(text)
     }
 
     /// The latest schema of the topic's values, if a server tells it.
@@ -106,26 +143,28 @@ impl Registry {
     async fn collect(
         &self,
         schema: &Value,
+        depth: usize,
         seen: &mut BTreeSet<(String, String)>,
         text: &mut SchemaText,
     ) -> Result<(), Unanswered> {
-        // A reference without a context is in the context of its schema.
-        let own = schema["subject"].as_str().and_then(|it| it.strip_prefix(":.")?.split_once(':'));
+        if depth > CHAIN_MAX {
+            return Err(format!("a schema has a chain of more than {CHAIN_MAX} references").into());
+        }
+        let own = schema["subject"].as_str().unwrap_or_default();
         for reference in schema["references"].as_array().into_iter().flatten() {
             let [subject, name] =
                 ["subject", "name"].map(|key| reference[key].as_str().unwrap_or_default());
-            let subject = match own.filter(|_| !subject.starts_with(":.")) {
-                Some((context, _)) => escaped(&format!(":.{context}:{subject}")),
-                None => escaped(subject),
-            };
+            let subject = escaped(&in_context_of(own, subject));
             let version = reference["version"].as_i64().unwrap_or(-1);
             let path = format!("/subjects/{subject}/versions/{version}");
-            if seen.len() == REFERENCES_MAX {
-                return Err(format!("a schema has more than {REFERENCES_MAX} references").into());
-            }
             if seen.insert((path.clone(), name.to_owned())) {
+                if seen.len() > REFERENCES_MAX {
+                    return Err(
+                        format!("a schema has more than {REFERENCES_MAX} references").into()
+                    );
+                }
                 let referred = self.get(&path, None).await?.ok_or(format!("{path} is missing"))?;
-                Box::pin(self.collect(&referred, seen, text)).await?;
+                Box::pin(self.collect(&referred, depth + 1, seen, text)).await?;
                 text.names.push(name.to_owned());
             }
         }
@@ -174,6 +213,18 @@ impl Registry {
     }
 }
 
+/// The prefix `:.NAME:` of a subject, which is empty in the default context, and the rest.
+pub fn split_context(subject: &str) -> (&str, &str) {
+    let end = subject.strip_prefix(":.").and_then(|rest| rest.find(':'));
+    subject.split_at(end.map_or(0, |at| at + ":.:".len()))
+}
+
+/// The subject of a reference. Without a context, it is in the context of the subject `own`.
+pub fn in_context_of(own: &str, subject: &str) -> String {
+    let context = if subject.starts_with(":.") { "" } else { split_context(own).0 };
+    format!("{context}{subject}")
+}
+
 /// The status and the JSON for a schema. Only a Protobuf schema is asked for as a descriptor too, because Apicurio refuses that
 /// format for the other types. Karapace fails with 500 if the schema has references, and then its text is used.
 async fn ask(
@@ -182,11 +233,12 @@ async fn ask(
     query: &str,
     headers: &[(&str, &str)],
 ) -> Result<(u16, Value), HttpError> {
-    let plain = call(server, &format!("{path}?{query}"), headers).await?;
+    let plain = call(server, "GET", &format!("{path}?{query}"), headers, None).await?;
     if plain.0 != 200 || plain.1["schemaType"] != "PROTOBUF" {
         return Ok(plain);
     }
-    let serialized = call(server, &format!("{path}?format=serialized&{query}"), headers).await?;
+    let serialized =
+        call(server, "GET", &format!("{path}?format=serialized&{query}"), headers, None).await?;
     Ok(if serialized.0 == 200 || BUSY.contains(&serialized.0) { serialized } else { plain })
 }
 
@@ -199,15 +251,17 @@ fn tls_of(keys: &BTreeMap<String, String>) -> Result<ClientTls, String> {
     tls.map_err(|why| format!("schema registry: {why}"))
 }
 
-/// A GET of `path` below the server's URL.
+/// A request for `path` below the server's URL.
 async fn call(
     server: &Server,
+    method: &str,
     path: &str,
     headers: &[(&str, &str)],
+    body: Option<&Value>,
 ) -> Result<(u16, Value), HttpError> {
     let target = format!("{}{path}", server.url().target().trim_end_matches('/'));
-    let (head, call) =
-        server.send(&Request { method: "GET", target: &target, headers }, None).await?;
+    let body = body.map(|json| json.to_string().into());
+    let (head, call) = server.send(&Request { method, target: &target, headers }, body).await?;
     let body = call.body(RESPONSE_BYTES_MAX).await?;
     Ok((head.status, serde_json::from_slice(&body).unwrap_or_default()))
 }

@@ -1,5 +1,7 @@
 //! `flowstone produce`: lines of standard input become records.
 
+mod encoded;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Read};
 use std::mem;
@@ -19,6 +21,7 @@ use crate::client::{Acks, Cluster, Header, Outgoing, Producer, Topic, block_on};
 use crate::failure::Failure;
 use crate::output::done;
 use crate::{Common, record_json, time, units};
+use encoded::{EncodeOptions, Encoding};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,6 +29,8 @@ Examples:
   printf 'k1:one\\nk2:two\\n' | flowstone produce orders -K :
   flowstone produce orders -H source=cli -z zstd < lines.txt
   flowstone produce orders -K : --null-value - < changes.txt      `k1:-` is a tombstone
+  flowstone produce orders --encode --schema-registry http://registry:8081 < orders.jsonl
+  flowstone consume orders -e --from -10 --decode -f json | flowstone produce test -f json --encode --subject orders-value
   flowstone consume orders --from beginning -e --isolation-level read_committed -f json \\
     | flowstone produce copy -f json
 
@@ -33,13 +38,16 @@ The last example copies a topic. `copy` needs as many partitions as `orders`. By
 UTF-8 are copied unchanged, in fields such as value_base64. Aborted records are left out, and an
 open transaction ends its partition.
 
-Lines may end as on Unix or Windows. Empty lines are skipped with -K and with -f json. The
+With --encode, each value is JSON as `consume --decode` prints it, and `null` is a tombstone. Keys
+are encoded too if their subject exists.
+
+Lines may end as on Unix or Windows. Empty lines are skipped with -K, -f json and --encode. The
 command stops at the first line that it cannot read. The lines before it are stored. With --acks
 all (the default) a batch is stored once, even if it is sent again.";
 
 /// Send lines of standard input as records.
 #[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, mut_arg("schema_registry", |it| it.requires("encode")))]
 pub struct Produce {
     /// The topic
     topic: String,
@@ -68,6 +76,8 @@ pub struct Produce {
     /// max.message.bytes if that is less]
     #[arg(long, value_name = "BYTES", value_parser = units::bytes)]
     batch_bytes: Option<u64>,
+    #[command(flatten)]
+    encoding: EncodeOptions,
 }
 
 /// How a line becomes a record.
@@ -122,12 +132,14 @@ impl Produce {
         if let Some(partition) = self.partition {
             topic.partition(partition)?;
         }
+        let has_keys = self.format == InputFormat::Json || self.key_separator.is_some();
+        let encoding = self.encoding.fetch(common, &self.topic, has_keys)?;
         let producer =
             block_on(Producer::new(&mut cluster, &self.topic, self.acks, self.compression))?;
         let led = topic.led(&topic.indices());
         let filling = Filling::default();
         let mut sending = Sending { cluster, producer, topic, led, filling, turn: 0, sent: 0 };
-        let result = self.send_lines(&mut sending);
+        let result = self.send_lines(&mut sending, encoding.as_ref());
         let Sending { filling, sent, .. } = sending;
         if let Err(error) = result {
             let unsure = filling.records.values().map(Vec::len).sum::<usize>();
@@ -148,7 +160,7 @@ impl Produce {
         Ok(())
     }
 
-    fn send_lines(&self, sending: &mut Sending) -> anyhow::Result<()> {
+    fn send_lines(&self, sending: &mut Sending, encoding: Option<&Encoding>) -> anyhow::Result<()> {
         let (input, mut number) = (Input::read(|| io::stdin().lock()), 0_u64);
         let mut warned = BTreeSet::new();
         let mut batch_bytes = self.batch_bytes.map(|bytes| bytes as usize);
@@ -170,9 +182,9 @@ impl Produce {
                     eprintln!("flowstone: line {number}: {warning} (not repeated for later lines)");
                 }
             };
-            let read = line
-                .context("standard input")
-                .and_then(|line| Ok(self.record(&line, &mut warn).map_err(Failure::Usage)?));
+            let read = line.context("standard input").and_then(|line| {
+                Ok(self.record(&line, encoding, &mut warn).map_err(Failure::Usage)?)
+            });
             if let Ok((_, record)) = &read
                 && !sending.filling.records.is_empty()
                 && let bytes_max = *batch_bytes.get_or_insert_with(|| sending.default_batch_bytes())
@@ -200,8 +212,10 @@ impl Produce {
     /// Whether a line is empty and cannot be a record. Without -K, an empty line of text is an empty value.
     fn is_skipped(&self, line: &[u8]) -> bool {
         match self.format {
-            InputFormat::Json => line.trim_ascii().is_empty(),
-            InputFormat::Text => self.key_separator.is_some() && line.is_empty(),
+            InputFormat::Text if !self.encoding.encode => {
+                self.key_separator.is_some() && line.is_empty()
+            }
+            InputFormat::Text | InputFormat::Json => line.trim_ascii().is_empty(),
         }
     }
 
@@ -227,6 +241,7 @@ impl Produce {
     fn record(
         &self,
         line: &[u8],
+        encoding: Option<&Encoding>,
         warn: &mut impl FnMut(&str),
     ) -> Result<(Option<i32>, Outgoing), String> {
         if line.contains(&b'\r') {
@@ -243,21 +258,32 @@ impl Produce {
             if time::unusual(record.timestamp).is_some() {
                 warn(UNUSUAL_TIME);
             }
+            if let Some(encoding) = encoding {
+                encoding.json_line(line, &mut record)?;
+            }
             headers.append(&mut record.headers);
             return Ok((partition, Outgoing { headers, ..record }));
         }
         let (key, value) = match &self.key_separator {
             None => (None, line),
             Some(separator) => {
-                let at = find(line, separator.as_bytes()).ok_or_else(|| {
-                    format!("the line has no key: the separator {separator:?} (-K) is not in it")
-                })?;
+                let from = if encoding.is_some() { encoded::json_bytes(line) } else { 0 };
+                let at = from
+                    + find(&line[from..], separator.as_bytes()).ok_or_else(|| {
+                        format!(
+                            "the line has no key: the separator {separator:?} (-K) is not in it"
+                        )
+                    })?;
                 (Some(line[..at].to_vec()), &line[at + separator.len()..])
             }
         };
         let is_null = self.null_value.as_ref().is_some_and(|null| null.as_bytes() == value);
         let value = (!is_null).then(|| value.to_vec());
-        Ok((None, Outgoing { key, value, headers, timestamp: now }))
+        let mut record = Outgoing { key, value, headers, timestamp: now };
+        if let Some(encoding) = encoding {
+            encoding.text_line(&mut record)?;
+        }
+        Ok((None, record))
     }
 }
 
@@ -483,7 +509,7 @@ mod tests {
             produce: Produce,
         }
         let options = ["produce", "t"].iter().chain(options);
-        Line::try_parse_from(options).unwrap().produce.record(line.as_bytes(), &mut |_| {})
+        Line::try_parse_from(options).unwrap().produce.record(line.as_bytes(), None, &mut |_| {})
     }
 
     #[test]

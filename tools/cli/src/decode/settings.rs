@@ -1,4 +1,4 @@
-//! How `consume --decode` and the console reach a registry. The keys are those of Confluent's deserializers.
+//! How the commands and the console reach a registry. The keys are those of Confluent's deserializers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::Common;
 use crate::client::{Login, Registry, read_properties};
 use crate::failure::Failure;
 
-const NO_REGISTRY: &str =
-    "no schema registry is set. Give --schema-registry, or schema.registry.url in --command-config";
+const NO_REGISTRY: &str = "no schema registry is set. Give --schema-registry URL, schema.registry.url in --command-config, or FLOWSTONE_SCHEMA_REGISTRY";
+const URL: &str = "schema.registry.url";
 const USER_INFO: &str = "basic.auth.user.info";
 /// The keys that say how a request is repeated, with Confluent's defaults.
 const RETRIES: [(&str, u32); 3] =
@@ -22,7 +22,7 @@ const RETRIES: [(&str, u32); 3] =
 /// The option that names a registry.
 #[derive(Args, Clone, Debug)]
 pub struct RegistryOption {
-    /// The URLs of a schema registry, separated by commas [default: schema.registry.url of --command-config]
+    /// The URLs of a schema registry, separated by commas [default: schema.registry.url of --command-config, or FLOWSTONE_SCHEMA_REGISTRY]
     #[arg(long, value_name = "URL")]
     schema_registry: Option<String>,
 }
@@ -33,8 +33,11 @@ impl RegistryOption {
         let file = common.command_config.as_deref().map(read_properties);
         let (properties, secrets) = file.transpose()?.unwrap_or_default();
         let all = properties.iter().map(|it| (&*it.key, it.value.trim()));
-        let url = self.schema_registry.as_deref().map(|url| ("schema.registry.url", url));
-        Ok(RegistrySettings::new(&all.chain(url).collect(), secrets))
+        // The variable comes last, so that the credentials of a profile's file go only to the registry of that file.
+        let variable = std::env::var("FLOWSTONE_SCHEMA_REGISTRY").unwrap_or_default();
+        let variable = Some((URL, variable.trim())).filter(|(_, url)| !url.is_empty());
+        let option = self.schema_registry.as_deref().map(|url| (URL, url));
+        Ok(RegistrySettings::new(&variable.into_iter().chain(all).chain(option).collect(), secrets))
     }
 }
 
@@ -85,16 +88,18 @@ impl RegistrySettings {
         registry.ok_or_else(|| NO_REGISTRY.to_owned())
     }
 
-    pub(super) fn has_url(&self) -> bool {
+    /// Whether a registry is set.
+    pub fn has_url(&self) -> bool {
         self.keys.contains_key("url")
     }
 
-    pub(super) fn without_secrets(&self, text: String) -> String {
+    /// The text without the values from config providers.
+    pub fn without_secrets(&self, text: String) -> String {
         hide(text, self.secrets.iter())
     }
 
     /// The pause before each repetition of a request.
-    pub(super) fn pauses(&self) -> impl Iterator<Item = Duration> + use<> {
+    pub fn pauses(&self) -> impl Iterator<Item = Duration> + use<> {
         let [count, first, longest] = self.retries;
         let ms = move |done| first.saturating_mul(2_u32.saturating_pow(done)).min(longest);
         (0..count).map(move |done| Duration::from_millis(ms(done).into()))

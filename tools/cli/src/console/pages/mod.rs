@@ -10,6 +10,7 @@ mod moves;
 mod overview;
 mod parts;
 mod records;
+mod schemas;
 mod search;
 mod times;
 mod topics;
@@ -42,6 +43,8 @@ struct View<'a> {
     history: &'a History,
     mirrors: Option<&'a mirror::Status>,
     registry: &'a RegistrySettings,
+    /// Whether each user has a Kafka login. The credentials of the registry are still those of the console.
+    has_users: bool,
     request: &'a Request,
 }
 
@@ -86,6 +89,9 @@ pub(super) fn respond(
         "search" => ("Topics", search::page),
         "clients" => ("Topics", clients::page),
         "configs" => ("Topics", configs::of_topic),
+        "topic-schemas" => ("Topics", schemas::of_topic),
+        "schemas" => ("Schemas", schemas::list),
+        "subject" => ("Schemas", schemas::one),
         "broker" => ("Overview", configs::of_broker),
         "moves" => ("Moves", moves::page),
         "groups" => ("Groups", groups::list),
@@ -95,12 +101,23 @@ pub(super) fn respond(
     };
     let id = connected.as_ref().ok().and_then(|(cluster, _)| cluster.id.clone());
     let made = connected.and_then(|(cluster, serving)| {
-        let Site { history, mirrors, registry, .. } = site;
-        page(&mut View { cluster, serving, history, mirrors: mirrors.as_ref(), registry, request })
+        let Site { history, mirrors, registry, access, .. } = site;
+        let has_users = !access.has_own_login();
+        page(&mut View {
+            cluster,
+            serving,
+            history,
+            mirrors: mirrors.as_ref(),
+            registry,
+            has_users,
+            request,
+        })
     });
     let status = match &made {
         Ok(_) => "200 OK",
-        Err(Failure::Refused { .. } | Failure::Usage(_)) => "400 Bad Request",
+        Err(Failure::Refused { .. } | Failure::RegistryRefused { .. } | Failure::Usage(_)) => {
+            "400 Bad Request"
+        }
         Err(_) => "502 Bad Gateway",
     };
     let content = made.unwrap_or_else(|failure| parts::failure(&failure));
@@ -120,7 +137,7 @@ pub(super) fn respond(
                 header {
                     b { "Flowstone" }
                     nav {
-                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups"), ("Moves", "moves"), ("Mirrors", "mirrors")] {
+                        @for (title, link) in [("Overview", "./"), ("Topics", "topics"), ("Groups", "groups"), ("Schemas", "schemas"), ("Moves", "moves"), ("Mirrors", "mirrors")] {
                             a href=(link) aria-current=[(title == section).then_some("page")] { (title) }
                         }
                     }

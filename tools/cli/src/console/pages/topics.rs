@@ -151,7 +151,7 @@ pub fn title(topic: &Topic, current: &str) -> Markup {
     html! {
         div.title { h1 { (topic.name) } (Health::of_topic(topic).badge()) }
         p.tabs {
-            @for (page, title) in [("topic", "Partitions"), ("search", "Search"), ("clients", "Clients"), ("configs", "Configs")] {
+            @for (page, title) in [("topic", "Partitions"), ("search", "Search"), ("clients", "Clients"), ("topic-schemas", "Schemas"), ("configs", "Configs")] {
                 a href=(link(page, &[("name", &topic.name)])) aria-current=[(page == current).then_some("page")] { (title) }
             }
         }
