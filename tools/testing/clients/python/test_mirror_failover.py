@@ -489,7 +489,7 @@ def test_a_copy_with_other_records_is_not_promoted(sites: Sites, new_mirror: New
     a.write(name, "one", "a2", "a3")
     mirror = catch_up(new_mirror(IDENTITY))
     # An unclean election in the source has the same effect.
-    source = b.cli(f"topics describe {name}")[0]["configs"]["flowstone.mirror.source"]
+    source = b.cli(f"topics describe {name}")[0]["configs"]["flowstone.mirror.source"].split()[0]
     b.cli(f"topics delete {name}")
     b.cli(f"topics create {name}")
     b.write(name, "one", "b2", "b3")
