@@ -7,6 +7,7 @@ import json
 import random
 import socket
 import time
+import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
@@ -33,10 +34,10 @@ Fields = dict[str, str | int]
 
 
 @contextlib.contextmanager
-def with_registry(side: Side) -> Iterator[tuple[Untyped, int]]:
+def with_registry(side: Side, settings: dict[str, str] | None = None) -> Iterator[tuple[Untyped, int]]:
     """A running broker, and the port of its registry."""
     port = free_port()
-    kind = replace(side.kind, settings=side.kind.settings | {"flowstone.registry.listener": f"127.0.0.1:{port}"})
+    kind = replace(side.kind, settings=side.kind.settings | (settings or {}) | {"flowstone.registry.listener": f"127.0.0.1:{port}"})
     with brokers.running(brokers.new(kind)) as broker:
         yield broker, port
 
@@ -91,9 +92,15 @@ def lookups_per_cpu_second(broker: Untyped, port: int) -> float:
         return float(count / (measure.cpu_of(*broker.pids) - before))
 
 
+def table_bytes(metrics_port: int) -> float:
+    with urllib.request.urlopen(f"http://127.0.0.1:{metrics_port}/metrics") as page:
+        return next(float(line.split()[1]) for line in page if line.startswith(b"flowstone_registry_table_bytes"))
+
+
 def many_schemas(bench: Untyped, _row: object, side: Side) -> Sample:
-    """The memory is the growth of the whole process against an empty registry, with the cached records of `_schemas`."""
-    with with_registry(side) as (broker, port):
+    """The growth of the whole process against an empty registry includes the cached records of `_schemas`."""
+    metrics_port = free_port()
+    with with_registry(side, {"flowstone.metrics.listener": f"127.0.0.1:{metrics_port}"}) as (broker, port):
         blast("create", broker, topic="_schemas", partitions=1, config="cleanup.policy=compact")
         until(lambda: call(port, "/subjects") == [])
         empty = measure.resident(broker.pids)[0]
@@ -107,8 +114,8 @@ def many_schemas(bench: Untyped, _row: object, side: Side) -> Sample:
             time.sleep(0.005)
         seconds, text_bytes = time.monotonic() - began, sum(len(stored_schema(number)) for number in range(SCHEMAS))
         bench.sleep(starts.SETTLE_SECONDS)
-        times_text = (measure.resident(broker.pids)[0] - empty) / text_bytes
-        sample: Sample = starts.told({"start_seconds": seconds, "times_text": times_text, "lookups_s": lookups_per_cpu_second(broker, port)})
+        memory = {"table_times": table_bytes(metrics_port) / text_bytes, "process_times": (measure.resident(broker.pids)[0] - empty) / text_bytes}
+        sample: Sample = starts.told(memory | {"start_seconds": seconds, "lookups_s": lookups_per_cpu_second(broker, port)})
         return sample
 
 

@@ -617,8 +617,12 @@ ROWS = [
         ("flowstone",),
         Metric("start_seconds", "s until all are served"),
         run=registry.many_schemas,
-        extra=(Metric("times_text", "x their text in memory"), Metric("lookups_s", "lookups/CPU-s", 0, more_is_better=True)),
-        limits=(Limit("start_seconds", 2, 1), Limit("times_text", 3, 2), Limit("lookups_s", 20_000, 50_000)),
+        extra=(
+            Metric("table_times", "x their text in the table"),
+            Metric("process_times", "x in the whole process"),
+            Metric("lookups_s", "lookups/CPU-s", 0, more_is_better=True),
+        ),
+        limits=(Limit("start_seconds", 2, 1), Limit("table_times", 3, 2), Limit("lookups_s", 20_000, 50_000)),
     ),
     Row(
         "registry-validation",
