@@ -27,7 +27,7 @@ macro_rules! extensions {
 
 extensions! {
     MIRROR_WRITE = 0x4653, "Produce request, partition",
-        "The partition is one of a mirror topic. The field has the source and the first offset of the batches, or asks for the promotion.";
+        "The partition is one of a mirror topic. The field has the source and the first offset of the batches, or asks for the promotion. The schema registry's requests to the leader of `_schemas` use it too.";
     FETCH_UNANSWERED = 0x4653, "Fetch request",
         "How many earlier requests of this follower have no response yet.";
     FETCH_LOG_END = 0x4653, "Fetch request, partition",

@@ -513,7 +513,7 @@ typed_keys! {
         "The listener whose TLS settings and users the schema registry uses. Empty is the broker listener with the strongest security protocol.";
     "flowstone.registry.memory.bytes" registry_memory_bytes: i64 =
         "268435456", at_least(1_048_576), ReadOnly,
-        "Size of the schema registry's table above which new schemas are refused. Compiled schemas take up to a quarter as much again.";
+        "Size of the schema registry's table above which new schemas are refused. Compiled schemas take up to a quarter as much again. Both are in addition to flowstone.memory.bytes.";
     "flowstone.core.dumps" core_dumps: bool = "false", ANY, ReadOnly,
         "Whether a crash may write a core dump. A dump has passwords, private keys and records.";
     "flowstone.log.format" log_format: LogFormat = "auto", Range::OneOf(LogFormat::NAMES), ReadOnly,
