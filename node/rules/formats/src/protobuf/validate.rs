@@ -3,7 +3,7 @@
 //! It refuses what a parser would fail on, and also what a parser would set aside as an unknown field. A parser merges several
 //! occurrences of a message. Here each of them needs all required fields, as it has from every serializer.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::types::{Declared, Field, KEY, Message, Types};
 use super::wire::{GROUP_END, Item, LENGTH};
@@ -44,7 +44,10 @@ impl Walker<'_> {
         if depth > DEPTH_MAX {
             return refuse(format!("the value has more than {DEPTH_MAX} levels"));
         }
-        let mut seen: SmallVec<[u64; 4]> = smallvec![0; message.required_count.div_ceil(64)];
+        let mut seen = SmallVec::from_buf([0_u64; 4]);
+        if message.required_count > 64 * seen.len() {
+            seen.resize(message.required_count.div_ceil(64), 0);
+        }
         let mut seen_count = 0;
         while !bytes.is_empty() || group.is_some() {
             let Some(tag) = unsigned(bytes) else { return refuse(TRUNCATED) };
