@@ -136,6 +136,7 @@ impl<'a> Linker<'a> {
         of: fn(Id) -> Declared,
     ) -> Id {
         let id = Id { is_built_in: self.types.built_in.is_none(), index: at as u32 };
+        self.types.name_lengths[name.len() / 64] |= 1 << (name.len() % 64);
         let is_in_same_file = match self.types.names.insert(name.to_owned(), of(id)) {
             Some(Declared::Message(other)) => other.index as usize >= self.first[0],
             Some(Declared::Enum(other)) => other.index as usize >= self.first[1],

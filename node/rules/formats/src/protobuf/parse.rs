@@ -10,6 +10,9 @@ use super::tree::{
 };
 use crate::limits::DEPTH_MAX;
 
+/// The most ranges of one statement `extensions` with options. A descriptor has a copy of the options for each range.
+const RANGES_WITH_OPTIONS_MAX: usize = 16;
+
 pub(super) fn parse(text: &str, unsupported: Unsupported) -> Result<File, String> {
     Parser { tokens: Tokens::new(text), unsupported, scope_bytes: 0, depth: 0 }.file()
 }
@@ -102,7 +105,12 @@ impl Parser<'_> {
                 message.reserved.push(self.ranges(NUMBER_MAX)?);
                 self.tokens.expect(";")?;
             } else if self.tokens.takes("extensions") {
-                message.extensions.push((self.ranges(NUMBER_MAX)?, self.bracketed_options()?));
+                let (ranges, options) = (self.ranges(NUMBER_MAX)?, self.bracketed_options()?);
+                if ranges.len() > RANGES_WITH_OPTIONS_MAX && !options.settings.is_empty() {
+                    let why = format!("has options for more than {RANGES_WITH_OPTIONS_MAX} ranges");
+                    return self.tokens.error(&why);
+                }
+                message.extensions.push((ranges, options));
                 self.tokens.expect(";")?;
             } else {
                 message.fields.push(self.field(&mut message.inner, true)?);

@@ -284,7 +284,15 @@ impl Printer {
 
     fn setting(&mut self, setting: &Setting) {
         self.out.extend([&setting.path.join("."), " = "]);
-        self.value(&setting.value);
+        if let Value::List(list) = &setting.value
+            && let [only] = &list[..]
+        {
+            self.out += "[";
+            self.value(only);
+            self.out += "]";
+        } else {
+            self.value(&setting.value);
+        }
     }
 
     fn value(&mut self, value: &Value) {

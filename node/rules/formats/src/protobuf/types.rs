@@ -263,6 +263,8 @@ pub struct Types {
     pub(super) messages: Vec<Message>,
     pub(super) enums: Vec<Enum>,
     pub(super) names: Named<Declared>,
+    /// A bit for each length in `names`. It spares most of the scopes that a search tries from being hashed.
+    pub(super) name_lengths: [u64; NAME_BYTES_MAX / 64 + 1],
     /// By the extended message and the number.
     pub(super) extensions: Named<BTreeMap<u64, Field>>,
     pub(super) extension_names: Named<(String, u64)>,
@@ -299,7 +301,12 @@ impl Types {
 
     /// The message or the enum with this full name.
     pub fn named(&self, full_name: &str) -> Option<Declared> {
-        self.names.get(full_name).copied().or_else(|| self.built_in?.named(full_name))
+        let (word, bit) = (full_name.len() / 64, full_name.len() % 64);
+        let may_exist = self.name_lengths.get(word).is_some_and(|it| it & (1 << bit) != 0);
+        may_exist
+            .then(|| self.names.get(full_name).copied())
+            .flatten()
+            .or_else(|| self.built_in?.named(full_name))
     }
 
     /// The messages that the indexes of a record may mean. There are two only after a map within the same message.

@@ -1,12 +1,13 @@
-//! Checks a value against its message. Each byte is read at most twice, and a valid value needs no allocation.
+//! Checks a value against its message. Each byte is read at most twice, and a valid value needs no allocation
+//! unless a message has more than 256 required fields.
 //!
 //! It refuses what a parser would fail on, and also what a parser would set aside as an unknown field. A parser merges several
 //! occurrences of a message. Here each of them needs all required fields, as it has from every serializer.
 
 use smallvec::SmallVec;
 
-use super::types::{Declared, Field, KEY, Message, Types};
-use super::wire::{GROUP_END, Item, LENGTH};
+use super::types::{Declared, Field, Id, KEY, Message, Types};
+use super::wire::{FIXED_32, FIXED_64, GROUP_END, GROUP_START, LENGTH};
 use crate::InvalidValue;
 use crate::limits::DEPTH_MAX;
 use crate::varint::unsigned;
@@ -44,13 +45,13 @@ impl Walker<'_> {
         if depth > DEPTH_MAX {
             return refuse(format!("the value has more than {DEPTH_MAX} levels"));
         }
-        let mut seen = SmallVec::from_buf([0_u64; 4]);
-        if message.required_count > 64 * seen.len() {
+        let mut seen = SmallVec::<[u64; 4]>::new();
+        if message.required_count > 0 {
             seen.resize(message.required_count.div_ceil(64), 0);
         }
         let mut seen_count = 0;
         while !bytes.is_empty() || group.is_some() {
-            let Some(tag) = unsigned(bytes) else { return refuse(TRUNCATED) };
+            let Some(tag) = varint(bytes) else { return refuse(TRUNCATED) };
             let (number, wire_type) = (tag >> 3, (tag & 7) as u8);
             if wire_type == GROUP_END && group == Some(number) {
                 break;
@@ -78,46 +79,59 @@ impl Walker<'_> {
 
     #[inline]
     fn field(self, field: &Field, wire_type: u8, bytes: &mut &[u8], depth: usize) -> Checked {
-        if wire_type == field.declared.wire_type() || field.declared == Declared::Unknown {
-            return self.value(field, bytes, depth);
+        match (wire_type, field.declared) {
+            (LENGTH, Declared::String) => match delimited(bytes) {
+                Some(text) if is_utf8(text) => Ok(()),
+                Some(_) => refuse("the string is not valid UTF-8"),
+                None => refuse(TRUNCATED),
+            },
+            (LENGTH, Declared::Bytes) => {
+                delimited(bytes).map_or_else(|| refuse(TRUNCATED), |_| Ok(()))
+            }
+            (LENGTH, Declared::Message(id)) => match delimited(bytes) {
+                Some(mut inner) => self.message(self.0.message(id), &mut inner, None, depth + 1),
+                None => refuse(TRUNCATED),
+            },
+            (GROUP_START, Declared::Group(id)) => {
+                self.message(self.0.message(id), bytes, Some(field.number), depth + 1)
+            }
+            (_, Declared::Unknown) => {
+                refuse(format!("the schema does not declare the type {}", field.type_name))
+            }
+            (_, declared) if wire_type == declared.wire_type() => {
+                self.number(declared, wire_type, bytes)
+            }
+            (LENGTH, declared) if field.is_repeated() && declared.is_number() => {
+                let Some(mut packed) = delimited(bytes) else { return refuse(TRUNCATED) };
+                while !packed.is_empty() {
+                    self.number(declared, declared.wire_type(), &mut packed)?;
+                }
+                Ok(())
+            }
+            _ => refuse(format!("the wire type is not that of {}", field.type_name)),
         }
-        if !(wire_type == LENGTH && field.is_repeated() && field.declared.is_number()) {
-            return refuse(format!("the wire type is not that of {}", field.type_name));
-        }
-        let Some(mut packed) = Item::read_value(1, LENGTH, bytes) else { return refuse(TRUNCATED) };
-        while !packed.bytes.is_empty() {
-            self.value(field, &mut packed.bytes, depth)?;
-        }
-        Ok(())
     }
 
     #[inline]
-    fn value(self, field: &Field, bytes: &mut &[u8], depth: usize) -> Checked {
-        match (field.declared, Item::read_value(1, field.declared.wire_type(), bytes)) {
-            (Declared::Unknown, _) => {
-                refuse(format!("the schema does not declare the type {}", field.type_name))
-            }
-            (Declared::Group(id), _) => {
-                self.message(self.0.message(id), bytes, Some(field.number), depth + 1)
-            }
-            (_, None) => refuse(TRUNCATED),
-            (Declared::Message(id), Some(mut item)) => {
-                self.message(self.0.message(id), &mut item.bytes, None, depth + 1)
-            }
-            (Declared::String, Some(Item { bytes, .. }))
-                if !bytes.is_ascii() && str::from_utf8(bytes).is_err() =>
-            {
-                refuse("the string is not valid UTF-8")
-            }
-            (Declared::Enum(id), Some(item))
-                if let declared = self.0.enumeration(id)
-                    && declared.is_closed
-                    && declared.name(item.integer() as i32).is_none() =>
-            {
-                refuse(format!("the number is no value of {}", &declared.full_name[1..]))
-            }
+    fn number(self, declared: Declared, wire_type: u8, bytes: &mut &[u8]) -> Checked {
+        let bits = match wire_type {
+            FIXED_32 => bytes.split_off(..4).map(|_| 0),
+            FIXED_64 => bytes.split_off(..8).map(|_| 0),
+            _ => varint(bytes),
+        };
+        match (bits, declared) {
+            (None, _) => refuse(TRUNCATED),
+            (Some(bits), Declared::Enum(id)) => self.enum_value(id, bits as i32),
             _ => Ok(()),
         }
+    }
+
+    fn enum_value(self, id: Id, number: i32) -> Checked {
+        let declared = self.0.enumeration(id);
+        if declared.is_closed && declared.name(number).is_none() {
+            return refuse(format!("the number is no value of {}", &declared.full_name[1..]));
+        }
+        Ok(())
     }
 
     /// Puts a field before the path of an error.
@@ -134,4 +148,25 @@ impl Walker<'_> {
         error.field.insert_str(0, &[name, list, dot].concat());
         Err(error)
     }
+}
+
+/// Most tags and lengths have one byte.
+#[inline]
+fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    if let [byte @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Some((*byte).into());
+    }
+    unsigned(bytes)
+}
+
+#[inline]
+fn delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(varint(bytes)?).ok()?;
+    bytes.split_off(..len)
+}
+
+#[inline]
+fn is_utf8(text: &[u8]) -> bool {
+    text.is_ascii() || str::from_utf8(text).is_ok()
 }
