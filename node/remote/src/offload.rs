@@ -3,7 +3,8 @@
 //! The store has verified the checksum of each upload. So a check downloads no records: a listing must show all three objects
 //! with their sizes, and the manifest must be readable with this broker's keys.
 //!
-//! Invariant: a segment leaves the disk only after its check. If the store answers, a new listing must also show the copy.
+//! Invariant: a segment leaves the disk only after its check. A new listing must also show the copy, unless the store does not
+//! answer and the disk is short of space: the copy may be lost since its check.
 
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, dated, first_base, local_segments};
@@ -11,7 +12,8 @@ use crate::peers::{Peers, Question};
 use crate::read::Source;
 use crate::upload::{until_decided, upload};
 use flowstone_config::TopicTiering;
-use flowstone_runtime::{guarded_clock, now, sleep, wall_clock};
+use flowstone_runtime::{fs, guarded_clock, now, sleep, wall_clock};
+use flowstone_store::missing_bytes;
 use flowstone_tiering::{Access, Depth, Wanted};
 use flowstone_types::{Instant, Offset};
 use futures_lite::future::or;
@@ -29,6 +31,8 @@ const PAUSE_MAX: Duration = Duration::from_mins(10);
 const HANG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An upload that no listing shows after this time is lost.
 const LISTED_WITHIN: Duration = Duration::from_secs(15);
+/// With less free space, a disk is short of it, whatever `flowstone.undelete.free.percent` says.
+const FREE_PERCENT_MIN: i32 = 5;
 /// The segments that one round checks, and that it deletes.
 const SEGMENTS_AT_ONCE: usize = 32;
 
@@ -113,7 +117,10 @@ impl Offload {
         let hangs = async {
             loop {
                 sleep(HANG_POLL_INTERVAL).await;
-                if remote.tier.is_unresponsive() && due_end(remote, config).await?.is_some() {
+                if remote.tier.is_unresponsive()
+                    && due_end(remote, config).await?.is_some()
+                    && is_short_of_space(remote).await?
+                {
                     return Ok(None);
                 }
             }
@@ -124,7 +131,7 @@ impl Offload {
         // If the store answers, the segments that it has not just listed wait for the next attempt.
         let listed_end = match &result {
             Ok(listed_end) => *listed_end,
-            Err(error) if remote.tier.is_outage(error) => None,
+            Err(error) if remote.tier.is_outage(error) && is_short_of_space(remote).await? => None,
             Err(error) => return Err(error.clone()),
         };
         if let Some(due) = due_end(remote, config).await? {
@@ -242,6 +249,14 @@ fn pause_total_retention(remote: &RemoteLog, is_paused: bool) -> Result<(), Remo
         log.reconfigure(config);
     }
     Ok(())
+}
+
+/// Whether the volume of the log has no room for data that it keeps only as a precaution.
+async fn is_short_of_space(remote: &RemoteLog) -> Result<bool, RemoteError> {
+    let percent = remote.tier.base.view.config().settings.undelete_free_percent;
+    let path = remote.log()?.path();
+    let space = fs::space(&path).await;
+    Ok(space.is_ok_and(|it| missing_bytes(&it, percent.max(FREE_PERCENT_MIN)) > 0))
 }
 
 /// The end of the segments that are beyond local retention, or zero.

@@ -171,7 +171,7 @@ impl FenceTask {
     fn remedy(&self) -> String {
         format!(
             "another copy of this cluster has used {} since these disks were copied. If this cluster is a clone, give it a copy \
-             of the store. If it replaces the original, run `flowstone tiered restore`",
+             of the store. If it has that copy, or replaces the original, run `flowstone tiered restore`",
             self.tier.settings.location
         )
     }

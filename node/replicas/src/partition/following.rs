@@ -16,9 +16,15 @@ use std::time::Duration;
 const NEW_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Partition {
+    /// Zero while the log is cut, which may lower its start. The replica would keep the former one.
+    pub(super) fn settled_log_start(&self) -> Offset {
+        let is_cut = fetching(&self.shell.replica()) == Some(Fetching::Truncating);
+        if is_cut { Offset::ZERO } else { self.log.log_start() }
+    }
+
     /// What the next fetch asks the leader for. `None` if it must not include this partition.
     pub fn fetch_position(&self) -> Option<FetchPosition> {
-        let start = self.log.log_start(); // Retention may have moved it.
+        let start = self.settled_log_start(); // Retention may have moved it.
         self.shell.run(|replica, effects| {
             replica.log_start_raised(start.min(replica.high_watermark()), effects);
             replica.fetch_position()

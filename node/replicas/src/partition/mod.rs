@@ -330,7 +330,7 @@ impl Partition {
         &self,
         question: impl FnOnce(&mut shell::Core, &mut shell::Effects) -> Result<T, Refused>,
     ) -> Result<T, Refusal> {
-        let start = self.log.log_start();
+        let start = self.settled_log_start();
         let answer = self.shell.run(|replica, effects| {
             replica.log_start_raised(start.min(replica.high_watermark()), effects);
             question(replica, effects)

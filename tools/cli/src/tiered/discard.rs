@@ -5,7 +5,6 @@ use clap::Args;
 use serde_json::json;
 
 use super::inventory::{Depth, Inventory};
-use super::leader::tiered_topics;
 use super::store::{Store, StoreOption};
 use super::takeover::require_no_other_user;
 use crate::Common;
@@ -43,25 +42,25 @@ impl Discard {
         store.require_adopted()?;
         let mut table = Table::new(&["object", "start", "end"]);
         let mut inventories = Vec::new();
-        for topic in tiered_topics(cluster, std::slice::from_ref(&self.topic))? {
-            for index in topic.layout.indices() {
-                let inventory =
-                    Inventory::take(store, cluster, &topic.layout, index, Depth::Manifests).await?;
-                let found = inventory.reconcile();
-                let foreign = inventory.dispensable(&found.foreign);
-                for manifest in foreign.iter().filter_map(|id| inventory.manifest(*id)) {
-                    let (id, end) = (manifest.metadata.segment, manifest.metadata.end);
-                    table.push([json!(inventory.name_of(id)), json!(id.start.0), json!(end.0)]);
-                }
-                for marker in &found.foreign_markers {
-                    table.push([
-                        json!(marker.key(&inventory.prefix)),
-                        json!(marker.offset.0),
-                        json!(null),
-                    ]);
-                }
-                inventories.push((inventory, foreign, found.foreign_markers));
+        // Restored disks may have the topic without tiered storage.
+        let topic = cluster.topic(&self.topic)?;
+        for index in topic.indices() {
+            let inventory =
+                Inventory::take(store, cluster, &topic, index, Depth::Manifests).await?;
+            let found = inventory.reconcile();
+            let foreign = inventory.dispensable(&found.foreign);
+            for manifest in foreign.iter().filter_map(|id| inventory.manifest(*id)) {
+                let (id, end) = (manifest.metadata.segment, manifest.metadata.end);
+                table.push([json!(inventory.name_of(id)), json!(id.start.0), json!(end.0)]);
             }
+            for marker in &found.foreign_markers {
+                table.push([
+                    json!(marker.key(&inventory.prefix)),
+                    json!(marker.offset.0),
+                    json!(null),
+                ]);
+            }
+            inventories.push((inventory, foreign, found.foreign_markers));
         }
         let consequence = "Their records will be deleted for ever, also for any other cluster that uses this store.";
         if !self.confirm.ask(&table, consequence)? {

@@ -106,6 +106,14 @@ impl Restore {
             .map(|it| (it.layout.id, it.layout.name))
             .collect();
         let stored = stored_topics(store).await?;
+        let is_unstored = |id: &Uuid| is_shut_out && stored.iter().all(|it| it.id != *id);
+        let unstored: Vec<_> =
+            tiered.iter().filter(|it| is_unstored(it.0)).map(|it| it.1).collect();
+        for name in &unstored {
+            eprintln!(
+                "flowstone: the store has nothing of the cluster's topic {name}. If that topic was deleted after the disks were copied, delete it again."
+            );
+        }
         let mut plans = Vec::new();
         for topic in self.choose(stored, cluster, &tiered, is_shut_out, &store.name)? {
             let prefers_store = self.prefer_store && self.asks_for(&topic);
@@ -130,15 +138,16 @@ impl Restore {
             Box::pin(store.adopt()).await?;
         }
         for plan in &plans {
-            let TopicDescription { name, partitions, .. } = &plan.topic.description;
+            let TopicDescription { name, partitions, configs, .. } = &plan.topic.description;
             if (1..*partitions).contains(&plan.present) {
                 block_on(cluster.create_partitions(name, *partitions))?;
             }
             if plan.is_off {
-                let configs =
-                    [(TopicTiering::KEY, "true"), ("remote.log.delete.on.disable", "false")];
-                let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned()));
-                block_on(cluster.alter_topic_configs(name, &configs.into(), &[]))?;
+                let on = [(TopicTiering::KEY, "true"), ("remote.log.delete.on.disable", "false")];
+                let mut configs = configs.clone();
+                configs.retain(|key, _| key.starts_with("local.retention."));
+                configs.extend(on.map(|(key, value)| (key.to_owned(), value.to_owned())));
+                block_on(cluster.alter_topic_configs(name, &configs, &[]))?;
             }
             for key in plan.preferences() {
                 Box::pin(store.objects.put(&key, Vec::new().into())).await?;
@@ -151,13 +160,15 @@ impl Restore {
             plan.advise();
         }
         let mut holes = Vec::new();
-        for plan in &plans {
-            let topic = cluster.topic_soon(&plan.topic.description.name)?;
+        let planned = plans.iter().map(|it| (&it.topic.description.name, Some(&it.starts)));
+        for (name, starts) in planned.chain(unstored.into_iter().map(|name| (name, None))) {
+            let topic = cluster.topic_soon(name)?;
             for index in topic.indices() {
                 let inventory =
                     Inventory::take(store, cluster, &topic, index, Depth::Manifests).await?;
-                let has_risen = plan.starts.get(&index).is_some_and(|it| *it < inventory.log.start);
-                if has_risen && inventory.has_outlived_log() {
+                let start = starts.and_then(|it| it.get(&index));
+                if start.is_some_and(|it| *it < inventory.log.start) && inventory.has_outlived_log()
+                {
                     bail!(
                         "retention has just deleted records of {}-{index} that the store has. Run the command again",
                         topic.name
@@ -356,6 +367,12 @@ impl Plan {
                 eprintln!(
                     "flowstone: the cluster has deleted the records of {name}-{index} below offset {}, perhaps by an outdated retention. Those in the store {fate}.",
                     inventory.log.start
+                );
+            }
+            let deleted = found.foreign_markers.iter().map(|it| it.offset).max();
+            if let Some(before) = deleted.filter(|_| index < present && last.is_none()) {
+                eprintln!(
+                    "flowstone: the records of {name}-{index} below offset {before} were deleted after the disks were copied, and come back. Afterwards, `flowstone topics trim {name} -p {index} --before {before}` deletes them again."
                 );
             }
             starts.extend((is_restored && index < present).then_some((index, inventory.log.start)));

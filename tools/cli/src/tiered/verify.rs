@@ -56,7 +56,7 @@ pub struct Verify {
     /// If nothing is missing, mark the store as this cluster's. Flowstone needs that once for a store of Apache Kafka
     #[arg(long)]
     adopt: bool,
-    /// Delete the damaged segments whose records are on the leader's disk or in other segments. The leader uploads them again
+    /// Delete the damaged segments whose records are on the leader's disk or in other segments. The leader uploads them again within a day
     #[arg(long)]
     repair: bool,
 }
@@ -198,7 +198,11 @@ async fn repair(
     inventory.local_start = checked_start;
     inventory.segments.retain(|it| !ids.contains(&it.id));
     let finding = |id: &SegmentId| {
-        Finding::good("repair", format!("deleted the damaged segment {}", inventory.name_of(*id)))
+        let name = inventory.name_of(*id);
+        let found = format!(
+            "deleted the damaged segment {name}. If the store lacks its records now, the leader uploads them within a day"
+        );
+        Finding::good("repair", found)
     };
     Ok(ids.iter().map(finding).collect())
 }

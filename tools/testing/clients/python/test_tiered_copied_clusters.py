@@ -2,17 +2,22 @@
 
 import re
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from harness import wire
 from harness.batch import batch
 from harness.broker import Kafka, chosen, copy_of
 from harness.command import PATIENT, Command
 from harness.remote_reads import RangeStore, bucket_at
+from harness.requests import fetch
 from harness.tiered import Directory, properties_of
 from harness.tiered_topic import Topic, is_refused, local
 from harness.until import until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
+
+OFFSET_OUT_OF_RANGE = 1
 
 
 @pytest.fixture
@@ -83,6 +88,57 @@ def test_old_metadata_deletes_nothing_and_a_restore_corrects_all_topics(new_brok
         it.until_offloaded(broker)
         it.check(start)
     topic.until_no_problem()
+
+
+def test_a_restore_names_what_was_deleted_after_the_copy(new_broker, store, tmp_path):
+    broker = new_broker(settings=store.settings | {"flowstone.undelete.ms": "0"}).start()
+    topic, gone = Topic(broker, store, local_bytes=-2), offloaded(broker, store, 2, name="gone")
+    late = Topic(broker, store, name="late", local_bytes=-2, is_tiered=False)
+    topic.write(broker, 4)
+    until(lambda: topic.remote() == [0, 1, 2], what="the uploads")
+    copy = snapshot(broker, tmp_path / "copy")
+    topic.flowstone("topics trim t --before 2 --yes")
+    topic.flowstone("topics delete gone --yes")
+    late.set("remote.storage.enable=true local.retention.bytes=1")
+    until(lambda: topic.markers() == [2] and not gone.remote(), what="the deletions")
+    put_back(broker, store, copy)
+    broker.start()
+    topic.until_problem("If it has that copy, or replaces the original, run `flowstone tiered restore`")
+    assert topic.flowstone.run(f"tiered discard late -c {properties_of(broker)} --dry-run").returncode == 0
+    told = topic.flowstone.fails(restore(broker), 5)
+    assert "`flowstone topics trim t -p 0 --before 2` deletes them again" in told
+    assert "the store has nothing of the cluster's topic gone" in told
+    late.write(broker, 2)
+    late.until_offloaded(broker)
+
+
+@pytest.mark.whole
+def test_the_records_that_a_restore_brings_back_to_replicas_can_be_read(site, store, tmp_path):
+    first, second = site.brokers
+    topic = Topic(first, store, "--replica-assignment 1:2 -c min.insync.replicas=1", is_tiered=False)
+    topic.write(first, 3)
+    copies = [snapshot(host, tmp_path / f"copy-{host.number}") for host in site.brokers]
+    topic.set("remote.storage.enable=true")
+    topic.write(first, 3)
+    topic.until_offloaded(first, second)
+    until_written(store)
+    for host, copy in zip((second, first), copies[::-1], strict=True):
+        host.kill()
+        shutil.rmtree(host.data)
+        copy.rename(host.data)
+    site.start(site.brokers)
+    topic.set("retention.ms=1")
+    until(lambda: local(first) == local(second) == [3], what="the outdated retention")
+    leader = site.brokers[topic.flowstone("topics describe t")[0]["partitions"][0]["leader"] - 1]
+    # A fetch must arrive while the leader's log starts again.
+    with ThreadPoolExecutor() as pool, wire.Connection(leader.port) as connection:
+        restored = pool.submit(topic.flowstone, f"tiered restore -c {first.properties} --yes")
+        while not restored.done():
+            fetch(connection, "t", 0)
+        restored.result()
+        assert fetch(connection, "t", 0)[0] != OFFSET_OUT_OF_RANGE
+    topic.values.pop()
+    topic.check(0)
 
 
 @pytest.mark.parametrize("is_ahead", [True, pytest.param(False, marks=pytest.mark.whole)])

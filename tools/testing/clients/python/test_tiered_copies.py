@@ -18,6 +18,8 @@ from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka needs a plugin")
 
+SHORT_OF_SPACE = {"flowstone.undelete.free.percent": "100"}
+
 
 @pytest.fixture
 def store(tmp_path):
@@ -137,8 +139,26 @@ def test_total_retention_passes_a_hole(new_broker, store, lost):
     topic.until_no_problem()
 
 
+def test_a_disk_with_room_keeps_a_checked_segment_whose_copy_is_lost_during_an_outage(new_broker, store):
+    broker = new_broker(settings=store.settings | {"flowstone.undelete.free.percent": "0"}).start()
+    topic = uploaded(broker, store)
+    topic.until_checked(broker)
+    topic.lose(1)
+    with store.outage():
+        topic.set("local.retention.bytes=1")
+        topic.until_problem("flowstone-cluster")
+        # A topic without tiering shows that retention checks have passed.
+        plain = Topic(broker, name="plain", is_tiered=False)
+        plain.set("retention.ms=1")
+        plain.write(broker, 2)
+        until(lambda: local(broker, "plain") == [2], what="a retention check")
+        assert local(broker) == [0, 1, 2, 3]
+    topic.until_offloaded(broker)
+    topic.check(0)
+
+
 def test_checked_segments_leave_the_disk_during_an_outage_also_after_a_restart(new_broker, store):
-    broker = new_broker(settings=store.settings).start()
+    broker = new_broker(settings=store.settings | SHORT_OF_SPACE).start()
     topic = uploaded(broker, store)
     topic.until_checked(broker)
     broker.kill()
@@ -155,7 +175,7 @@ def test_checked_segments_leave_the_disk_while_the_store_hangs(new_broker, reque
     server = RangeStore()
     request.addfinalizer(server.shutdown)
     patient = {f"rsm.config.storage.s3.api.call.{key}": "3600000" for key in ("timeout", "attempt.timeout")}
-    broker = new_broker(settings=bucket_at(server.port) | patient).start()
+    broker = new_broker(settings=bucket_at(server.port) | patient | SHORT_OF_SPACE).start()
     topic = Topic(broker, local_bytes=-2)
     topic.write(broker, 4)
     topic.until_checked(broker)
