@@ -63,8 +63,8 @@ impl Version {
 #[derive(Clone, Default)]
 pub struct Context {
     pub schemas: OrdMap<u32, Arc<Stored>>,
-    /// In ascending order.
-    ids_by_guid: OrdMap<[u8; 16], Box<[u32]>>,
+    /// By the first half of the GUID, in ascending order.
+    ids_by_guid: OrdMap<u64, Box<[u32]>>,
     /// The outline and the id of each schema.
     outlines: OrdSet<(u32, u32)>,
     /// How many versions of a subject have an id.
@@ -79,7 +79,8 @@ pub struct Context {
 
 impl Context {
     pub fn with_guid(&self, guid: [u8; 16]) -> impl Iterator<Item = &Arc<Stored>> {
-        self.ids_by_guid.get(&guid).into_iter().flatten().map(|id| &self.schemas[id])
+        let ids = self.ids_by_guid.get(&first_half(guid)).into_iter().flatten();
+        ids.map(|id| &self.schemas[id]).filter(move |schema| schema.guid == guid)
     }
 
     pub fn with_outline(&self, outline: u32) -> impl Iterator<Item = &Arc<Stored>> {
@@ -227,4 +228,8 @@ impl Table {
 pub fn has_prefix(subject: &str, prefix: &str) -> bool {
     let ((context, name), (wanted, start)) = (subject::split(subject), subject::split(prefix));
     (wanted == ALL_CONTEXTS || wanted == context) && name.starts_with(start)
+}
+
+const fn first_half(guid: [u8; 16]) -> u64 {
+    (u128::from_be_bytes(guid) >> 64) as u64
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{Context, Table, Version, Versions};
+use super::{Context, Table, Version, Versions, first_half};
 use crate::limits::NUMBER_MAX;
 use crate::outline::outline;
 use crate::record::{self, Key, Skip};
@@ -198,19 +198,19 @@ impl Table {
         let old = context.schemas.remove(&id);
         if let Some(old) = &old {
             context.outlines.remove(&(outline(old.format, &old.text), id));
-            let ids = context.ids_by_guid.remove(&old.guid).unwrap_or_default();
+            let ids = context.ids_by_guid.remove(&first_half(old.guid)).unwrap_or_default();
             let ids: Box<[u32]> = ids.into_iter().filter(|it| *it != id).collect();
-            context.ids_by_guid.extend((!ids.is_empty()).then_some((old.guid, ids)));
+            context.ids_by_guid.extend((!ids.is_empty()).then_some((first_half(old.guid), ids)));
         }
         if let Some(schema) = schema {
-            let ids = context.ids_by_guid.entry(schema.guid).or_default();
+            let ids = context.ids_by_guid.entry(first_half(schema.guid)).or_default();
             let (below, above) = ids.split_at(ids.partition_point(|it| *it < id));
             *ids = [below, &[id], above].concat().into();
             context.outlines.insert((outline(schema.format, &schema.text), id));
             context.schemas.insert(id, schema.clone());
         }
         let bytes =
-            |it: &Arc<Stored>| it.memory_bytes() + entry(8) + entry(16) + entry(32) + heap(4);
+            |it: &Arc<Stored>| it.memory_bytes() + entry(8) + entry(16) + entry(24) + heap(4);
         self.heap_bytes += schema.map_or(0, bytes);
         self.heap_bytes -= old.as_ref().map_or(0, bytes);
         self.schema_count += usize::from(schema.is_some());

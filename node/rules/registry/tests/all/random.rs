@@ -89,7 +89,7 @@ fn any_compaction_replays_to_the_same_answers_and_no_id_is_given_twice() {
             }
             if random.one_in(10) {
                 let below = random.between(0, it.end() as u64 + 5);
-                let mut compacted = it.compacted(below as i64, random.between(0, below) as i64);
+                let mut compacted = it.compacted(below as i64, random.between(0, below + 1) as i64);
                 assert_eq!(answers(&mut compacted), answers(&mut it), "seed {seed}");
                 it = compacted;
             }

@@ -86,7 +86,7 @@ fn bad_requests_are_refused() {
     ] {
         assert_eq!(it.register(subject, &body), error, "{subject}");
     }
-    let large = format!(r#"{{"type":"string","doc":"{}"}}"#, "x".repeat(BODY_BYTES_MAX - 100));
+    let large = format!(r#"{{"type":"string","note":"{}"}}"#, "x".repeat(BODY_BYTES_MAX - 100));
     assert_eq!(it.register("s", &json!({"schema": large})), "error 42209");
     assert_eq!(it.log, []);
 }

@@ -11,12 +11,14 @@ fn the_table_takes_less_than_three_times_its_texts() {
     for versions in [1, 10] {
         let (mut source, mut text_bytes) = (Registry::new(), 0);
         for id in 0..3000 {
-            let text = text(&format!("amount count customer quantity price region total f{id}"));
+            let text = text(&format!(
+                "amount count customer quantity price region total_amount_in_cents f{id}"
+            ));
             text_bytes += text.len();
             let subject = format!("company.topic-{:05}-value", id / versions);
             source.store(&subject, id % versions + 1, id + 1, &text, json!({}));
         }
-        assert!((280..320).contains(&(text_bytes / 3000)));
+        assert!((300..305).contains(&(text_bytes / 3000)));
         let mut table = Table::default();
         let held = flowstone_held::most_held(|| {
             for (offset, key, value) in &source.log {
