@@ -136,6 +136,9 @@ pub struct Compaction {
     pub delete_retention_ms: i64,
     /// When the topic was first seen with another value, or without compaction.
     pub until: Option<i64>,
+    /// Whether it was a mirror topic. Its tombstones then arrive with the delete horizons of its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_mirrored: bool,
 }
 
 /// The committed offset of a group in one partition.

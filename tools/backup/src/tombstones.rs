@@ -3,11 +3,15 @@
 //! The backup would then keep a deleted key, or take an aborted transaction for a part of the producer's next one.
 
 use flowstone_batch::batches;
+use flowstone_client::mirror::state_of;
 
 use crate::{Compaction, Configs, Partition, PartitionKey, Topic, Writer};
 
 /// Kafka's default of `delete.retention.ms`.
 const DELETE_RETENTION_MS: i64 = 24 * 3_600_000;
+/// A backup keeps up with a mirror topic if it is behind by less than one of so many parts of `delete.retention.ms`. Otherwise
+/// each gap that the mirror brings with old records would begin a new generation.
+const KEEPS_UP_PARTS: i64 = 100;
 
 /// The records of a partition whose tombstones may have expired unread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +31,8 @@ impl Compaction {
     fn of(configs: &Configs, default_ms: i64) -> Option<Self> {
         let delete_retention_ms = delete_retention_ms(configs).unwrap_or(default_ms);
         let compacts = configs.get("cleanup.policy")?.contains("compact");
-        compacts.then_some(Self { delete_retention_ms, until: None })
+        let is_mirrored = !state_of(configs).0.is_writable();
+        compacts.then_some(Self { delete_retention_ms, until: None, is_mirrored })
     }
 
     /// Whether it may have removed records that the backup has not read.
@@ -113,8 +118,17 @@ impl Writer {
         let compactions =
             self.manifest.topics[&key.generation].known_compactions(DELETE_RETENTION_MS);
         let is_late = |compaction: &Compaction| {
-            let behind_ms = since.map(|at| now.saturating_sub(at));
-            compaction.concerns(partition) && behind_ms >= Some(compaction.delete_retention_ms)
+            let (Some(mut since), retention_ms) = (since, compaction.delete_retention_ms) else {
+                return false;
+            };
+            // The mirror may have lagged. Its source has got the unread tombstones after the backup's last record.
+            if compaction.is_mirrored
+                && partition.caught_up.is_some()
+                && now.saturating_sub(since) >= retention_ms / KEEPS_UP_PARTS
+            {
+                since = since.min(self.newest(key).unwrap_or(0));
+            }
+            compaction.concerns(partition) && now.saturating_sub(since) >= retention_ms
         };
         let (mut next, _) = self.position(key);
         if next == 0 || !compactions.iter().any(is_late) {

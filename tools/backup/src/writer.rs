@@ -4,6 +4,7 @@
 //! that are stored; batches that are not stored yet are in `buffers`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use flowstone_batch::{BatchError, batches, crc_ok};
 use flowstone_client::batch_identity;
@@ -66,6 +67,13 @@ struct Buffer {
     bytes: Vec<u8>,
 }
 
+/// The groups and the ACLs of a generation at a time when the source's log continued it.
+struct Confirmed {
+    groups: BTreeMap<String, BTreeMap<i32, GroupOffset>>,
+    acls: BTreeSet<Acl>,
+    all_acls: Rc<BTreeSet<Acl>>,
+}
+
 /// Writes one backup.
 pub struct Writer {
     pub(crate) archive: Archive,
@@ -78,6 +86,7 @@ pub struct Writer {
     hidden: BTreeSet<String>,
     /// The partitions whose first copy an earlier process has begun, and has not ended.
     pub(crate) resumed: BTreeSet<PartitionKey>,
+    confirmed: BTreeMap<u32, Confirmed>,
 }
 
 impl Writer {
@@ -108,7 +117,7 @@ impl Writer {
             partition.began.is_some() && partition.caught_up.is_none()
         };
         let resumed = manifest.partition_keys().into_iter().filter(is_resumed).collect();
-        Ok(Self {
+        let mut writer = Self {
             archive,
             manifest,
             number,
@@ -116,7 +125,22 @@ impl Writer {
             buffers: BTreeMap::new(),
             hidden: BTreeSet::new(),
             resumed,
-        })
+            confirmed: BTreeMap::new(),
+        };
+        writer.confirm(&writer.manifest.topics.keys().copied().collect::<Vec<_>>());
+        Ok(writer)
+    }
+
+    /// Notes that the source's log has continued these generations since their groups and ACLs were read.
+    pub fn confirm(&mut self, generations: &[u32]) {
+        let (topics, all_acls) = (&self.manifest.topics, Rc::new(self.manifest.acls.clone()));
+        for generation in generations {
+            let (Topic { groups, acls, .. }, all_acls) =
+                (&topics[generation], Rc::clone(&all_acls));
+            let confirmed = Confirmed { groups: groups.clone(), acls: acls.clone(), all_acls };
+            self.confirmed.insert(*generation, confirmed);
+        }
+        self.confirmed.retain(|it, _| topics.get(it).is_some_and(|it| it.ended.is_none()));
     }
 
     /// The next manifest, without the batches that wait.
@@ -236,10 +260,15 @@ impl Writer {
     }
 
     /// Ends a generation that the source's log does not continue. Its successor begins at once, so that every manifest
-    /// shows the topic, and shows that its copy is incomplete.
+    /// shows the topic, and shows that its copy is incomplete. The groups and ACLs that were read last may be those of a source
+    /// that has gone back in time, so the generation keeps the confirmed ones.
     pub fn diverge(&mut self, generation: u32, now: i64) {
         let topic = self.manifest.topic_mut(generation);
         topic.ended = Some(now);
+        if let Some(Confirmed { groups, acls, all_acls }) = self.confirmed.remove(&generation) {
+            topic.last_patterns = Some(topic.patterns(&all_acls).cloned().collect());
+            (topic.groups, topic.acls) = (groups, acls);
+        }
         let empty = |old: &mut Partition| Partition {
             source_end: old.source_end.take(),
             ..Partition::default()
@@ -275,6 +304,12 @@ impl Writer {
     pub(crate) fn records(&self, key: PartitionKey) -> u64 {
         let waiting = self.buffers.get(&key).map(|it| &it.entry);
         self.manifest.partition(key).entries.iter().chain(waiting).map(|it| it.records).sum()
+    }
+
+    /// The greatest timestamp in the last entry of a partition, which may still wait.
+    pub(crate) fn newest(&self, key: PartitionKey) -> Option<i64> {
+        let waiting = self.buffers.get(&key).map(|it| &it.entry);
+        waiting.or(self.manifest.partition(key).entries.last())?.newest
     }
 
     /// The next offset to fetch, and the leader epoch of the batch before it.

@@ -103,8 +103,7 @@ impl<N: Network + Clone> Flow<N> {
         for (copy, state, mark) in self.marks_in(target, is_own).await? {
             let is_copy = state == MirrorState::Following && mark.stage.is_none();
             // The ACLs that are removed with a promoted topic stay in the cluster to which the clients will return.
-            let is_home = mark.is_failed_over() || mark.is_original;
-            if is_copy && !is_home && mark.cluster() == source.id.as_deref() {
+            if is_copy && !mark.is_original && mark.cluster() == source.id.as_deref() {
                 let (source, scope) = (self.name_in_source(&copy), Scope::Narrowing);
                 let is_protected = self.host.rule_for(&source, false) != Ok(None);
                 let source_id = mark.origin.rsplit('/').next().unwrap_or_default().to_owned();

@@ -15,7 +15,7 @@ use crate::gaps::{doubtful_key, lacks_offsets};
 use crate::groups::{groups_in, has_members};
 use crate::lane::resume::{EARLIEST, LATEST};
 use crate::mark::{Mark, Stage};
-use crate::names::fork_topic;
+use crate::names::{fork_topic, is_purged};
 use crate::promotion::open_transaction;
 use crate::reader::Reader;
 use crate::return_steps::ForkTopic;
@@ -64,7 +64,7 @@ impl Surveyed {
 
     /// Whether a return would replace a topic that a drill has left in use.
     pub fn returns_after_drill(&self) -> bool {
-        self.source_mark.is_drill && self.step == Step::Return && !self.is_half_returned()
+        self.source_mark.is_drill && self.awaits_return() && !self.is_half_returned()
     }
 
     /// Whether the target's topic is a mirror topic of the topic that was promoted in its place.
@@ -98,7 +98,7 @@ impl Surveyed {
     fn gap(&self, (index, start): (i32, i64), shared: i64) -> Option<String> {
         let (promoted, name, next) =
             (&self.source.name, &self.name, self.next_record(index, shared));
-        (shared > 0 && next < start).then(|| {
+        (shared > 0 && next < start && !is_purged(promoted)).then(|| {
             format!(
                 "{promoted}-{index} has deleted offsets {next} to {}, which {name} lacks",
                 start - 1
@@ -141,7 +141,7 @@ impl<N: Network + Clone> Flow<N> {
         }
         if topic.is_unrelated() && original.partitions.len() > topic.source.partitions.len() {
             plan.obstacles.push(format!(
-                "{name} has never had the promoted topic's records, and has more partitions. Save the records that you need from it, and delete it. The mirror then creates it again"
+                "{name} has never had the promoted topic's records, and has more partitions. Save the records that you need from it, delete it, and run the command again"
             ));
         }
         if !plan.recreates() {

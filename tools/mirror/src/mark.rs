@@ -55,7 +55,7 @@ pub struct Mark {
     /// When the topic returned, its source's configs would have deleted records that it keeps.
     #[serde(alias = "owner_unknown")]
     pub keeps_more: bool,
-    /// Only 0.2.0 and 0.3.0 set it: the producers began in this topic, whatever [`Self::promotion`] counts.
+    /// The topic is in the first site: its producers return to it after a failover.
     #[serde(rename = "original")]
     pub is_original: bool,
     /// Only 0.3.0 sets it: the digests of the topic's ALLOWs that its promoted copy had lost, or `*` for all.
@@ -126,11 +126,6 @@ impl Mark {
     /// The offset at which a partition was promoted. A partition that was added later shares no records.
     pub fn promoted_at(&self, index: i32) -> Option<i64> {
         (!self.offsets.is_empty()).then(|| self.offsets.get(index as usize).map_or(0, |it| it.0))
-    }
-
-    /// Each promotion moves the producers to the other cluster. After an odd number, they are not where they began.
-    pub const fn is_failed_over(&self) -> bool {
-        self.promotion % 2 == 1
     }
 
     pub fn at(&self, stage: Stage) -> Self {

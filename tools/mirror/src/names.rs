@@ -18,6 +18,11 @@ pub fn fork_topic(original: &str) -> String {
     format!("{FORK}{original}.internal")
 }
 
+/// Kafka Streams deletes the records of its repartition topics as soon as it has read them.
+pub fn is_purged(topic: &str) -> bool {
+    topic.ends_with("-repartition")
+}
+
 /// The original of a fork topic.
 pub fn original_of_fork(topic: &str) -> Option<&str> {
     topic.strip_prefix(FORK)?.strip_suffix(".internal")

@@ -142,9 +142,6 @@ impl<N: Network + Clone> Flow<N> {
         let why = match topic.check_source_is_quiet(source).await {
             Err(Error::Invalid(_)) => "has records that it lacks",
             Err(error) => return Err(error),
-            Ok(()) if topic.target_mark.origin != topic.identity => {
-                "is another topic than its former source"
-            }
             Ok(()) if topic.takes_producers() && can_be_read_only && !may_stay_writable => {
                 "still takes producers"
             }
@@ -156,11 +153,12 @@ impl<N: Network + Clone> Flow<N> {
         )))
     }
 
-    /// The selected topics of the target that were promoted from this flow's source. The source is not asked.
+    /// The selected topics of the target that were promoted from this flow's source, or restored. The source is not asked.
     pub async fn promoted_topics(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
         let mut all = self.marks_in(target, |name| original_of_fork(name).is_none()).await?;
         all.retain(|(_, state, mark)| {
-            *state == MirrorState::Promoted && mark.alias == self.config.source.alias
+            *state == MirrorState::Promoted
+                && (mark.alias == self.config.source.alias || mark.cluster().is_none())
         });
         Ok(all.into_iter().map(|it| it.0).collect())
     }
@@ -393,12 +391,13 @@ impl<N: Network + Clone> Flow<N> {
         for (name, configs) in all {
             let configs = if is_chosen(&name) { configs? } else { configs.unwrap_or_default() };
             let (state, mark) = Mark::of(&configs.own);
-            let (source, is_of_cluster) =
-                (mark.cluster().unwrap_or(&mark.origin).to_owned(), mark.cluster().is_some());
+            let source = mark.cluster().unwrap_or(&mark.origin).to_owned();
+            let may_be_own =
+                mark.cluster().is_some() && ["", &config.source.alias].contains(&&*mark.alias);
             match state {
                 MirrorState::Following | MirrorState::Promoting => topics.push((name, source)),
                 // The topics of a lost source may all be promoted, while those of another cluster still follow.
-                MirrorState::Promoted if is_of_cluster && !are_named => _ = sources.insert(source),
+                MirrorState::Promoted if may_be_own && !are_named => _ = sources.insert(source),
                 _ => {}
             }
         }

@@ -11,6 +11,7 @@ use flowstone_plan::{Access, Difference, Effect, Log, Rule, Subject, TopicState,
 use crate::acls::read_acls;
 use crate::flow::{Clients, Flow};
 use crate::lane::resume::EARLIEST;
+use crate::names::is_purged;
 use crate::survey::Surveyed;
 
 /// The clock of this host may be so far behind a broker's.
@@ -100,9 +101,8 @@ impl<N: Network + Clone> Flow<N> {
         (source, target): &mut Clients<N>,
         topic: &Surveyed,
     ) -> Result<Vec<Difference>, Error> {
-        // `retention.bytes` deletes records of any age, and so does Kafka Streams in its repartition topics.
-        let may_delete_any =
-            topic.retention_bytes().is_some() || topic.source.name.ends_with("-repartition");
+        // `retention.bytes` deletes records of any age.
+        let may_delete_any = topic.retention_bytes().is_some() || is_purged(&topic.source.name);
         let Some(copy) = topic.target.as_ref().filter(|_| !may_delete_any) else {
             return Ok(Vec::new());
         };

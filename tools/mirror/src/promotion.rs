@@ -25,6 +25,7 @@ use crate::mark::{Mark, Stage, base_of};
 use crate::names::fork_topic;
 use crate::operations::PartitionStatus;
 use crate::reader::{Reader, offset_of};
+use crate::state::Name;
 use crate::survey::{Step, Surveyed};
 
 /// The promotion of some topics of one flow.
@@ -40,6 +41,8 @@ pub struct Promotion<'a, N> {
     promoted: BTreeMap<String, BTreeMap<i32, i64>>,
     /// The sources stay in use, so the topics need only the records that the sources have at the start.
     pub is_drill: bool,
+    /// Whether [`Self::catch_up`] has found no fork.
+    is_compared: bool,
     /// Tells the operator.
     note: &'a dyn Fn(String),
 }
@@ -69,6 +72,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             fenced: BTreeMap::new(),
             promoted: BTreeMap::new(),
             is_drill: false,
+            is_compared: false,
             note,
         }
     }
@@ -133,7 +137,10 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
             let lack = match self.topics.iter().find(|it| it.lacks_partitions()) {
                 Some(grown) => format!("the new partitions of {}", grown.name),
                 None if lag > 0 => format!("{lag} offsets"),
-                None => return Ok(()),
+                None => {
+                    self.is_compared = true;
+                    return Ok(());
+                }
             };
             if is_late {
                 return Err(Error::Invalid(format!(
@@ -198,6 +205,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 origin: format!("{}/{}", target.id.as_deref().unwrap_or_default(), copy.id),
                 // Release 0.1.0 has not counted its promotions, and the state no longer shows them.
                 promotion: mark.promotion.max(topic.is_back.into()),
+                is_original: mark.is_original || !topic.is_target_original(),
                 ..mark.at(Stage::Fenced)
             };
             self.fenced
@@ -231,8 +239,17 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
 
     /// After a failure: makes the sources writable again whose copies are untouched.
     pub async fn unfence(&mut self) {
-        let mut source = self.flow.clients().0;
-        for (name, before) in std::mem::take(&mut self.fenced).into_values() {
+        let (mut source, mut target) = self.flow.clients();
+        for (copy, (name, before)) in std::mem::take(&mut self.fenced) {
+            // Another command may have promoted the copy.
+            let read = async |target: &mut Cluster<N>| target.topic_config(&copy).await;
+            if !target.retry(target.timeout, read).await.is_ok_and(|it| Mark::follows(&it.own)) {
+                (self.note)(format!(
+                    "{name} in {} stays read-only, because its copy may be promoted. If it is not, set flowstone.mirror.state=promoted on {name} to call off the promotion",
+                    self.flow.config.source.alias
+                ));
+                continue;
+            }
             let (state, mark) = Mark::of(&before);
             let restore = async |source: &mut Cluster<N>| {
                 let through =
@@ -256,10 +273,28 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
     }
 
+    /// The offsets from which the source's partitions have other records than their copies.
+    async fn forks(&self) -> Result<BTreeMap<Name, i64>, Error> {
+        let ((mut source, mut target), mut forks) = (self.flow.clients(), BTreeMap::new());
+        if !self.is_compared {
+            let mut all = self.flow.status(&mut source, &mut target, &self.topics).await?;
+            self.flow.find_differences(&self.topics, &mut all, true).await?;
+            for (topic, partitions) in self.topics.iter().zip(all) {
+                for it in partitions {
+                    forks.extend(
+                        it.differs_from.map(|at| ((topic.source.name.clone(), it.index), at)),
+                    );
+                }
+            }
+        }
+        Ok(forks)
+    }
+
     /// Copies the groups, the configs and the ACLs once more. Names the groups and the configs that stay different.
     pub async fn hand_over(&self) -> Result<(), Error> {
         let (flow, mut clients) = (self.flow, self.flow.clients());
-        flow.hand_over_groups(&self.topics, false, self.note).await?;
+        let forks = Box::pin(self.forks()).await?;
+        flow.hand_over_groups(&self.topics, &forks, false, self.note).await?;
         for topic in &self.topics {
             let differences = match flow.sync_configs(&mut clients.1, topic, false).await {
                 Err(error) if !error.may_pass() => vec![error.to_string()],
@@ -279,7 +314,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
     /// Names what [`Self::hand_over`] would change, and what would stay different.
     pub async fn rehearse(&self) -> Result<(), Error> {
         let (flow, mut clients) = (self.flow, self.flow.clients());
-        flow.hand_over_groups(&self.topics, true, self.note).await?;
+        flow.hand_over_groups(&self.topics, &BTreeMap::new(), true, self.note).await?;
         for topic in &self.topics {
             let decision = flow.plan_configs(&mut clients.1, topic, false).await?;
             for line in [decision.changes, decision.differences].concat() {
@@ -340,6 +375,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 base_configs: Some(base_of(configs)),
                 promoted_acls: acls.and_then(|it| it.digests(name)),
                 keeps_more: false,
+                is_original: mark.is_original || topic.is_some_and(Surveyed::is_failed_over),
                 is_drill: self.is_drill,
                 is_protected: mark.is_protected
                     || !mark.rule.is_empty()
@@ -411,12 +447,15 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         for (name, ends) in &self.promoted {
             let of_source = self.topics.iter().zip(&compared).find(|(it, _)| it.name == *name);
             let of_source = of_source.map_or(&[][..], |(_, partitions)| partitions);
-            rows.extend((0..ends.len().max(of_source.len())).map(|index| Promoted {
-                topic: name.clone(),
-                index: index as i32,
-                at: ends.get(&(index as i32)).copied(),
-                source_end: of_source.get(index).map(|it| it.end),
-                missing: of_source.get(index).map(PartitionStatus::lag),
+            rows.extend((0..ends.len().max(of_source.len())).map(|index| {
+                Promoted {
+                    topic: name.clone(),
+                    index: index as i32,
+                    at: ends.get(&(index as i32)).copied(),
+                    source_end: of_source.get(index).map(|it| it.end),
+                    missing: (!of_source.is_empty())
+                        .then(|| of_source.get(index).map_or(0, PartitionStatus::lag)),
+                }
             }));
         }
         rows

@@ -44,7 +44,8 @@ pub struct Surveyed {
     pub(crate) returns: bool,
     /// The same as `returns`, but also while the next promotion has made the source's topic read-only.
     pub(crate) is_back: bool,
-    /// The source's topic was a copy of a cluster that the target has replaced.
+    /// The source's topic was a copy of a cluster that the target has replaced. In `mode = copy`, which has no `mirror return`,
+    /// every target counts as such.
     pub(crate) is_rebuilt: bool,
 }
 
@@ -109,11 +110,26 @@ impl Surveyed {
         self.is_protected() || (self.returns && self.source_mark.promotion == 0)
     }
 
-    /// Whether the producers have left the target's topic for the source's. Release 0.1.0 has not counted its promotions.
+    /// Whether the producers have left the first site's topic for the source's.
     pub(crate) const fn is_failed_over(&self) -> bool {
-        let source = &self.source_mark;
-        let is_away = !source.is_original && (source.is_failed_over() || source.promotion == 0);
-        self.is_back && (is_away || self.target_mark.is_original)
+        self.is_back && (self.target_mark.is_original || !self.source_mark.is_original)
+    }
+
+    /// Whether the target's topic is, or will be, the one of the first site.
+    pub(crate) const fn is_target_original(&self) -> bool {
+        self.target_mark.is_original || self.is_failed_over()
+    }
+
+    /// Whether the source's topic was promoted in place of a topic that this very target no longer has. An operator may have
+    /// deleted that topic, so only `mirror return` creates it again.
+    pub fn revives(&self) -> bool {
+        let was_in_use = self.is_failed_over() || self.source_mark.is_drill;
+        self.step == Step::Create && self.returns && !self.is_rebuilt && was_in_use
+    }
+
+    /// Whether nothing is copied until `mirror return`.
+    pub fn awaits_return(&self) -> bool {
+        self.step == Step::Return || self.revives()
     }
 
     /// Whether the target's topic gets only the configs and ACLs that were changed in the source since its promotion, and
@@ -147,7 +163,7 @@ impl Surveyed {
             promotion: self.source_mark.promotion,
             base_configs: self.source_mark.base_configs.clone().filter(|_| self.is_failed_over()),
             keeps_more: self.target_mark.keeps_more,
-            is_original: self.target_mark.is_original,
+            is_original: self.is_target_original(),
             revoked: self.target_mark.revoked.clone(),
             is_protected: self.returns && self.source_mark.is_protected,
             rule: self.target_mark.rule.clone(),
@@ -182,8 +198,28 @@ impl Surveyed {
 
     /// Whether one of the two topics is or was a mirror topic of the other.
     fn shares_records(&self) -> bool {
-        self.target_mark.names(&self.source)
-            || self.target.as_ref().is_some_and(|target| self.source_mark.names(target))
+        self.target_mark.names(&self.source) || self.has_original()
+    }
+
+    /// Whether the target still has the topic of which the source's topic was a copy.
+    pub fn has_original(&self) -> bool {
+        self.target.as_ref().is_some_and(|target| self.source_mark.names(target))
+    }
+}
+
+/// A topic that is created in a site which only stands in for the target belongs to that drill or failover.
+fn place_new_topics(all: &mut [Surveyed], source: &str) {
+    let is_drill = all.iter().any(Surveyed::returns_after_drill);
+    let paired = || all.iter().filter(|it| matches!(it.step, Step::Copy | Step::Return));
+    let stands_in =
+        all.iter().any(Surveyed::is_failed_over) && paired().all(Surveyed::is_target_original);
+    for topic in all.iter_mut().filter(|it| it.step == Step::Create && !it.returns) {
+        if is_drill {
+            topic.step = Step::Refused(format!(
+                "{source} has a drill, so its new topics are not copied. If the drill has created this topic, delete it in {source} before the promoted topics"
+            ));
+        }
+        topic.target_mark.is_original = stands_in && topic.name == topic.source.name;
     }
 }
 
@@ -263,7 +299,7 @@ impl<N: Network + Clone> Flow<N> {
                     source_mark,
                     target_mark,
                     returns,
-                    is_rebuilt: returns && !is_of_target,
+                    is_rebuilt: returns && (!is_of_target || config.mode == Mode::Copy),
                 };
                 let has_fork_topic = target.topics().contains_key(&fork_topic(name));
                 match (failure, self.rule_for(&surveyed)) {
@@ -278,6 +314,7 @@ impl<N: Network + Clone> Flow<N> {
                 all.push(surveyed);
             }
         }
+        place_new_topics(&mut all, &config.source.alias);
         self.awaited.replace(awaited);
         self.note_left_out([source.topics(), target.topics()], &all, schemas.remark);
         Ok(all)
@@ -401,10 +438,84 @@ impl<N: Network + Clone> Flow<N> {
             (Mode::Exact, MirrorState::Following) => refused(&format!(
                 "is a mirror of another topic. Perhaps the source's topic was deleted and created again. {ADVICE}"
             )),
-            (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => Step::Promoted,
+            (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => {
+                if mark.origin == topic.identity {
+                    return Step::Promoted;
+                }
+                refused(&format!(
+                    "was restored from a backup, or promoted as the copy of another topic, so it may have the only copy of its records. If it is in use in place of the topic in {source}, run `flowstone mirror return`. Otherwise exclude the topic, or delete it in {target} if nobody needs its records"
+                ))
+            }
             (Mode::Exact, MirrorState::None) => refused(
                 "exists and is not a mirror topic, so it may have the only copy of its records. Exclude the topic, or delete it if nobody needs them",
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(promotion: u32, is_original: bool) -> Mark {
+        Mark { promotion, is_original, ..Mark::default() }
+    }
+
+    fn topic(step: Step, returns: bool, source_mark: Mark, target_mark: Mark) -> Surveyed {
+        let id = flowstone_wire::Uuid::default();
+        let layout = Topic { name: String::new(), id, internal: false, partitions: Vec::new() };
+        Surveyed {
+            source: layout.clone(),
+            source_configs: TopicConfigs::default(),
+            name: String::new(),
+            target: (step != Step::Create).then_some(layout),
+            target_configs: TopicConfigs::default(),
+            identity: "c/t".to_owned(),
+            rule: None,
+            step,
+            source_mark,
+            target_mark,
+            returns,
+            is_back: returns,
+            is_rebuilt: false,
+        }
+    }
+
+    #[test]
+    fn the_first_site_does_not_depend_on_the_number_of_promotions() {
+        for earlier in 0..4 {
+            let copy = topic(Step::Create, false, mark(earlier, false), Mark::default());
+            assert!(!copy.mark_of_copy("a").is_original);
+            let away = topic(Step::Return, true, mark(earlier + 1, false), mark(earlier, false));
+            assert!(away.takes_only_changes() && away.mark_of_copy("b").is_original);
+            let home = topic(Step::Return, true, mark(earlier + 2, true), mark(earlier + 1, false));
+            assert!(!home.takes_only_changes() && !home.mark_of_copy("a").is_original);
+        }
+    }
+
+    #[test]
+    fn only_a_return_creates_a_topic_that_the_first_site_has_deleted() {
+        let missing = |source| topic(Step::Create, true, source, Mark::default());
+        assert!(missing(mark(1, false)).awaits_return());
+        assert!(!missing(mark(2, true)).awaits_return(), "a deleted copy is copied again");
+        assert!(!Surveyed { is_rebuilt: true, ..missing(mark(1, false)) }.awaits_return());
+    }
+
+    #[test]
+    fn a_new_topic_belongs_to_the_drill_or_the_failover_of_its_site() {
+        let placed = |mut all: Vec<Surveyed>| {
+            all.insert(0, topic(Step::Create, false, Mark::default(), Mark::default()));
+            place_new_topics(&mut all, "b");
+            (all[0].step == Step::Create).then(|| all[0].mark_of_copy("b").is_original)
+        };
+        let away = |is_drill| {
+            topic(Step::Return, true, Mark { is_drill, ..mark(1, false) }, Mark::default())
+        };
+        let own = || topic(Step::Copy, false, Mark::default(), Mark::default());
+        assert_eq!(placed(vec![away(true)]), None);
+        assert_eq!(placed(vec![away(false)]), Some(true));
+        for others in [Vec::new(), vec![own()], vec![away(false), own()]] {
+            assert_eq!(placed(others), Some(false));
         }
     }
 }

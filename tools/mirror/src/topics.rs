@@ -100,7 +100,8 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     async fn prepare_all(&self, clients: &mut Clients<N>, topics: &[Surveyed]) {
-        let new: Vec<_> = topics.iter().filter(|it| it.step == Step::Create).collect();
+        let new: Vec<_> =
+            topics.iter().filter(|it| it.step == Step::Create && !it.revives()).collect();
         if let Err(error) = self.prepare_acls(clients, &new).await {
             self.warn(error);
             return self.change(|state| state.is_stale = true);
@@ -137,9 +138,19 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Surveyed,
     ) -> Result<(), Error> {
         let (name, partitions) = (&topic.name, topic.source.partitions.len());
+        let (promoted, from, to) =
+            (&topic.source.name, &self.config.source.alias, &self.config.target.alias);
         match &topic.step {
+            Step::Create if topic.revives() => Err(Error::Invalid(format!(
+                "{to} no longer has {name}. `flowstone mirror return` creates it again. If it was deleted on purpose, delete {promoted} in {from} too"
+            ))),
             Step::Return => Err(Error::Invalid(format!(
-                "it was promoted in place of {name}, and is not copied until `flowstone mirror return`. After a drill, delete it instead"
+                "{promoted} in {from} was promoted in place of {name} in {to}, and is not copied until `flowstone mirror return`{}",
+                if topic.returns_after_drill() {
+                    format!(". To end the drill in {from}, delete {promoted} there instead")
+                } else {
+                    String::new()
+                }
             ))),
             Step::Promoted => topic.check_source_is_quiet(source).await,
             Step::Refused(why) => Err(Error::Invalid(why.clone())),

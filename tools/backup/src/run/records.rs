@@ -303,6 +303,12 @@ impl<N: Network> Session<'_, N> {
         self.goals.get(&key).is_some_and(|goal| goal.is_reached)
     }
 
+    /// Whether the source's log has continued each partition of a generation since its goal was set.
+    pub(super) fn is_continued(&self, generation: u32) -> bool {
+        let mut keys = self.writer.manifest().keys_of(generation);
+        keys.all(|key| self.goals.get(&key).is_some_and(|it| it.is_reached || it.is_compared))
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         let mut keys = self.generations.values().flat_map(|it| self.writer.manifest().keys_of(*it));
         self.problems.is_empty() && keys.all(|key| self.has_reached(key))

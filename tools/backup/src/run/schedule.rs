@@ -139,6 +139,8 @@ impl<N: Network> Session<'_, N> {
 
     async fn commit(&mut self) -> Result<(), Error> {
         self.may_merge = false;
+        let continued = self.generations.values().copied().filter(|it| self.is_continued(*it));
+        self.writer.confirm(&continued.collect::<Vec<_>>());
         let number = self.writer.write_manifest(self.host.wall_clock()).await?;
         self.delete_old_manifests(number).await?;
         self.may_merge = self.options.merges;

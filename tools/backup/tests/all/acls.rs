@@ -1,10 +1,11 @@
 use std::collections::BTreeSet;
 
 use flowstone_backup::restore::{Authorizer, Options};
-use flowstone_backup::{Acl, Manifest, Topic};
+use flowstone_backup::{Acl, GroupOffset, Manifest, Topic};
+use flowstone_client::at_once;
 use flowstone_plan::{Difference, TopicState, differences};
 
-use crate::common::Memory;
+use crate::common::{FIRST, Memory, see};
 
 /// ACLs for reading, such as `+anna:payroll -bob:pay*`.
 fn acls(text: &str) -> BTreeSet<Acl> {
@@ -159,5 +160,29 @@ fn a_topic_that_only_a_pattern_protects_needs_an_authorizer_in_another_cluster()
         let topic = Topic { name: "payroll".to_owned(), ..Topic::default() };
         let found = Authorizer::is_needed(&manifest, (&topic, "payroll"), is_source);
         assert_eq!(found, is_needed, "{backup} {is_source}");
+    }
+}
+
+#[test]
+fn a_generation_keeps_its_groups_and_acls_if_the_source_goes_back_in_time() {
+    let at = |offset| GroupOffset { offset, metadata: String::new(), seen: 0 };
+    for is_restarted in [false, true] {
+        let store = Memory::default();
+        let mut writer = store.writer().unwrap();
+        see(&mut writer, "a", 0);
+        writer.see_acls(acls("+anna:orders -eve:ord*"));
+        writer.see_group_offset(FIRST, "g", at(20));
+        if is_restarted {
+            at_once(writer.commit(0)).unwrap();
+            writer = store.writer().unwrap();
+        } else {
+            writer.confirm(&[1]);
+        }
+        writer.see_acls(acls("+fired:orders"));
+        writer.see_group_offset(FIRST, "g", at(50));
+        writer.diverge(1, 1);
+        let ended = &writer.manifest().topics[&1];
+        assert_eq!((&ended.acls, ended.groups["g"][&0].offset), (&acls("+anna:orders"), 20));
+        assert_eq!(ended.last_patterns, Some(acls("-eve:ord*")));
     }
 }

@@ -107,7 +107,7 @@ fn the_defaults_of_the_source_are_set_where_the_target_has_others() {
 
 #[test]
 fn a_manifest_without_defaults_tells_the_cleanup_policy() {
-    let compaction = Compaction { delete_retention_ms: 7, until: None };
+    let compaction = Compaction { delete_retention_ms: 7, until: None, is_mirrored: false };
     for (compactions, source, target) in
         [(vec![compaction], "compact", "delete"), (vec![], "delete", "compact")]
     {

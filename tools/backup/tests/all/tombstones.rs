@@ -161,3 +161,21 @@ fn a_restore_that_ends_before_the_successors_of_compacted_records_may_have_wrong
         assert_eq!([50, 105].map(is_wrong), [Some(is_noted); 2]);
     }
 }
+
+/// The last record of the backup has the timestamp 30.
+#[test]
+fn a_tombstone_of_a_mirror_topic_may_have_aged_in_its_source() {
+    let (_, mut writer) = with_policy("compact");
+    let state = ("flowstone.mirror.state", "following");
+    let mirrored = configs(&[("cleanup.policy", "compact"), ("delete.retention.ms", "100"), state]);
+    writer.see_configs(1, configs(&[state]), &mirrored, 0);
+    copy(&mut writer, FIRST, 4, 120).unwrap();
+    writer.see_caught_up(FIRST, 120);
+    assert_eq!([129, 130].map(|now| may_miss(&writer, now)), [false, true]);
+    writer.see_caught_up(FIRST, 135);
+    assert!(!may_miss(&writer, 135), "the backup keeps up, so the gap is the source's");
+    see_policy(&mut writer, "compact", "100", 140);
+    assert!(may_miss(&writer, 140), "the promotion changes nothing for the unread records");
+    writer.see_caught_up(FIRST, 150);
+    assert!(!may_miss(&writer, 160));
+}

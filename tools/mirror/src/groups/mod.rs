@@ -144,9 +144,11 @@ impl<N: Network + Clone> Flow<N> {
     fn translate(&self, name: &Name, offset: i64) -> Option<(Name, i64)> {
         let state = self.state.borrow();
         let partition = state.partitions.get(name)?.borrow();
+        // A source that does not continue the copy may have other records at the same offsets.
         let offset = match self.config.mode {
-            Mode::Exact => offset.min(partition.copied?.offset),
-            Mode::Copy => partition.translation.translate(offset)?,
+            Mode::Exact if partition.follows() => offset.min(partition.copied?.offset),
+            Mode::Copy if partition.problem.is_none() => partition.translation.translate(offset)?,
+            Mode::Exact | Mode::Copy => return None,
         };
         Some((partition.target_name(), offset))
     }
@@ -190,9 +192,11 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Gives each group the source's offsets in these mirror topics, and names the groups that keep others. If some
     /// groups cannot be read, the others are copied before the error is returned. A run that `is_dry` only names them.
+    /// No offset passes the `forks` of the source's partitions.
     pub(crate) async fn hand_over_groups(
         &self,
         topics: &[Surveyed],
+        forks: &BTreeMap<Name, i64>,
         is_dry: bool,
         note: &dyn Fn(String),
     ) -> Result<(), Error> {
@@ -200,7 +204,9 @@ impl<N: Network + Clone> Flow<N> {
         for (topic, copy) in topics.iter().filter_map(|topic| Some((topic, topic.target.as_ref()?)))
         {
             for (index, end) in target.offsets(&copy.name, &copy.indices(), LATEST).await? {
-                ends.insert((topic.source.name.clone(), index), (&copy.name, end));
+                let name = (topic.source.name.clone(), index);
+                let shared = forks.get(&name).map_or(end, |fork| end.min(*fork));
+                ends.insert(name, (&copy.name, shared));
             }
         }
         let translate = |name: &Name, offset: i64| {

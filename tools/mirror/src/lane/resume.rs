@@ -14,6 +14,7 @@ use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::groups::following;
+use crate::names::is_purged;
 use crate::reader::Reader;
 use crate::records::Progress;
 use crate::state::{ADVICE, Name, Partition, Position, Producing, Shared};
@@ -63,7 +64,9 @@ impl<N: Network + Clone> Flow<N> {
             let end = Position::at(copied[at].clone()?);
             if is_exact {
                 let (route, index) = (shared.borrow().route.clone(), shared.borrow().index);
-                let passes = self.accepts_gaps || route.next_record(index, end.offset) >= range.0;
+                let passes = self.accepts_gaps
+                    || is_purged(&route.source)
+                    || route.next_record(index, end.offset) >= range.0;
                 if passes && (1..range.0).contains(&end.offset) {
                     Box::pin(self.abort_at_gap(&route, index)).await?;
                 }
@@ -150,6 +153,12 @@ impl<N: Network + Clone> Flow<N> {
         if partition.producing.is_none() {
             let stored = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
             let progress = partition.route.own_progress(stored.as_ref()).map_err(Error::Invalid)?;
+            if stored.is_some() && progress.is_none() && end_of_copy > 0 {
+                self.log(format_args!(
+                    "warning: {}-{} in the target was created again or restored, and has records. It gets all records of the source again, which may double them",
+                    partition.route.target, partition.index
+                ));
+            }
             // An original has the records from before the promotion.
             let promotion = partition.route.promotion.get(partition.index as usize).copied();
             let start = Position::at(promotion.map_or(range.0, |it| it.1));
@@ -208,6 +217,7 @@ impl<N: Network + Clone> Flow<N> {
             }
             Some(copied) if copied.offset >= start => return Ok(copied),
             Some(it) if partition.route.next_record(partition.index, it.offset) >= start => {}
+            Some(_) if is_purged(&partition.route.source) => {}
             Some(Position { offset, .. }) => {
                 let gap = format!(
                     "the source has deleted offsets {offset} to {} before they were copied",

@@ -46,9 +46,10 @@ class Site(Flowstone):
     def configs(self, topic: str) -> dict[str, str]:
         return {key: value for key, value in self.cli(f"topics describe {topic}")[0]["configs"].items() if not key.startswith("flowstone.mirror.")}
 
-    def change_mark(self, topic: str, **changes: object) -> None:
-        """Gives a topic the mark of an earlier release. `None` removes a field."""
-        origin, _, text = self.cli(f"topics describe {topic}")[0]["configs"]["flowstone.mirror.source"].partition(" ")
+    def change_mark(self, topic: str, origin: str = "", **changes: object) -> None:
+        """Gives a topic the mark of an earlier release, or another origin. `None` removes a field."""
+        before, _, text = self.cli(f"topics describe {topic}")[0]["configs"]["flowstone.mirror.source"].partition(" ")
+        origin = origin or before
         fields = json.dumps({key: value for key, value in (json.loads(text or "{}") | changes).items() if value is not None})
         subprocess.run([*self.cli.words, "configs", "set", "--topic", topic, f"flowstone.mirror.source={origin} {fields}"], check=True, capture_output=True)
 
@@ -149,13 +150,13 @@ def test_every_copy_follows_after_a_failback(sites: Sites, new_mirror: NewMirror
     assert "original" not in mirror.fails("promote --to b --all --original", 0)
     b.cli(f"topics create {new} -c retention.ms=86400000")
     fail_back(mirror, "--original")
-    for topic, retention in ((old, 7200000), (new, -1)):
+    for topic in (old, new):
         a.cli(f"acls add --principal User:intern --operation Read --topic {topic}")
         a.cli(f"acls add --principal User:former --operation Read --deny --topic {topic}")
-        a.cli(f"configs set --topic {topic} retention.ms={retention}")
+        a.cli(f"configs set --topic {topic} retention.ms=7200000")
     mirror.start()
     acls = [("User:former", "deny"), ("User:intern", "allow")]
-    eventually(lambda: [(b.acls(it), b.configs(it)["retention.ms"]) for it in (old, new)] == [(acls, "7200000"), (acls, "-1")])
+    eventually(lambda: [(b.acls(it), b.configs(it)["retention.ms"]) for it in (old, new)] == [(acls, "7200000")] * 2)
 
 
 def test_only_a_raised_retention_follows_the_records_back(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -217,6 +218,7 @@ def test_the_original_of_0_3_0_is_the_first_site_whatever_its_number(sites: Site
     mirror = catch_up(new_mirror(IDENTITY))
     mirror.rows("promote --to a --all")
     a.change_mark(topic, original=True, base_configs=None, promoted_acls=None)
+    b.change_mark(topic, original=None)
     a.cli(f"configs set --topic {topic} segment.ms=7200000")
     mirror.rows("return --to b --all")
     assert b.configs(topic) == {"retention.ms": "-1", "segment.ms": "7200000"}
@@ -604,6 +606,10 @@ def test_a_source_that_returns_to_a_snapshot_stops_the_copy(sites: Sites, new_mi
         mirror.process.send_signal(signal.SIGCONT)
         eventually(lambda: mirror.has_logged("the source has lost records that are copied") or len(b.read(name)) > 2)
         assert b.read(name) == ["one", "lost"]
+        if not keys:
+            committed(a, name, name, 3)
+            mirror.rows("promote --all --force")
+            assert committed(b, name, name) == 1
     finally:
         a.close()
 
@@ -616,6 +622,7 @@ def test_a_return_takes_a_topic_that_the_mirror_has_just_created(sites: Sites, n
     mirror.rows("promote --to b --all --force")
     a.write(forked, "forked")
     a.cli(f"topics delete {lost}")
+    sites[1].change_mark(lost, "former-cluster/topic")
     words = [*mirror.cli.words, *f"return --to a --all -c {mirror.file}".split()]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as asking:
         assert asking.stderr
@@ -1129,6 +1136,7 @@ def test_a_new_copy_shortens_no_retention_after_a_return_that_is_not_recorded(si
     b.cli(f"topics delete {name}")
     if is_forced:
         mirror.rows("promote --to a --all --force")
+        mirror.rows("return --to b --all")
     catch_up(mirror).rows("promote --to b --all")
     b.cli(f"configs set --topic {name} retention.ms=7200000")
     mirror.rows("return --to a --all")
@@ -1293,3 +1301,123 @@ def test_verify_fails_at_a_gap(sites: Sites, new_mirror: NewMirror, name: str) -
     assert "lacks the last 2 offsets" in mirror.fails("verify", 0)
     a.cli(f"topics trim {name} --before 2 --yes")
     assert "has the state `gap`" in mirror.fails("verify", 1)
+
+
+def test_a_migrated_topic_is_at_home_in_its_new_site(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), topic = sites, f"{name}-x"
+    allow_all(sites, name)
+    a.cli(f"topics create {topic} -c retention.ms=-1 -c flowstone.mirror.state=following -c flowstone.mirror.source=old/topic")
+    mirror = new_mirror(IDENTITY)
+    mirror.rows(f"promote --to a {topic} --force")
+    a.change_mark(topic, alias="old")
+    catch_up(mirror)
+    b.cli(f"acls add --principal User:analyst --operation Read --topic {topic}")
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    b.cli(f"configs set --topic {topic} retention.ms=7200000")
+    mirror.start()
+    eventually(lambda: mirror.has_logged("the target has retention.ms=-1 instead of 7200000"))
+    assert (a.configs(topic), a.acls(topic)) == ({"retention.ms": "-1"}, [])
+
+
+def test_only_a_confirmed_return_revives_a_deleted_topic(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, erased = sites[0], f"{name}-erased"
+    for topic in (name, erased):
+        a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.cli(f"topics delete {erased}")
+    mirror.rows("promote --to b --all --force")
+    mirror.start()
+    eventually(lambda: mirror.has_logged(f"a no longer has {erased}"))
+    assert f"will get their records back: {erased}." in mirror.fails("return --to a --all", 1)
+    assert erased not in a.cli.run("topics list").stdout
+    assert [row["state"] for row in mirror.rows("return --to a --all --yes")] == ["mirrored"] * 2
+
+
+def test_a_drill_creates_no_topic_in_the_source_and_hides_none(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), drilled, new = sites, f"{name}-drilled", f"{name}-new"
+    for topic in (name, drilled):
+        a.cli(f"topics create {topic}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows(f"promote --to b {drilled} --keep-source-writable")
+    b.cli(f"topics create {new}")
+    mirror.start()
+    eventually(lambda: mirror.has_logged(f"topic {new}: b has a drill"))
+    mirror.stop()
+    assert new not in a.cli.run("topics list").stdout
+    b.cli(f"topics delete {drilled}")
+    b.cli(f"topics create {drilled}")
+    for option in ("--dry-run", ""):
+        assert f"{drilled} is selected and is not copied" in mirror.fails(f"promote --to b --all {option}", 1)
+
+
+def test_a_promoted_topic_of_another_origin_is_refused(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY | {"b->a.enabled": "false"}))
+    a.cli(f"topics delete {name}")
+    a.cli(f"topics create {name}")
+    mirror.rows(f"promote {name} --force")
+    assert [row["state"] for row in mirror.rows("plan", 1)] == ["refused"]
+    mirror.start()
+    eventually(lambda: mirror.has_logged("promoted as the copy of another topic") and mirror.metric("refused_topics") == 1)
+
+
+def test_a_purged_repartition_topic_continues(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), topic = sites, f"{name}-repartition"
+    a.cli(f"topics create {topic}")
+    a.write(topic, "copied")
+    mirror = catch_up(new_mirror(IDENTITY))
+    a.write(topic, "purged", "last")
+    a.cli(f"topics trim {topic} --before 2 --yes")
+    catch_up(mirror)
+    assert b.read(topic) == ["copied", "last"]
+
+
+def test_a_failed_promotion_does_not_reopen_the_source_of_a_promoted_topic(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    """The first command makes the source read-only, and waits for a record. The second one promotes the copy."""
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    producer = transactions.begin(a.bootstrap, name)
+    transactions.write(producer, name, "open")
+    catch_up(mirror)
+    words = [*mirror.cli.words, *f"promote --to b --all --wait 2m -c {mirror.file}".split()]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as first:
+        assert first.stderr
+        assert "open transaction" in first.stderr.readline()
+        producer.commit_transaction()
+        eventually(lambda: "waiting for 1 offsets" in first.stderr.readline())
+        mirror.rows("promote --to b --all --force")
+        assert "stays read-only, because its copy may be promoted" in first.communicate()[1]
+    assert "read-only" in a.cli.fails(f"produce {name}", 4, "late\n")
+
+
+def test_a_migrated_topic_does_not_stop_the_promotion_after_a_loss(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), moved = sites, f"{name}-moved"
+    for topic in (name, moved):
+        a.cli(f"topics create {topic}")
+    catch_up(new_mirror(IDENTITY)).rows(f"promote --to b {moved}")
+    b.change_mark(moved, "old/topic", alias="old")
+    lost = new_mirror(IDENTITY | {"a.bootstrap.servers": f"127.0.0.1:{free_port()}"})
+    assert [row["topic"] for row in lost.rows("promote --to b --all --force")] == [name]
+
+
+def test_a_partition_that_only_the_copy_has_lacks_nothing(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    mirror = catch_up(new_mirror(IDENTITY))
+    b.cli(f"topics alter {name} -p 2")
+    assert [row["missing"] for row in mirror.rows("promote --to b --all")] == [0, 0]
+
+
+def test_mode_copy_warns_of_a_restored_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    a.write(name, "one")
+    mirror = catch_up(new_mirror(IDENTITY | COPY))
+    b.cli(f"topics delete {name}")
+    b.cli(f"topics create {name}")
+    b.write(name, "one")
+    mirror.start()
+    eventually(lambda: mirror.has_logged("which may double them"))

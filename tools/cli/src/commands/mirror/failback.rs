@@ -27,7 +27,7 @@ the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal.
 deleted and created again, so stop its clients first. After a failure, the same command continues.
 An original gets the configs and ACLs that were changed since the promotion, but never a shorter retention.
 A site that was rebuilt gets the whole topic. The command prints the ACLs that differ.
-It asks before it deletes a topic, and after a drill.
+It asks before it deletes a topic, before it revives a deleted one, and after a drill.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
@@ -43,6 +43,8 @@ struct Planned<'a> {
     flow: &'a Flow,
     topic: Surveyed,
     plan: ReturnPlan,
+    /// Its cluster lacks the original, but has others. So that cluster was not rebuilt.
+    is_deleted: bool,
 }
 
 impl Planned<'_> {
@@ -126,10 +128,17 @@ impl Return {
             let is_due = |it: &Surveyed| {
                 self.chosen.has(&it.name) && abandoned.iter().all(|(name, _)| *name != it.name)
             };
+            let has_originals = topics.iter().any(Surveyed::has_original);
             for topic in topics.into_iter().filter(is_due) {
                 match topic.step {
                     _ if topic.can_return() => {
-                        found.wanted.push(Planned { flow, topic, plan: ReturnPlan::default() });
+                        let is_deleted = has_originals && topic.revives();
+                        found.wanted.push(Planned {
+                            flow,
+                            topic,
+                            plan: ReturnPlan::default(),
+                            is_deleted,
+                        });
                     }
                     _ if topic.has_returned() => found.mirrored.push(topic),
                     Step::Unknown(error) => {
@@ -159,7 +168,7 @@ impl Return {
         Ok(found)
     }
 
-    /// Asks if a topic is deleted and created again, or if a drill has promoted its copy.
+    /// Asks if a deleted topic comes back, if a topic is deleted and created again, or if a drill has promoted its copy.
     fn is_confirmed(&self, wanted: &[Planned<'_>], table: &Table) -> anyhow::Result<bool> {
         let sentence = |is_meant: fn(&Planned<'_>) -> bool, fate: &str, remark: &str| {
             let topics: Vec<_> = wanted.iter().filter(|it| is_meant(it)).collect();
@@ -172,6 +181,11 @@ impl Return {
                 |it| it.topic.returns_after_drill(),
                 "will refuse their producers, and get the records of a drill",
                 "To end a drill, delete the promoted topics instead.",
+            ),
+            sentence(
+                |it| it.is_deleted,
+                "were deleted there, and will get their records back",
+                "To keep them deleted, delete the promoted topics first.",
             ),
             sentence(
                 |it| it.plan.recreates(),
@@ -190,7 +204,7 @@ impl Return {
 /// Compares the two topics, adds their rows, and tells what the rows do not show.
 async fn plan(
     clients: &mut Clients<Sockets>,
-    Planned { flow, topic, plan: found }: &mut Planned<'_>,
+    Planned { flow, topic, plan: found, .. }: &mut Planned<'_>,
     table: &mut Table,
 ) -> Result<(), Error> {
     let name = &topic.name;
@@ -206,6 +220,12 @@ async fn plan(
         None => "can return",
     };
     push_rows(table, topic, state, &found.forks);
+    if topic.revives() {
+        note(format!(
+            "{} no longer has {name}, so the return revives it",
+            flow.config.target.alias
+        ));
+    }
     found.notes.iter().chain(&found.gaps).for_each(note);
     for line in flow.config_notes(&mut clients.1, topic).await? {
         note(format!("{name}: {line}"));
@@ -216,7 +236,7 @@ async fn plan(
 /// Makes an original a mirror topic. Returns the offsets that are saved in its fork topic.
 async fn give_back(
     clients: &mut Clients<Sockets>,
-    Planned { flow, topic, plan }: &Planned<'_>,
+    Planned { flow, topic, plan, .. }: &Planned<'_>,
 ) -> anyhow::Result<Forks> {
     let style = ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes} copied");
     let bar = ProgressBar::new_spinner()

@@ -242,7 +242,7 @@ impl Promote {
         }
     }
 
-    /// With `--all`: fails for a selected topic that the target has as a writable topic with other records. `--force` only names it.
+    /// With `--all`: fails for a selected topic that the mirror does not copy. `--force` only names it.
     async fn check_in_use(&self, flow: &Flow, topics: &[Surveyed]) -> anyhow::Result<()> {
         let (mut source, mut all) = (flow.clients().0, Vec::new());
         for topic in topics.iter().filter(|_| self.chosen.all) {
@@ -253,7 +253,10 @@ impl Promote {
                     topic.name
                 ))
             }));
-            if topic.step == Step::Return {
+            if matches!(topic.step, Step::Refused(_) | Step::Unknown(_)) {
+                all.push(not_copied(topic));
+            }
+            if topic.awaits_return() {
                 all.push(format!(
                     "{} has not returned. Run `flowstone mirror return` first",
                     topic.name
@@ -305,10 +308,11 @@ impl Promote {
         deadline: Instant,
     ) -> anyhow::Result<()> {
         let (mut source, mut told) = (flow.clients().0, false);
-        let mut others = loop {
+        let is_new = |it: &&Surveyed| it.step == Step::Create && !it.revives();
+        let others = loop {
             let mut others = flow.survey(&mut source, target).await?;
             others.retain(|_| self.chosen.all);
-            let Some(new) = others.iter().find(|it| it.step == Step::Create && !self.force) else {
+            let Some(new) = others.iter().find(is_new).filter(|_| !self.force) else {
                 break others;
             };
             ensure!(
@@ -322,15 +326,7 @@ impl Promote {
             flowstone_runtime::sleep(CHECK_EVERY).await;
         };
         self.check_in_use(flow, &others).await?;
-        others.retain(|it| matches!(it.step, Step::Create | Step::Refused(_) | Step::Unknown(_)));
-        for topic in others {
-            let name = topic.source.name;
-            let why = format!(
-                "{name} is selected and is not copied. `flowstone mirror plan` shows its state"
-            );
-            ensure!(self.force || !flow.config.names(&name), "{why}");
-            eprintln!("flowstone: {why}");
-        }
+        others.iter().filter(is_new).map(not_copied).for_each(note);
         if self.chosen.all {
             for why in flow.left_out(&mut source).await? {
                 ensure!(self.force || !why.is_fault, "{why}");
@@ -339,6 +335,11 @@ impl Promote {
         }
         Ok(())
     }
+}
+
+fn not_copied(topic: &Surveyed) -> String {
+    let name = &topic.source.name;
+    format!("{name} is selected and is not copied. `flowstone mirror plan` shows its state")
 }
 
 /// Fails for the copies of a lost site that are not promoted.

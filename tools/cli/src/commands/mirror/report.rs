@@ -119,8 +119,8 @@ impl Plan {
                     block_on(checked).ok().flatten().map(|why| format!("{name}: {why}"))
                 };
                 match check(true) {
-                    Some(why) if flow.config.names(&topic.source.name) => problems.push(why),
-                    other => other.or_else(|| check(false)).into_iter().for_each(note),
+                    Some(why) => problems.push(why),
+                    None => check(false).into_iter().for_each(note),
                 }
                 let why = problem(&topic.step);
                 problems
@@ -130,7 +130,7 @@ impl Plan {
                     json!(topic.source.name),
                     json!(topic.name),
                     json!(topic.source.partitions.len()),
-                    json!(state(&topic.step)),
+                    json!(state(&topic)),
                     json!(topic.rule),
                     json!(topic.retention_ms().map(|ms| (ms / 360_000) as f64 / 10.0)),
                     json!(sample.as_deref().map(shown)),
@@ -186,7 +186,7 @@ impl Status {
                 }
             }
             for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
-                push_topic(&mut table, &name, &topic.source.name, state(&topic.step));
+                push_topic(&mut table, &name, &topic.source.name, state(&topic));
                 let why = problem(&topic.step).unwrap_or_default();
                 refused(format!("{name}: topic {}: {why}", topic.source.name));
             }
@@ -212,8 +212,9 @@ impl Status {
                     ));
                 }
                 for it in partitions {
-                    let is_copied = matches!(topic.step, Step::Create | Step::Copy);
-                    let state = stop_of(&it).filter(|_| is_copied).unwrap_or(state(&topic.step));
+                    let is_copied =
+                        matches!(topic.step, Step::Create | Step::Copy) && !topic.revives();
+                    let state = stop_of(&it).filter(|_| is_copied).unwrap_or_else(|| state(topic));
                     let state = if it.differs_from.is_some() { "forked" } else { state };
                     if let ("stopped" | "gap" | "ahead", Some(why)) = (state, &it.problem) {
                         refused(format!(
@@ -326,7 +327,7 @@ impl Verify {
                     if is_wanted {
                         let why = problem(&topic.step).inspect(|_| refused += 1);
                         let why =
-                            why.unwrap_or_else(|| format!("its state is `{}`", state(&topic.step)));
+                            why.unwrap_or_else(|| format!("its state is `{}`", state(&topic)));
                         eprintln!("flowstone: {} is not compared: {why}", topic.name);
                     }
                     continue;
@@ -399,8 +400,9 @@ fn shown(value: &[u8]) -> String {
     text.chars().take(SAMPLE_CHARS_MAX).map(|it| if it.is_control() { '.' } else { it }).collect()
 }
 
-const fn state(step: &Step) -> &'static str {
-    match step {
+fn state(topic: &Surveyed) -> &'static str {
+    match topic.step {
+        Step::Create if topic.revives() => "original deleted",
         Step::Create => "new",
         Step::Copy => "mirrored",
         Step::Promoted => "promoted",
