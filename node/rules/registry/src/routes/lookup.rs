@@ -46,8 +46,10 @@ pub enum Likeness {
     Text,
     /// They print the same.
     Form,
-    /// They differ at most in what `normalize` ignores, or as a Protobuf text differs from its descriptor.
+    /// They differ at most in what the request's `normalize` ignores, or as a Protobuf text differs from its descriptor.
     Meaning,
+    /// They are the same with `normalize`, even if the request has none.
+    Normalized,
 }
 
 pub struct Parsed {
@@ -177,7 +179,11 @@ impl<'a> Deciding<'a> {
                 self.parsed(candidate)?;
             }
             for version in versions.iter().rev().filter(|it| is_chosen(it)) {
-                let is_same = self.is_same(candidate, &version.schema, likeness)?
+                // Karapace stores JSON with sorted members, and Protobuf's maps before the nested messages. Its clients still
+                // post their own order. Its records have no time.
+                let may_be_sorted = likeness == Likeness::Meaning && version.time().is_none();
+                let needed = if may_be_sorted { Likeness::Normalized } else { likeness };
+                let is_same = self.is_same(candidate, &version.schema, needed)?
                     || (likeness == Likeness::Meaning
                         && self.is_resolved(candidate, &version.schema)?);
                 if is_same && has_annotations(version)? {
@@ -231,7 +237,8 @@ impl<'a> Deciding<'a> {
                     && schema.serialized() == parsed.schema.serialized())
         };
         Ok(lookup_text == parsed.lookup_text
-            && (schema.text(Form::Stored) == parsed.text
+            && (likeness == Likeness::Normalized
+                || schema.text(Form::Stored) == parsed.text
                 || (likeness == Likeness::Meaning && means_the_same())))
     }
 

@@ -24,7 +24,7 @@ const SKIPPED_BYTES: usize = entry(56) + 96;
 impl Table {
     /// Replays one record. It compiles nothing and never fails: [`Self::findings`] lists what it could not read.
     pub fn apply(&mut self, offset: i64, key: Option<&[u8]>, value: Option<&[u8]>) {
-        // Old versions of Karapace wrote an empty value for a tombstone.
+        // Karapace writes an empty value for a tombstone.
         let value = value.filter(|it| !matches!(*it, b"" | b"null"));
         let result = match key {
             Some(key) => self.read(offset, key, value),

@@ -145,6 +145,30 @@ fn a_schema_in_another_spelling_is_found_and_rewritten_whole() {
 }
 
 #[test]
+fn a_schema_that_karapace_has_sorted_is_found_in_its_clients_order() {
+    let cases = [
+        ("AVRO", r#"{"a":2,"type":"int","z":1}"#, r#"{"type":"int","z":1,"a":2}"#),
+        ("JSON", r#"{"title":"T","type":"object"}"#, r#"{"type":"object","title":"T"}"#),
+        (
+            "PROTOBUF",
+            r#"syntax = "proto3"; message M { map<string, N> all = 1; message N {} }"#,
+            r#"syntax = "proto3"; message M { message N {} map<string, N> all = 1; }"#,
+        ),
+    ];
+    for (format, sorted, posted) in cases {
+        let mut it = Registry::new();
+        it.store("s", 1, 9, sorted, json!({"schemaType": format}));
+        let posted = json!({"schemaType": format, "schema": posted});
+        assert_eq!(it.with("POST /subjects/s", &posted)["id"], 9, "{format}");
+        assert_eq!((it.register("s", &posted), it.batches), (json!(9), 0), "{format}");
+
+        // A registry that writes a time has stored the order of its client.
+        it.store("t", 1, 9, sorted, json!({"schemaType": format, "ts": 1}));
+        assert_eq!(it.with("POST /subjects/t", &posted), "error 40403", "{format}");
+    }
+}
+
+#[test]
 fn an_invalid_schema_is_served_and_can_be_repaired() {
     let mut it = Registry::new();
     it.store("s", 1, 1, "{ broken", json!({}));
