@@ -48,7 +48,8 @@ pub async fn bind(
     Ok(Some(Port { socket, entrance }))
 }
 
-/// The listener that the configuration names. Else it is the most secure one, and among equals the first that brokers do not use.
+/// The listener that the configuration names. Else one that authenticates comes first, then one with TLS, and among equals the first
+/// that brokers do not use.
 fn entrance(
     config: &Config,
     listeners: &[Bound],
@@ -58,7 +59,16 @@ fn entrance(
     let fits = |plan: &ListenerPlan| name.is_empty() || plan.name.eq_ignore_ascii_case(name);
     let all = plans.iter().zip(listeners).filter(|(plan, _)| !plan.for_controllers && fits(plan));
     let chosen = all.min_by_key(|(ListenerPlan { name, protocol, .. }, _)| {
-        (!protocol.has_tls(), !protocol.has_sasl(), *name == config.inter_broker_listener)
+        let client_auth = config.listener_text(name, "ssl.client.auth").unwrap_or_default();
+        let needs_certificate =
+            protocol.has_tls() && client_auth.trim().eq_ignore_ascii_case("required");
+        let authenticates = protocol.has_sasl() || needs_certificate;
+        (
+            !authenticates,
+            !protocol.has_tls(),
+            !protocol.has_sasl(),
+            *name == config.inter_broker_listener,
+        )
     });
     let Some((plan, Bound { logins, .. })) = chosen else {
         bail!("{SECURITY_KEY}: {name} is not one of this broker's listeners for clients");

@@ -9,7 +9,7 @@ use flowstone_config::{MirrorState, Value};
 use flowstone_controller::{NewTopic, REGISTRY_OWNER_KEY, SCHEMAS_TOPIC, is_owned_by_registry};
 use flowstone_links::{CallError, Links};
 use flowstone_metadata::{ConfigResource, Image, features};
-use flowstone_registry::{BATCH_BYTES_MAX, Origin};
+use flowstone_registry::{BATCH_BYTES_MAX, Origin, Table};
 use flowstone_replicas::replication::broker_address;
 use flowstone_runtime::sleep;
 use flowstone_schema::Request;
@@ -102,7 +102,7 @@ pub fn is_reserved(node: &Node, name: &str) -> bool {
 }
 
 /// Whether the registry may write the topic, or create it.
-pub fn standing(image: &Image) -> Standing {
+pub fn standing(image: &Image, table: &Table) -> Standing {
     let Some(topic) = image.topics.named(SCHEMAS_TOPIC) else {
         let old = image.brokers.iter().find(|(_, it)| !features::has_registry(&it.features));
         let read_only = old.map(|(id, _)| {
@@ -132,7 +132,11 @@ pub fn standing(image: &Image) -> Standing {
     };
     let digest = flowstone_tls::sha256(format!("{} {source}", topic.id).as_bytes());
     let identity = u64::from_be_bytes(*digest.first_chunk().expect("a digest is longer"));
-    let is_copy = state != MirrorState::None || !source.is_empty();
+    // Topics that were mirrored or restored without their schemas name the ids of another registry too.
+    let has_copies = || image.configs.values().any(|it| it.contains_key(MirrorState::SOURCE_KEY));
+    let is_copy = state != MirrorState::None
+        || !source.is_empty()
+        || (table.counts().schemas == 0 && has_copies());
     Standing { read_only, origin: Origin { identity, is_copy } }
 }
 

@@ -510,7 +510,7 @@ typed_keys! {
         "Address of the schema registry's REST API, as host:port; empty is off.";
     "flowstone.registry.security.listener.name" registry_security_listener: String =
         "", ANY, ReadOnly,
-        "The listener whose TLS settings and users the schema registry uses. Empty is the broker listener with the strongest security protocol.";
+        "The listener whose TLS settings and users the schema registry uses. Empty is a listener that authenticates its clients, if possible with TLS.";
     "flowstone.registry.memory.bytes" registry_memory_bytes: i64 =
         "268435456", at_least(1_048_576), ReadOnly,
         "Size of the schema registry's table above which new schemas are refused. Compiled schemas take up to a quarter as much again. Both are in addition to flowstone.memory.bytes.";

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::mirror::{MirrorState, marking, state_of};
+use flowstone_client::mirror::{MirrorState, REGISTRY_OWNER, SCHEMAS, marking, state_of};
 use flowstone_client::{Cluster, Error, Network, NewTopic};
 use flowstone_wire::ErrorCode;
 
@@ -59,6 +59,11 @@ impl<'a, N: Network> Target<'a, N> {
                 Some(plan) => plans.push(plan),
                 None => existing.push(name.as_str()),
             }
+        }
+        if existing.contains(&SCHEMAS) {
+            self.host.warn(format!(
+                "this cluster already has {SCHEMAS}. Unless that topic is the backup's original, its ids name other schemas, and consumers would misread the restored records. To restore the schemas, stop the producers, set its config {REGISTRY_OWNER}=false, and delete it"
+            ));
         }
         if !existing.is_empty() {
             let names = existing.join(", ");

@@ -212,6 +212,29 @@ def test_a_client_certificate_names_the_principal(new_broker: NewBroker, tmp_pat
     assert client("POST", "/subjects/pay-value/versions", schema("Pay"))[0] == 403
 
 
+def test_a_listener_that_authenticates_goes_before_one_with_tls(new_broker: NewBroker, tmp_path: Path) -> None:
+    port, plain = free_port(), "org.apache.kafka.common.security.plain.PlainLoginModule"
+    broker = new_broker(settings=Authority(tmp_path).sign("broker", "/CN=broker", "IP:127.0.0.1").keys())
+    broker.settings |= {
+        "flowstone.registry.listener": f"127.0.0.1:{port}",
+        "listeners": f"PLAINTEXT://127.0.0.1:{broker.port},OPEN://127.0.0.1:0,APPS://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,OPEN:SSL,APPS:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "listener.name.apps.plain.sasl.jaas.config": f'{plain} required user_anna="secret";',
+    }
+    broker.start()
+    assert Client(port)("GET", "/subjects")[0] == 401
+
+
+def test_a_new_registry_beside_copied_topics_avoids_their_ids(new_broker: NewBroker) -> None:
+    _, port, admin = start(new_broker)
+    done(admin.create_topics([kafka.NewTopic("orders", 1, 1, config={"flowstone.mirror.source": "another cluster"})]))
+    client = Client(port)
+    first = client.register("refunds-value", "Refund")
+    assert first > 1_000_000
+    assert client.register("payments-value", "Payment") == first + 1
+
+
 def test_writers_race_on_brokers_that_have_only_cluster_action(tmp_path: Path) -> None:
     users = 'username="broker" password="secret" user_broker="secret" user_root="secret"'
     keys = AUTHORIZER | {
