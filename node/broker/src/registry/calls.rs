@@ -120,6 +120,8 @@ impl Caller<'_> {
         }
         // Where the log ended before the first attempt that may have been appended.
         let mut unknown: Option<Offset> = None;
+        // If a deletion takes several batches, only the response of the first lists all versions.
+        let mut of_first_part = None;
         loop {
             let before = decided.snapshot.position;
             let outcome = match before {
@@ -127,7 +129,12 @@ impl Caller<'_> {
                 None => Ok(topic::create(broker).await.map_err(|why| no_leader(why.text()))?),
                 Some(position) => {
                     let outcome = self.append(position, &decided.decision).await;
-                    if outcome.is_ok() && !decided.decision.is_partial {
+                    if outcome.is_ok() && decided.decision.is_partial {
+                        of_first_part.get_or_insert_with(|| decided.decision.response.clone());
+                    } else if outcome.is_ok() {
+                        if let Some(response) = of_first_part {
+                            decided.decision.response = response;
+                        }
                         // The next request of this client may be answered without a round.
                         let _ = follower::catch_up(broker, now().after(LEADER_CHANGE_MAX)).await;
                         return Ok(decided);
