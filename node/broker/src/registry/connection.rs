@@ -163,7 +163,9 @@ impl Peer<'_> {
         check_media_type(head)?;
         let method = if head.method == "HEAD" { "GET" } else { &head.method };
         let accepts = head.value("confluent-accept-unknown-properties");
-        let accepts = accepts.is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        // Confluent's Python client sends that header only with a body, and its version with every request.
+        let accepts = accepts.is_some_and(|it| it.eq_ignore_ascii_case("true"))
+            || head.value("confluent-client-version").is_some();
         let call = if body.len() <= OWN_BODY_BYTES {
             Call::parse(method, &head.target, &body, accepts)?
         } else {

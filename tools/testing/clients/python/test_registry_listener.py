@@ -194,6 +194,14 @@ def test_users_of_the_listener_log_in_and_have_the_acls_of_topics(new_broker: Ne
     assert "confidential" not in text
 
 
+def test_only_new_clients_get_the_guid(new_broker: NewBroker) -> None:
+    client, path = Client(start(new_broker)[1]), "/subjects/s/versions/latest"
+    client.register("s", "A")
+    assert "guid" not in client("GET", path)[1]
+    assert "guid" in client("GET", path, Confluent_Accept_Unknown_Properties="true")[1]
+    assert "guid" in client("GET", path, Confluent_Client_Version="python/2.16.1")[1]
+
+
 def test_a_client_certificate_names_the_principal(new_broker: NewBroker, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     settings = AUTHORIZER | authority.sign("broker", "/CN=broker", "IP:127.0.0.1").keys()
