@@ -102,6 +102,18 @@ fn values_are_what_confluents_deserializers_read() {
 }
 
 #[test]
+fn the_index_of_a_nested_message_may_leave_out_the_maps() {
+    let text = r#"syntax = "proto3";
+        message M { map<string, string> m = 1; message A { string a = 1; } message B { bool b = 1; } }"#;
+    let schema = flowstone_formats::Schema::compile(flowstone_formats::Format::Protobuf, text, &[]);
+    let descriptor = schema.unwrap().serialized().unwrap();
+    // The indexes are 0 and 1. Python's serializer means A, and JavaScript's means B.
+    let decode = |value: &[u8]| decoded("PROTOBUF", &descriptor, &[b"\x04\0\x02", value].concat());
+    assert_eq!(decode(b"\x0a\x01x").unwrap(), r#"{"a":"x"}"#);
+    assert_eq!(decode(b"\x08\x01").unwrap(), r#"{"b":true}"#);
+}
+
+#[test]
 fn what_is_decoded_from_protobuf_encodes_to_an_equal_value() {
     let names = ["Order", "Order", "Order.Item", "shop.Outer.Middle.Numbers", "Known"];
     let cases = Case::all().into_iter().filter(|it| it.schema.schema_type == "PROTOBUF");

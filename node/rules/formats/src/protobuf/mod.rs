@@ -66,6 +66,14 @@ impl Types {
         let files = texts.iter().map(|it| read(it, Unsupported::Groups).map(|(file, _)| file));
         Ok(link::link(&files.collect::<Result<Vec<_>, _>>()?)?.types)
     }
+
+    /// The message of a value. If its indexes may mean two messages, the bytes decide.
+    pub fn message_of(&self, indexes: &[usize], bytes: &[u8]) -> Option<&Message> {
+        let mut messages = self.indexed(indexes).map(|id| self.message(id));
+        let fits = |message| validate::validate(self, message, bytes).is_ok();
+        let first = messages.next()?;
+        Some(messages.find(|other| !fits(first) && fits(other)).unwrap_or(first))
+    }
 }
 
 /// Reads either form of a file. Also returns whether it is a descriptor. No text with a declaration is base64.
@@ -172,12 +180,8 @@ impl Schema {
         check(first).or_else(|error| messages.find_map(|it| check(it).ok()).ok_or(error))
     }
 
-    /// If the indexes may mean two messages, the value decides.
     pub(crate) fn record_name(&self, payload: Payload<'_>) -> Option<&str> {
-        let mut messages = self.types.indexed(payload.indexes).map(|id| self.types.message(id));
-        let fits = |message| validate::validate(&self.types, message, payload.bytes).is_ok();
-        let first = messages.next()?;
-        Some(&messages.find(|other| !fits(first) && fits(other)).unwrap_or(first).full_name[1..])
+        Some(&self.types.message_of(payload.indexes, payload.bytes)?.full_name[1..])
     }
 
     pub(crate) fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
