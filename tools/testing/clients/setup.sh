@@ -177,8 +177,9 @@ bring_applications() {
   done_before "$stamp" && return
   say "Debezium, Flink and Spark from Maven Central into $folder"
   rm -rf "$folder"
-  for name in debezium flink spark; do copy_jars "$folder/$name" -P "$name"; done
+  for name in debezium flink flink-avro spark; do copy_jars "$folder/$name" -P "$name"; done
   for name in flink spark; do javac -nowarn -proc:none -d "$folder" -cp "$folder/$name/*" "$here/applications/${name^}Copy.java"; done
+  javac -nowarn -proc:none -d "$folder" -cp "$folder/flink-avro/*" "$here/applications/FlinkAvro.java"
   mark_done "$stamp"
 }
 
