@@ -24,8 +24,8 @@ const ON_SHARD_MAX: Duration = Duration::from_millis(1);
 const OFF_SHARD_MAX: Duration = Duration::from_secs(10);
 /// How long a topic that only reports waits for a newer table.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// After such a wait has failed, batches with an unknown schema pass unchecked for so long.
-const REPORT_PAUSE: Duration = Duration::from_secs(30);
+/// After such a wait has failed, it goes by the table that the node has for so long.
+const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks a batch of a topic.
 pub async fn validate(
@@ -76,7 +76,8 @@ fn run(check: &mut BatchCheck, schemas: &Schemas, place: Place) -> Result<(), St
     check.run(schemas, place, || now() >= until)
 }
 
-/// A table with every schema that was registered before the batch arrived. A topic that only reports must not stop its producers.
+/// A table with every schema that was registered before the batch arrived. A topic that only reports must not stop its producers,
+/// so it may get an older table, and then counts a new schema as unknown.
 async fn newer_table(broker: &Rc<Broker>, validation: Validation) -> Result<Arc<Table>, String> {
     if validation.may_refuse() {
         let table = caught_up(broker).await;
@@ -89,7 +90,7 @@ async fn newer_table(broker: &Rc<Broker>, validation: Validation) -> Result<Arc<
         }
         pause.set(now().after(REPORT_PAUSE));
     }
-    Err(String::new())
+    Ok(table(broker).unwrap_or_default())
 }
 
 /// librdkafka shows only the message of the batch, so that message repeats the first fault.

@@ -219,21 +219,19 @@ impl<'a> PartCheck<'a> {
             return Ok(());
         }
         self.find(id)?;
-        let schema = match &self.last.as_ref().expect("it was found").1 {
-            Ok(schema) => schema,
-            Err(_) => {
-                let why =
-                    format!("names schema {id}, which is invalid. See `flowstone registry check`");
-                return Err(if is_by_topic { Unfit::Content(why) } else { Unfit::Id(why) });
-            }
+        // With the other strategies, the subject is not known yet.
+        let unusable = if is_by_topic { Unfit::Content } else { Unfit::Id };
+        let Some((_, Ok(schema))) = &self.last else {
+            let why =
+                format!("names schema {id}, which is invalid. See `flowstone registry check`");
+            return Err(unusable(why));
         };
         let indexes = match schema.format() {
             Format::Protobuf => message_indexes(&mut rest),
             Format::Avro | Format::Json => Some(Vec::new()),
         };
         let Some((indexes, payload)) = indexes.zip(self.part.payload(record, rest)) else {
-            let why = format!("does not have the framing of schema {id}");
-            return Err(if is_by_topic { Unfit::Content(why) } else { Unfit::Id(why) });
+            return Err(unusable(format!("does not have the framing of schema {id}")));
         };
         let payload = Payload { indexes: &indexes, bytes: payload };
         if !is_by_topic {
