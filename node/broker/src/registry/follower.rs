@@ -276,7 +276,7 @@ impl Follower {
     fn publish(&self, position: Option<Position>) {
         let shared = &self.broker.registry().shared;
         let (standing, old) =
-            (topic::standing(&self.broker.view.image(), &self.table), shared.snapshot().clone());
+            (topic::standing(&self.broker, &self.table), shared.snapshot().clone());
         if old.is_none_or(|old| old.position != position || old.standing != standing) {
             let new =
                 Arc::new(Snapshot { table: Arc::new(self.table.clone()), position, standing });

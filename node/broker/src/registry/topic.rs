@@ -102,7 +102,8 @@ pub fn is_reserved(node: &Node, name: &str) -> bool {
 }
 
 /// Whether the registry may write the topic, or create it.
-pub fn standing(image: &Image, table: &Table) -> Standing {
+pub fn standing(broker: &Broker, table: &Table) -> Standing {
+    let image = &*broker.view.image();
     let Some(topic) = image.topics.named(SCHEMAS_TOPIC) else {
         let old = image.brokers.iter().find(|(_, it)| !features::has_registry(&it.features));
         let read_only = old.map(|(id, _)| {
@@ -132,12 +133,16 @@ pub fn standing(image: &Image, table: &Table) -> Standing {
     };
     let digest = flowstone_tls::sha256(format!("{} {source}", topic.id).as_bytes());
     let identity = u64::from_be_bytes(*digest.first_chunk().expect("a digest is longer"));
-    // Topics that were mirrored or restored without their schemas name the ids of another registry too.
-    let has_copies = || image.configs.values().any(|it| it.contains_key(MirrorState::SOURCE_KEY));
     let is_copy = state != MirrorState::None
         || !source.is_empty()
-        || (table.counts().schemas == 0 && has_copies());
+        || (table.counts().schemas == 0 && may_have_foreign_ids(broker, image));
     Standing { read_only, origin: Origin { identity, is_copy } }
+}
+
+/// Whether records may name the ids of another `_schemas`: of one that was deleted, or that a mirror or a restore has left behind.
+fn may_have_foreign_ids(broker: &Broker, image: &Image) -> bool {
+    broker.replicas.deleted_topics.had(SCHEMAS_TOPIC)
+        || image.configs.values().any(|configs| configs.contains_key(MirrorState::SOURCE_KEY))
 }
 
 /// Creates the topic, with as many replicas as `__consumer_offsets` gets. Both use the cluster's `min.insync.replicas`.

@@ -20,7 +20,7 @@ const SKIP_SPREAD: u64 = 20_000_000;
 pub struct Origin {
     /// Changes when `_schemas` is another topic, or was promoted.
     pub identity: u64,
-    /// Whether the topic was mirrored or restored, or is empty beside topics that were.
+    /// Whether the topic was mirrored or restored, or is empty although other topics may name ids.
     pub is_copy: bool,
 }
 

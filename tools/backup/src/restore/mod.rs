@@ -90,6 +90,14 @@ impl Options {
         let mut chosen = self.chosen(manifest, host)?;
         // A producer of a restored topic must not find a registry without schemas.
         chosen.sort_by_key(|generation| manifest.topics[generation].name != SCHEMAS);
+        let is_schemas = |topic: &Topic| topic.name == SCHEMAS;
+        if manifest.topics.values().any(is_schemas)
+            && !chosen.iter().any(|generation| is_schemas(&manifest.topics[generation]))
+        {
+            host.warn(format!(
+                "{SCHEMAS} is in the backup, but is not restored. In another cluster, consumers need it for the schemas of these records: name it too"
+            ));
+        }
         cluster.any().await?;
         let segments = Segments::new(archive, manifest);
         let mut target = Target { options: self, archive, manifest, host, cluster, segments };

@@ -243,6 +243,16 @@ def test_a_new_registry_beside_copied_topics_avoids_their_ids(new_broker: NewBro
     assert client.register("payments-value", "Payment") == first + 1
 
 
+def test_the_ids_of_a_deleted_topic_are_not_used_again(new_broker: NewBroker) -> None:
+    _, port, admin = start(new_broker)
+    client = Client(port)
+    assert client.register("orders-value", "Order") == 1
+    configure(admin, OWNER, "false")
+    done(admin.delete_topics(["_schemas"]))
+    until(lambda: client("GET", "/subjects") == (200, []))
+    assert client.register("refunds-value", "Refund") > 1_000_000
+
+
 def test_writers_race_on_brokers_that_have_only_cluster_action(tmp_path: Path) -> None:
     users = 'username="broker" password="secret" user_broker="secret" user_root="secret"'
     keys = AUTHORIZER | {
