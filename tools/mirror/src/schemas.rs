@@ -30,6 +30,8 @@ enum InTarget {
     Related,
     /// It belongs to the target, or to another source. A topic that the mirror may not describe counts too.
     Other,
+    /// The target's brokers write it as their own registry.
+    Owned,
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -68,22 +70,27 @@ impl<N: Network + Clone> Flow<N> {
             in_target = self.schemas_in_target(source, target).await?;
         }
         let kept = Placement { name: Some(SCHEMAS.to_owned()), remark: None };
-        Ok(match in_target {
+        let mut placement = match in_target {
             InTarget::Related => kept,
             _ if !is_selected => self.left_behind("topics does not select it. Add it to topics"),
             InTarget::Free => kept,
-            InTarget::Other if renamed != SCHEMAS => {
+            InTarget::Other | InTarget::Owned if renamed != SCHEMAS => {
                 let why = format!(
                     "is copied as {renamed}, which the schema registry in {alias} does not read. Only mode = exact keeps the name, and only if {alias} has neither of the two topics"
                 );
                 Placement { name: Some(renamed), remark: Some(LeftOut::remark(SCHEMAS, why)) }
             }
             // The survey refuses a topic that is not a mirror topic of its source.
-            InTarget::Other if is_exact && config.names(SCHEMAS) => kept,
-            InTarget::Other => self.left_behind(&format!(
+            InTarget::Other | InTarget::Owned if is_exact && config.names(SCHEMAS) => kept,
+            InTarget::Other | InTarget::Owned => self.left_behind(&format!(
                 "{alias} has its own topic of that name, or the mirror lacks the permissions for it"
             )),
-        })
+        };
+        // That registry has other schemas under the ids of the copied records.
+        if let Some(remark) = &mut placement.remark {
+            remark.is_fault |= in_target == InTarget::Owned && is_exact && is_selected;
+        }
+        Ok(placement)
     }
 
     fn left_behind(&self, why: &str) -> Placement {
@@ -121,7 +128,8 @@ impl<N: Network + Clone> Flow<N> {
         Ok(match target.topics().get(SCHEMAS).cloned() {
             _ if is_related => InTarget::Related,
             None => InTarget::Free,
-            Some(_) if is_owned || self.config.mode == Mode::Exact => InTarget::Other,
+            Some(_) if is_owned => InTarget::Owned,
+            Some(_) if self.config.mode == Mode::Exact => InTarget::Other,
             Some(topic) => self.schemas_by_progress(target, &topic).await?,
         })
     }

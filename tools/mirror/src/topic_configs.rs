@@ -23,7 +23,7 @@ const CLEANUP_POLICY: &str = "cleanup.policy";
 /// With another value, a topic keeps other records.
 const POLICIES: [&str; 2] = [CLEANUP_POLICY, "message.timestamp.type"];
 /// The prefixes of the configs with which a broker validates the records of producers.
-const VALIDATION: [&str; 2] = ["confluent.key.", "confluent.value."];
+const VALIDATION: [&str; 3] = ["confluent.key.", "confluent.value.", "flowstone.value.validation"];
 /// Further configs whose difference is reported even if both topics have their brokers' defaults.
 const GUARANTEES: [&str; 4] =
     [BATCH_LIMIT, "max.compaction.lag.ms", "min.insync.replicas", "unclean.leader.election.enable"];

@@ -3,6 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use flowstone_client::Error;
+use flowstone_client::mirror::SCHEMAS;
 use flowstone_mirror::{Clients, Forks, ReturnPlan, Step, Surveyed, fork_topic};
 use flowstone_runtime::block_on;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -191,6 +192,11 @@ impl Return {
                 |it| it.plan.recreates(),
                 "will be deleted and created again",
                 "Their records beyond a fork move into the fork topic.",
+            ),
+            sentence(
+                |it| it.plan.recreates() && it.topic.name == SCHEMAS,
+                "will lose their newest schemas",
+                "Records of any topic that name them are unreadable until you import them (\"Lost schemas\" in docs/schema-registry.md).",
             ),
         ];
         let consequences: Vec<String> = consequences.into_iter().flatten().collect();
