@@ -160,7 +160,7 @@ enum Command {
         /// The new mode
         #[arg(long, value_name = "MODE", value_parser = MODES, ignore_case = true, conflicts_with = "unset")]
         set: Option<String>,
-        /// Allow IMPORT although schemas exist
+        /// Allow IMPORT although schemas exist, and keep them all. Without this, IMPORT deletes soft-deleted versions permanently
         #[arg(long, requires = "set")]
         force: bool,
     },
@@ -430,6 +430,7 @@ fn delete(
     confirm: Confirm,
 ) -> anyhow::Result<()> {
     let mut all = versions(subjects, subject)?;
+    let listed: Vec<u64> = all.iter().map(|(it, _)| it.number).collect();
     let path = match number {
         Some(number) => subjects.version(subject, Some(number))?.path(),
         None => subject_path(subject),
@@ -443,6 +444,11 @@ fn delete(
         "Producers do not find these versions any more. Their records stay readable."
     };
     if confirm.ask(&table(&all), consequence)? {
+        if number.is_none() && subjects.numbers(subject, true)? != listed {
+            bail!(
+                "the versions of {subject} have changed meanwhile, so nothing is deleted. Repeat the command"
+            );
+        }
         // A permanent deletion needs a soft one first.
         if all.iter().any(|(_, is_deleted)| !is_deleted) {
             subjects.call(Some(subject), ("DELETE", &path), None)?;
