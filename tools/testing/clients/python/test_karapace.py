@@ -72,3 +72,7 @@ def test_every_id_stays(new_broker):
             assert ask("subjects", f"{subject}?normalize=true", body=posted) == served
             assert ask("subjects", subject, "versions", body=posted) == {"id": id_}
         assert ask("subjects", subject, "versions") == list(ids)
+
+    # Karapace has sorted the members of what its client posted.
+    text = '{"type":"object","title":"A","properties":{"zip":{"type":"string"},"city":{"type":"string"}},"required":["zip","city"]}'
+    assert ask("subjects", "address.json", "versions", body={"schemaType": "JSON", "schema": text}) == {"id": 12}
