@@ -121,7 +121,7 @@ fn the_strategy_names_the_subject() {
 
 #[test]
 fn a_check_continues_where_it_stopped_and_counts_each_fault_once() {
-    let large = [&b"\0\0\0\0\x01\xc0\xb8\x02"[..], &[b'x'; 20_000]].concat();
+    let large = [&b"\0\0\0\0\x01\xc0\xb8\x02"[..], &vec![b'x'; 20_000]].concat();
     let values = [b"plain", GOOD, NOT_UTF_8, &large, OF_OTHER_TOPIC, GOOD];
     let mut check = BatchCheck::new("t".into(), REPORT, batch(Codec::Lz4, &values));
     let old = Schemas { is_current: false, ..schemas() };
