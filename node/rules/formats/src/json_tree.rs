@@ -25,7 +25,7 @@ impl Json {
     /// Parses a text. A byte order mark is skipped.
     pub fn parse(text: &str) -> Result<Self, String> {
         let tape = Tape::parse(text.trim_start_matches('\u{feff}').as_bytes());
-        Ok(Self::of(tape.map_err(|why| why.to_string())?.at(0)))
+        Ok(Self::of(tape.map_err(|why| why.in_lines(text))?.at(0)))
     }
 
     pub(crate) fn of(value: Value<'_>) -> Self {

@@ -102,11 +102,14 @@ pub(super) fn compile(
     draft: Draft,
 ) -> Result<Schema, String> {
     let mut tape = Tape::default();
-    let root = tape.append(text).map_err(|why| format!("the schema is not JSON: {why}"))?;
+    let root = tape
+        .append(text)
+        .map_err(|why| format!("the schema is not JSON: {}", why.in_lines(text)))?;
     let mut documents = Vec::new();
     for Reference { name, text } in references {
-        let document =
-            tape.append(text).map_err(|why| format!("the reference {name} is not JSON: {why}"))?;
+        let document = tape
+            .append(text)
+            .map_err(|why| format!("the reference {name} is not JSON: {}", why.in_lines(text)))?;
         documents.push((*name, document));
     }
     if tape.values().len() > VALUES_MAX {

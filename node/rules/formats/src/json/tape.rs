@@ -61,6 +61,15 @@ pub(crate) struct Malformed {
     expected: Option<&'static str>,
 }
 
+impl Malformed {
+    /// The same for a `text` that people have written, with the line in place of the byte.
+    pub(crate) fn in_lines(&self, text: &str) -> String {
+        let Some(what) = self.expected else { return self.to_string() };
+        let before = text.trim_start_matches('\u{feff}').bytes().take(self.at);
+        format!("expected {what} in line {}", 1 + before.filter(|byte| *byte == b'\n').count())
+    }
+}
+
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.expected {

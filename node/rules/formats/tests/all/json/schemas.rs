@@ -33,7 +33,7 @@ fn a_text_that_is_no_schema_does_not_compile() {
          {'items':{'$ref':'#/definitions/gone'}} | the $ref #/definitions/gone names no schema
          {'title':'a','not':{'$ref':'#/title'}} | the $ref #/title names no schema
          'string' | a JSON schema must be an object or a boolean
-         {'type':} | the schema is not JSON: expected a value at byte 8",
+         {'type':} | the schema is not JSON: expected a value in line 1",
     ) {
         let why = Schema::compile(Format::Json, &json(text), &[]).unwrap_err().0;
         assert!(why.starts_with(message), "{why}");
