@@ -21,9 +21,7 @@ pub(crate) fn decode<'a>(
     indexes: &[usize],
     out: &mut JsonText<'a>,
 ) -> Result<(), Cause> {
-    // It refuses indexes that the schema's text cannot place.
-    schema.message(indexes)?;
-    let message = schema.types.message_of(indexes, value).ok_or(MALFORMED)?;
+    let message = schema.types.message(schema.message_of(indexes, value)?);
     if schema.types.top().len() > 1 || indexes.len() > 1 {
         out.types.insert(&message.full_name[1..]);
     }

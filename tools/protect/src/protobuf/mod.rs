@@ -25,7 +25,7 @@ pub(crate) fn rewrite(
     fields: &mut Fields<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), Cause> {
-    let id = schema.message(indexes)?;
+    let id = schema.message_of(indexes, value)?;
     out.extend(Reader { schema, fields }.message(value, id, root, 0)?);
     Ok(())
 }

@@ -114,6 +114,12 @@ impl Schema {
         message(indexes)
     }
 
+    /// The same for a value. Serializers differ in whether their indexes count maps, so its bytes may name another message.
+    pub(super) fn message_of(&self, indexes: &[usize], value: &[u8]) -> Result<Id, Cause> {
+        self.message(indexes)?;
+        self.types.message_of(indexes, value).ok_or(MALFORMED)
+    }
+
     /// Whether that message can have a field with this path.
     pub(crate) fn has(&self, indexes: &[usize], names: &[Option<String>]) -> bool {
         // `None` is a field without members.

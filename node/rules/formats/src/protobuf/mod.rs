@@ -68,11 +68,11 @@ impl Types {
     }
 
     /// The message of a value. If its indexes may mean two messages, the bytes decide.
-    pub fn message_of(&self, indexes: &[usize], bytes: &[u8]) -> Option<&Message> {
-        let mut messages = self.indexed(indexes).map(|id| self.message(id));
-        let fits = |message| validate::validate(self, message, bytes).is_ok();
-        let first = messages.next()?;
-        Some(messages.find(|other| !fits(first) && fits(other)).unwrap_or(first))
+    pub fn message_of(&self, indexes: &[usize], bytes: &[u8]) -> Option<Id> {
+        let mut ids = self.indexed(indexes);
+        let fits = |id| validate::validate(self, self.message(id), bytes).is_ok();
+        let first = ids.next()?;
+        Some(ids.find(|other| !fits(first) && fits(*other)).unwrap_or(first))
     }
 }
 
@@ -181,7 +181,8 @@ impl Schema {
     }
 
     pub(crate) fn record_name(&self, payload: Payload<'_>) -> Option<&str> {
-        Some(&self.types.message_of(payload.indexes, payload.bytes)?.full_name[1..])
+        let id = self.types.message_of(payload.indexes, payload.bytes)?;
+        Some(&self.types.message(id).full_name[1..])
     }
 
     pub(crate) fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
