@@ -237,7 +237,7 @@ mod tests {
     fn every_key_is_described() {
         let config = config(&[]);
         let topic = config.describe_topic(None);
-        assert_eq!(topic.len(), 37, "Kafka's 34 without the internal one, and our four");
+        assert_eq!(topic.len(), 43, "Kafka's 34 without the internal one, and our ten");
         assert!(topic.iter().all(|entry| !entry.read_only && entry.value.is_some()));
         let broker = config.describe_broker();
         assert!(broker.len() > 340);

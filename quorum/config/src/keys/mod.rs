@@ -361,7 +361,9 @@ mod tests {
 
     #[test]
     fn the_keys_are_kafkas_and_ours() {
-        let is_ours = |name: &&str| name.starts_with("flowstone.") || name.starts_with("opa.");
+        let is_ours = |name: &&str| {
+            ["flowstone.", "opa.", "confluent."].iter().any(|it| name.starts_with(it))
+        };
         let server: Vec<&str> = server_keys().map(|key| key.name).collect();
         let unique: BTreeSet<&str> = server.iter().copied().collect();
         assert!(server.iter().all(|name| server_key(name).is_some_and(|key| key.name == *name)));
@@ -379,9 +381,18 @@ mod tests {
         let topic: Vec<&str> = topic_keys().map(|key| key.name).collect();
         assert_eq!(topic.iter().filter(|name| !is_ours(name)).count(), 38);
         assert_eq!((group_keys().count(), client_metrics_keys().count()), (27, 3));
-        // A mirror topic is marked one by one, so these keys have no default on the server.
+        // These are set for one topic at a time, so they have no default on the server.
         let without_default = topic.iter().filter(|name| is_ours(name) && !unique.contains(*name));
-        assert!(without_default.eq(&["flowstone.mirror.state", "flowstone.mirror.source"]));
+        assert!(without_default.eq(&[
+            "flowstone.mirror.state",
+            "flowstone.mirror.source",
+            "flowstone.registry.owner",
+            "confluent.key.schema.validation",
+            "confluent.value.schema.validation",
+            "confluent.key.subject.name.strategy",
+            "confluent.value.subject.name.strategy",
+            "flowstone.value.validation"
+        ]));
     }
 
     #[test]
