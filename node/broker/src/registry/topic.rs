@@ -141,7 +141,14 @@ pub fn standing(broker: &Broker, table: &Table) -> Standing {
 
 /// Whether records may name the ids of another `_schemas`: of one that was deleted, or that a mirror or a restore has left behind.
 fn may_have_foreign_ids(broker: &Broker, image: &Image) -> bool {
+    /// MirrorMaker 2 and `mode = copy` mark no topic, but keep their progress in topics with this prefix.
+    const OF_MIRRORS: &str = "mm2-";
     broker.replicas.deleted_topics.had(SCHEMAS_TOPIC)
+        || image
+            .topics
+            .iter_from(OF_MIRRORS)
+            .next()
+            .is_some_and(|it| it.name.starts_with(OF_MIRRORS))
         || image.configs.values().any(|configs| configs.contains_key(MirrorState::SOURCE_KEY))
 }
 

@@ -153,7 +153,7 @@ def test_the_topic_is_protected_until_it_is_given_back(new_broker: NewBroker) ->
     configure(admin, OWNER, "false")
     done(admin.delete_topics(["_schemas"]))
     assert client("GET", "/schemas/ids/1")[0] == 404
-    assert client.register("c", "C") == 1
+    assert client.register("c", "C") > 1_000_000, "records may still name the deleted ids"
 
 
 def test_users_of_the_listener_log_in_and_have_the_acls_of_topics(new_broker: NewBroker, tmp_path: Path) -> None:
@@ -234,23 +234,14 @@ def test_a_listener_that_authenticates_goes_before_one_with_tls(new_broker: NewB
     assert Client(port)("GET", "/subjects")[0] == 401
 
 
-def test_a_new_registry_beside_copied_topics_avoids_their_ids(new_broker: NewBroker) -> None:
+@pytest.mark.parametrize(("topic", "configs"), [("orders", {"flowstone.mirror.source": "another cluster"}), ("mm2-offsets.plant.internal", {})])
+def test_a_new_registry_beside_copied_topics_avoids_their_ids(new_broker: NewBroker, topic: str, configs: dict[str, str]) -> None:
     _, port, admin = start(new_broker)
-    done(admin.create_topics([kafka.NewTopic("orders", 1, 1, config={"flowstone.mirror.source": "another cluster"})]))
+    done(admin.create_topics([kafka.NewTopic(topic, 1, 1, config=configs)]))
     client = Client(port)
     first = client.register("refunds-value", "Refund")
     assert first > 1_000_000
     assert client.register("payments-value", "Payment") == first + 1
-
-
-def test_the_ids_of_a_deleted_topic_are_not_used_again(new_broker: NewBroker) -> None:
-    _, port, admin = start(new_broker)
-    client = Client(port)
-    assert client.register("orders-value", "Order") == 1
-    configure(admin, OWNER, "false")
-    done(admin.delete_topics(["_schemas"]))
-    until(lambda: client("GET", "/subjects") == (200, []))
-    assert client.register("refunds-value", "Refund") > 1_000_000
 
 
 def test_writers_race_on_brokers_that_have_only_cluster_action(tmp_path: Path) -> None:

@@ -44,7 +44,8 @@ impl<'a> Deciding<'a> {
             }
         }
         body.push(b']');
-        Ok(Decision::ok(body))
+        // After the loss of `_schemas`, this list saves what the brokers still know.
+        Ok(Decision::ok(body).lasting(true))
     }
 
     pub fn list_versions(&self) -> Step<Decision> {

@@ -106,7 +106,7 @@ impl<'a> Deciding<'a> {
         } else {
             self.version_body(&subject, version)?
         };
-        Ok(Decision::ok(body).lasting(number != LATEST && subject == self.call.subject))
+        Ok(Decision::ok(body).lasting(subject == self.call.subject))
     }
 
     /// A version of the call's subject, and that subject with the context in which it was found.

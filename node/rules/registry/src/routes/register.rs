@@ -209,7 +209,7 @@ impl Deciding<'_> {
         };
         if self.table.version(subject, number as i32).is_some_and(|it| it.schema.id != id) {
             let message = format!(
-                "Version {number} of subject {subject} has another id. Delete it permanently first."
+                "Version {number} of subject {subject} has another id, which records may name. Import this schema under another subject."
             );
             return Err(ApiError::not_permitted(message).into());
         }

@@ -105,7 +105,8 @@ fn a_known_schema_needs_no_write_and_no_compilation() {
     for (request, survives) in [
         ("GET /schemas/ids/1?subject=s", true),
         ("GET /subjects/s/versions/1", true),
-        ("GET /subjects/s/versions/latest", false),
+        ("GET /subjects/s/versions/latest", true),
+        ("GET /schemas?deleted=true", true),
         ("GET /schemas/ids/2", false),
         ("GET /subjects", false),
     ] {
