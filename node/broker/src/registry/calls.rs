@@ -89,10 +89,10 @@ impl Caller<'_> {
             return Ok(self.decide(snapshot.map_err(no_leader)?).await);
         };
         let decided = self.decide(snapshot).await;
-        if decided.writes() || self.call.is_immutable(&decided.decision) {
+        if decided.writes() || decided.decision.is_immutable {
             return Ok(decided);
         }
-        let survives = self.call.survives_without_leader(&decided.decision);
+        let survives = decided.decision.is_lasting;
         let patience = match (survives, self.broker.registry().shared.is_failing.load(Relaxed)) {
             (true, true) => 2 * RETRY,
             (true, false) => LEADER_CHANGE_MAX,

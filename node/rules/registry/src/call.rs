@@ -3,7 +3,6 @@
 use flowstone_http::unescaped;
 
 use crate::body::{self, Posted};
-use crate::decide::Decision;
 use crate::response::{ApiError, code};
 use crate::settings::{Config, Mode};
 use crate::stored::LATEST;
@@ -129,18 +128,6 @@ impl Call {
             }
             _ => true,
         }
-    }
-
-    /// Whether a table that is behind may give this answer while `_schemas` has no leader.
-    #[allow(clippy::unused_self)]
-    pub fn survives_without_leader(&self, decision: &Decision) -> bool {
-        decision.is_lasting
-    }
-
-    /// Whether only a permanent deletion could change this answer, so that the table need not catch up first.
-    #[allow(clippy::unused_self)]
-    pub fn is_immutable(&self, decision: &Decision) -> bool {
-        decision.is_immutable
     }
 }
 

@@ -64,10 +64,10 @@ pub struct Decision {
     /// Whether more tombstones follow than one batch holds. Append these, and decide again on the table that has them. If the last
     /// decision succeeds, send the response of the first, which lists all versions.
     pub is_partial: bool,
-    /// Whether the response is about a known schema, so that newer records would hardly change it.
-    pub(crate) is_lasting: bool,
-    /// Whether only a permanent deletion could change the response.
-    pub(crate) is_immutable: bool,
+    /// Whether the response is about a known schema, so that a table that is behind may give it while `_schemas` has no leader.
+    pub is_lasting: bool,
+    /// Whether only a permanent deletion could change the response, so that the table need not catch up first.
+    pub is_immutable: bool,
 }
 
 /// A change, for the audit log. It never has the text of a schema.

@@ -107,7 +107,7 @@ impl Node {
 
 /// The types of the specification.
 #[derive(Debug)]
-#[allow(missing_docs)]
+#[expect(missing_docs, reason = "the variants have the names of Avro's specification")]
 #[repr(u8)] // A plain tag is faster to read than one within a vector's capacity.
 pub enum Type {
     Null,

@@ -11,7 +11,7 @@ use crate::access::Question;
 use crate::decide::{Deciding, Decision, Step, Stop};
 use crate::json::Object;
 use crate::response::{ApiError, code};
-use crate::stored::{LATEST, Stored};
+use crate::stored::Stored;
 use crate::subject::{self, DEFAULT_CONTEXT};
 use crate::table::{Context, Version};
 

@@ -127,7 +127,7 @@ impl Registry {
                 let mut first = None;
                 loop {
                     let decision = self.decide(&call);
-                    self.survives_without_leader = call.survives_without_leader(&decision);
+                    self.survives_without_leader = decision.is_lasting;
                     assert_eq!(decision.change.is_some(), !decision.records.is_empty());
                     let sizes = decision.records.iter();
                     let sizes =
