@@ -4,12 +4,14 @@ import contextlib
 import http.client
 import io
 import json
+import os
 import random
 import socket
 import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import brokers
@@ -161,8 +163,14 @@ def orders() -> dict[str, tuple[str, bytes]]:
     }
 
 
+def user_seconds(broker: Untyped) -> float:
+    """Validation runs in user space. The kernel's time for the same bytes varies by more than the whole validation takes."""
+    stat = Path(f"/proc/{broker.process.pid}/stat").read_text()
+    return int(stat.rpartition(")")[2].split()[11]) / os.sysconf("SC_CLK_TCK")
+
+
 def validation(bench: Untyped, _row: object, side: Side) -> Sample:
-    """The bytes of values for each second of CPU time that `refuse` adds to the broker."""
+    """The bytes of values for each second of user CPU time that `refuse` adds to the broker."""
     figures = {}
     with with_registry(side) as (broker, port):
         for name, (schema, payload) in orders().items():
@@ -172,9 +180,9 @@ def validation(bench: Untyped, _row: object, side: Side) -> Sample:
                 topic = f"{name}-{mode}"
                 blast("create", broker, topic=topic, partitions=1, config=f"flowstone.value.validation={mode}")
                 value = b"\0" + call(port, f"/subjects/{topic}-value/versions", {"schemaType": name, "schema": schema})["id"].to_bytes(4) + payload
-                before = measure.cpu_of(*broker.pids)
+                before = user_seconds(broker)
                 send(broker, topic, ((None, it) for it in [value] * count))
-                seconds[mode] = measure.cpu_of(*broker.pids) - before
+                seconds[mode] = user_seconds(broker) - before
             figures[f"{name.lower()}_mb_s"] = VALIDATED_BYTES / 1e6 / max(seconds["refuse"] - seconds["off"], 0.01)
     sample: Sample = starts.told(figures)
     return sample
