@@ -4,14 +4,12 @@ import contextlib
 import http.client
 import io
 import json
-import os
 import random
 import socket
 import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import brokers
@@ -165,8 +163,7 @@ def orders() -> dict[str, tuple[str, bytes]]:
 
 def user_seconds(broker: Untyped) -> float:
     """Validation runs in user space. The kernel's time for the same bytes varies by more than the whole validation takes."""
-    stat = Path(f"/proc/{broker.process.pid}/stat").read_text()
-    return int(stat.rpartition(")")[2].split()[11]) / os.sysconf("SC_CLK_TCK")
+    return float(int(measure.fields_of(broker.process.pid)[11]) / measure.TICK)
 
 
 def validation(bench: Untyped, _row: object, side: Side) -> Sample:
