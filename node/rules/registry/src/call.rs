@@ -117,18 +117,6 @@ impl Call {
                 | R::DeleteMode
         )
     }
-
-    /// Whether [`crate::decide`] may compile, compare or list much. [`crate::decide_quickly`] tells that for one table.
-    pub fn is_costly(&self) -> bool {
-        use Route as R;
-        match self.route {
-            R::Root | R::ClusterId | R::ServerVersion | R::Types | R::Config | R::Mode => false,
-            R::Id(_) | R::IdText(_) | R::Guid(_) | R::Version(_) | R::VersionText(_) => {
-                self.query.get("format").is_some()
-            }
-            _ => true,
-        }
-    }
 }
 
 /// The route, and the subject that it names. `None` if there is no such route.
