@@ -60,10 +60,17 @@ impl Part {
         if self == Self::Key { record.key.as_deref() } else { record.value.as_deref() }
     }
 
+    /// The name of the header that may have its framing.
+    pub const fn header_name(self) -> &'static [u8] {
+        match self {
+            Self::Key => b"__key_schema_id",
+            Self::Value => b"__value_schema_id",
+        }
+    }
+
     /// Newer serializers may put the framing into a header, instead of before the bytes. Returns the name and the content.
     pub fn framing_header(self, record: &Record) -> Option<(&[u8], Option<&[u8]>)> {
-        let wanted: &[u8] =
-            if self == Self::Key { b"__key_schema_id" } else { b"__value_schema_id" };
+        let wanted = self.header_name();
         let header = record.headers.iter().filter(|(name, _)| *name == wanted).last();
         header.filter(|(_, content)| content.is_some())
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use flowstone_formats::Schema;
+use flowstone_formats::framing::Part;
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
@@ -52,8 +53,7 @@ pub struct Encoding {
 }
 
 struct Encoder {
-    /// `key` or `value`.
-    part: &'static str,
+    part: Part,
     id: u32,
     schema: Schema,
     message: Option<String>,
@@ -80,7 +80,7 @@ impl EncodeOptions {
         let subjects = Subjects::new(self.registry.settings(common)?, common.timeout)?;
         let subject = self.subject.clone().unwrap_or_else(|| format!("{topic}-value"));
         let version = subjects.version(&subject, self.subject_version)?;
-        let value = Encoder::new(&subjects, "value", &version, self.message.clone())?;
+        let value = Encoder::new(&subjects, Part::Value, &version, self.message.clone())?;
         if !has_keys || self.plain_keys {
             return Ok(Some(Encoding { key: None, value }));
         }
@@ -90,7 +90,8 @@ impl EncodeOptions {
         if version.is_none() {
             eprintln!("Keys are stored as they are, because the subject {subject} does not exist.");
         }
-        let key = version.map(|it| Encoder::new(&subjects, "key", &it, self.key_message.clone()));
+        let key =
+            version.map(|it| Encoder::new(&subjects, Part::Key, &it, self.key_message.clone()));
         Ok(Some(Encoding { key: key.transpose()?, value }))
     }
 }
@@ -104,7 +105,7 @@ impl Encoding {
             field.take_if(|text| text.trim_ascii() == b"null");
             if let Some((encoder, text)) = encoder.zip(field.as_mut()) {
                 let json = str::from_utf8(text)
-                    .map_err(|_| format!("the {} is not UTF-8", encoder.part))?;
+                    .map_err(|_| format!("the {} is not UTF-8", encoder.part.name()))?;
                 *text = encoder.encode(json, None)?;
             }
         }
@@ -120,7 +121,7 @@ impl Encoding {
             [(self.key.as_ref(), &mut record.key), (Some(&self.value), &mut record.value)]
         {
             let Some((encoder, bytes)) = encoder.zip(field.as_mut()) else { continue };
-            let part = encoder.part;
+            let part = encoder.part.name();
             let Some(json) = fields.get(part) else { continue };
             let name = fields
                 .get(&format!("{part}_type"))
@@ -128,7 +129,7 @@ impl Encoding {
             // A list names the records of several unions, and does not tell which is where.
             *bytes = encoder.encode(json.get(), name.as_deref().filter(|it| !it.contains(',')))?;
             // Deserializers would prefer the former schema in this header.
-            record.headers.retain(|(name, _)| *name != format!("__{part}_schema_id").as_bytes());
+            record.headers.retain(|(name, _)| name != encoder.part.header_name());
         }
         Ok(())
     }
@@ -137,7 +138,7 @@ impl Encoding {
 impl Encoder {
     fn new(
         subjects: &Subjects,
-        part: &'static str,
+        part: Part,
         version: &Version,
         message: Option<String>,
     ) -> Result<Self, Failure> {
@@ -146,12 +147,12 @@ impl Encoder {
         let schema = subjects.compile(version)?.map_err(unusable)?;
         let id = u32::try_from(version.id)
             .map_err(|_| unusable("its id has more than four bytes".to_owned()))?;
-        eprintln!("Each {part} is written with {source} (id {id}).");
+        eprintln!("Each {} is written with {source} (id {id}).", part.name());
         Ok(Self { part, id, schema, message, source })
     }
 
     fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, String> {
-        let Self { part, source, .. } = self;
+        let (part, source) = (self.part.name(), &self.source);
         let bytes = self.schema.encode(json.trim(), self.message.as_deref().or(name));
         let bytes =
             bytes.map_err(|why| format!("the {part} does not fit {source}: {}", inert(&why.0)))?;
@@ -182,7 +183,7 @@ mod tests {
             let schema = Schema::compile(Format::Avro, "\"string\"", &[]).unwrap();
             Encoder { part, id, schema, message: None, source: "s version 1".to_owned() }
         };
-        Encoding { key: Some(encoder("key", 1)), value: encoder("value", 258) }
+        Encoding { key: Some(encoder(Part::Key, 1)), value: encoder(Part::Value, 258) }
     }
 
     #[test]
