@@ -12,3 +12,8 @@ pub const INCOMPATIBILITIES_MAX: usize = 20;
 pub const STEPS_PER_BYTE_MAX: usize = 64;
 /// The steps that a value may take in addition, however short it is.
 pub const VALUE_STEPS_MIN: usize = 10_000;
+
+/// The steps that the validation of a value of so many bytes may take.
+pub(crate) const fn steps_for(bytes: usize) -> usize {
+    VALUE_STEPS_MIN + STEPS_PER_BYTE_MAX * bytes
+}

@@ -1,7 +1,7 @@
 //! Checks a whole value in the binary encoding. A valid value needs no allocation.
 
 use super::{Field, Schema, Type, TypeId};
-use crate::limits::{DEPTH_MAX, STEPS_PER_BYTE_MAX, VALUE_STEPS_MIN};
+use crate::limits::{DEPTH_MAX, steps_for};
 use crate::varint::unzigzag;
 use crate::{InvalidValue, Payload};
 
@@ -82,7 +82,7 @@ struct Walk<'a, 'b> {
 
 impl<'a, 'b> Walk<'a, 'b> {
     const fn new(schema: &'a Schema, rest: &'b [u8]) -> Self {
-        let steps = (VALUE_STEPS_MIN + STEPS_PER_BYTE_MAX * rest.len()) as u64;
+        let steps = steps_for(rest.len()) as u64;
         Self { schema, rest, steps, path: Vec::new() }
     }
 

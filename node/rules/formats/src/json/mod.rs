@@ -19,6 +19,7 @@ use tape::{Id, Tape};
 pub use validate::{Refusal, Violation};
 
 use crate::json_tree::Json;
+use crate::limits::steps_for;
 use crate::{
     Form, Incompatibility, InvalidSchema, InvalidValue, NotEncoded, Payload, Reference, TooComplex,
 };
@@ -81,7 +82,7 @@ impl Schema {
     }
 
     pub(crate) fn validate(&self, payload: Payload<'_>) -> Result<(), InvalidValue> {
-        Ok(self.root().check(payload.bytes, validate::steps_for(payload.bytes.len()))?)
+        Ok(self.root().check(payload.bytes, steps_for(payload.bytes.len()))?)
     }
 
     pub(crate) fn record_name(&self, _: Payload<'_>) -> Option<&str> {

@@ -12,7 +12,7 @@ use super::resolve::Draft;
 use super::tape::{Id, Kind, Tape, Value};
 use super::{Schema, Subschema};
 use crate::InvalidValue;
-use crate::limits::{DEPTH_MAX, STEPS_PER_BYTE_MAX, VALUE_STEPS_MIN};
+use crate::limits::DEPTH_MAX;
 
 /// The most subschemas within each other. One level of a value often takes a property, a `oneOf`, a `$ref` and an `allOf`.
 const NESTING_MAX: usize = 5 * DEPTH_MAX;
@@ -111,11 +111,6 @@ impl From<OutOfSteps> for Refusal<'_> {
 }
 
 type Checked<'a, T = ()> = Result<T, Refusal<'a>>;
-
-/// The steps that a value of so many bytes may take.
-pub(super) const fn steps_for(bytes: usize) -> usize {
-    VALUE_STEPS_MIN + STEPS_PER_BYTE_MAX * bytes
-}
 
 impl<'a> Subschema<'a> {
     /// Checks the text of a value, in at most so many steps.

@@ -134,7 +134,7 @@ impl Pattern {
 
     /// The same with steps of its own. A search that uses them all has found nothing.
     pub(super) fn is_found_soon(&self, text: &str) -> bool {
-        self.is_found(text, &mut crate::json::validate::steps_for(text.len())).unwrap_or(false)
+        self.is_found(text, &mut crate::limits::steps_for(text.len())).unwrap_or(false)
     }
 }
 
