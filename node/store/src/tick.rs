@@ -4,7 +4,7 @@
 //! due again goes by the monotonic clock.
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tracing::warn;
 
 use crate::dir::LogDir;
 use crate::disk::Disk;
+use crate::gather::gather;
 use crate::log::Inner;
 use crate::store::Store;
 
@@ -27,6 +28,8 @@ const DISK_PATIENCE: Duration = Duration::from_secs(10);
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
 /// The removal of a file is late after `log.retention.check.interval.ms`, but not before this time.
 const REMOVE_LATE_MIN: Duration = Duration::from_secs(10);
+/// So many urgent files are removed at a time. A segment has four, and rolls need threads of the disk too.
+const URGENT_AT_ONCE: usize = 32;
 /// The files of a deleted partition from this size on are removed one by one, so each can be late.
 const LARGE_FILE_BYTES: u64 = 1 << 20;
 
@@ -143,25 +146,31 @@ impl Store {
 async fn remove_retired(disk: &Disk, dir: &LogDir, late_after: Duration) -> bool {
     let began = now();
     let due: Vec<_> = disk.retired.borrow_mut().extract_if(.., |(at, _)| *at <= began).collect();
-    let is_any = !due.is_empty();
-    for (at, path) in due {
-        let is_dir = path
-            .extension()
-            .is_none_or(|extension| extension.to_string_lossy().ends_with("-delete"));
-        let late_at = at.after(late_after);
-        let removed = if is_dir {
-            remove_dir(dir, &path, late_at).await
-        } else {
-            remove_file(dir, &path, late_at).await
-        };
-        if let Err(error) = removed
-            && error.kind() != ErrorKind::NotFound
+    let mut due = due.into_iter().map(|(at, path)| (at.after(late_after), path)).peekable();
+    let is_any = due.peek().is_some();
+    while let Some((late_at, _)) = due.peek() {
+        let count = if is_urgent(dir, *late_at) { URGENT_AT_ONCE } else { 1 };
+        let removal = |(late_at, path)| remove(dir.clone(), path, late_at);
+        for path in gather(due.by_ref().take(count).collect(), removal).await.into_iter().flatten()
         {
-            warn!(path = %path.display(), %error, "deleted file or directory not removed: next attempt in a minute");
             disk.retired.borrow_mut().push((now().after(REMOVE_RETRY), path));
         }
     }
     is_any
+}
+
+/// Removes a file or a directory. Returns its path if it is still there.
+async fn remove(dir: LogDir, path: PathBuf, late_at: Instant) -> Option<PathBuf> {
+    let is_dir =
+        path.extension().is_none_or(|extension| extension.to_string_lossy().ends_with("-delete"));
+    let removed = if is_dir {
+        remove_dir(&dir, &path, late_at).await
+    } else {
+        remove_file(&dir, &path, late_at).await
+    };
+    let error = removed.err().filter(|error| error.kind() != ErrorKind::NotFound)?;
+    warn!(path = %path.display(), %error, "deleted file or directory not removed: next attempt in a minute");
+    Some(path)
 }
 
 async fn remove_dir(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<()> {
@@ -173,10 +182,14 @@ async fn remove_dir(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<(
     fs::remove_dir_in_steps(path, dir.deletion_pause()).await
 }
 
-/// On a saturated drive, each step waits behind the producers' writes, and the disk would fill up. So a file goes at once if it is
-/// late, or if the disk is full.
+/// On a saturated drive, each step of a removal waits behind the producers' writes, and the disk would fill up. So an urgent file is
+/// removed in one step, and beside others.
+fn is_urgent(dir: &LogDir, late_at: Instant) -> bool {
+    now() > late_at || dir.is_full()
+}
+
 async fn remove_file(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<()> {
-    if now() > late_at || dir.is_full() {
+    if is_urgent(dir, late_at) {
         fs::remove_file(path).await
     } else {
         fs::remove_in_steps(path, dir.deletion_pause()).await
