@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::Schema;
 use super::number::Decimal;
 use super::pattern::{Pattern, Patterns};
+use super::properties::Properties;
 use super::resolve::{Draft, Resolver};
 use super::tape::{Id, Kind, Tape, Value};
 use crate::Reference;
@@ -55,7 +56,6 @@ pub(super) enum Check {
     },
     Pattern(Arc<Pattern>),
     Unique,
-    Required(Id),
     Members(Members),
     Names(Id),
     Dependencies(&'static str, Id),
@@ -87,10 +87,11 @@ pub(super) enum Check {
     Unevaluated(Kind, Id),
 }
 
-/// `properties`, `patternProperties` and `additionalProperties`.
+/// `properties`, `required`, `patternProperties` and `additionalProperties`.
 #[derive(Debug)]
 pub(super) struct Members {
     pub named: Option<Id>,
+    pub properties: Properties,
     pub patterns: Box<[(Arc<Pattern>, Id)]>,
     pub other: Option<Id>,
 }
@@ -295,11 +296,10 @@ impl<'a> Compiler<'a> {
         self.add(is_unique.then_some(Check::Unique));
         self.sizes(Kind::Array, "minItems", "maxItems");
         let required =
-            self.read("required", "an array of strings", |it| is_names(it).then_some(it.id));
-        self.add(required.map(Check::Required));
+            self.read("required", "an array of strings", |it| is_names(it).then_some(it));
         self.sizes(Kind::Object, "minProperties", "maxProperties");
 
-        let named = self.map("properties", is_schema).map(|it| it.id);
+        let named = self.map("properties", is_schema);
         let patterns =
             self.map("patternProperties", is_schema).into_iter().flat_map(Value::members);
         let mut patterns: Box<[_]> =
@@ -307,8 +307,10 @@ impl<'a> Compiler<'a> {
         patterns.sort_unstable_by_key(|(_, id)| *id);
         self.memory_bytes += size_of_val(&*patterns);
         let other = self.subschema("additionalProperties");
-        if named.is_some() || !patterns.is_empty() || other.is_some() {
-            self.checks.push(Check::Members(Members { named, patterns, other }));
+        if named.is_some() || required.is_some() || !patterns.is_empty() || other.is_some() {
+            let (properties, named) = (Properties::new(named, required), named.map(|it| it.id));
+            self.memory_bytes += properties.memory_bytes();
+            self.checks.push(Check::Members(Members { named, properties, patterns, other }));
         }
         let names = self.subschema("propertyNames");
         self.add(names.map(Check::Names));

@@ -7,6 +7,7 @@ mod compare;
 mod compile;
 mod number;
 mod pattern;
+mod properties;
 mod resolve;
 mod subschema;
 pub(crate) mod tape;

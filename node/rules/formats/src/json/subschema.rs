@@ -66,7 +66,9 @@ impl<'a> Subschema<'a> {
 
     /// The subschemas of one member of an object.
     pub fn member(self, name: &str) -> Vec<Self> {
-        let Some(Members { named, patterns, other }) = self.members() else { return Vec::new() };
+        let Some(Members { named, patterns, other, .. }) = self.members() else {
+            return Vec::new();
+        };
         let matching = patterns.iter().filter(|(it, _)| it.is_found_soon(name)).map(|(_, id)| *id);
         let named = named.and_then(|id| self.schema.tape.at(id).get(name)).map(|it| it.id);
         let mut all: Vec<_> = matching.chain(named).map(|id| self.schema.at(id)).collect();

@@ -41,8 +41,17 @@ struct Lists {
 struct Token {
     kind: Kind,
     is_escaped: bool,
+    /// A number without a fraction and an exponent.
+    is_plain_integer: bool,
     start: u32,
     end: u32,
+}
+
+impl Token {
+    const fn new(kind: Kind, start: usize, end: usize) -> Self {
+        let (start, end) = (start as u32, end as u32);
+        Self { kind, is_escaped: false, is_plain_integer: false, start, end }
+    }
 }
 
 /// A member or an element. An element has no name.
@@ -145,7 +154,7 @@ impl<'a> Value<'a> {
 
     /// A string without its escapes, or any other scalar as it was written. An array or an object has no text.
     pub(crate) fn text(self) -> &'a str {
-        let Token { kind, is_escaped, start, end } = self.tape.lists.tokens[self.id as usize];
+        let Token { kind, is_escaped, start, end, .. } = self.tape.lists.tokens[self.id as usize];
         match kind {
             Kind::Array | Kind::Object => "",
             _ if is_escaped => &self.tape.lists.unescaped[start as usize..end as usize],
@@ -154,7 +163,7 @@ impl<'a> Value<'a> {
     }
 
     #[inline]
-    fn bytes(self) -> &'a [u8] {
+    pub(super) fn bytes(self) -> &'a [u8] {
         self.tape.lists.bytes(&self.tape.text, self.id)
     }
 
@@ -171,8 +180,12 @@ impl<'a> Value<'a> {
     }
 
     pub(super) fn is_integer(self) -> bool {
-        let is_plain = || self.bytes().iter().all(u8::is_ascii_digit);
-        self.kind() == Kind::Number && (is_plain() || Decimal::of(self.text()).is_integer())
+        self.is_plain_integer() || self.as_number().is_some_and(|it| it.is_integer())
+    }
+
+    /// Whether it is a number without a fraction and an exponent.
+    pub(super) fn is_plain_integer(self) -> bool {
+        self.tape.lists.tokens[self.id as usize].is_plain_integer
     }
 
     fn children(self, kind: Kind) -> &'a [Child] {
@@ -195,19 +208,15 @@ impl<'a> Value<'a> {
         children.map(move |it| (self.tape.at(it.name), self.tape.at(it.value)))
     }
 
+    /// The hashes of the names, in the order of [`Value::members`].
+    pub(super) fn name_hashes(self) -> impl Iterator<Item = u32> + use<'a> {
+        self.children(Kind::Object).iter().map(|it| it.name_hash)
+    }
+
     /// The name, as this tape has it, and the value of a member.
     pub(crate) fn member(self, name: &str) -> Option<(Self, Self)> {
-        self.search(name.as_bytes())
-    }
-
-    /// The same for a name that is a string of any tape.
-    pub(crate) fn member_like(self, name: Value<'_>) -> Option<(Self, Self)> {
-        self.search(name.bytes())
-    }
-
-    #[inline]
-    fn search(self, name: &[u8]) -> Option<(Self, Self)> {
-        let (children, hash) = (self.children(Kind::Object), hash_of(name));
+        let (children, name) = (self.children(Kind::Object), name.as_bytes());
+        let hash = hash_of(name);
         let mut rest = &children[children.partition_point(|it| it.name_hash < hash)..];
         let text = |it: &Child| self.tape.at(it.name).bytes();
         if rest.get(1).is_some_and(|it| it.name_hash == hash) {
@@ -273,6 +282,23 @@ fn hash_of(bytes: &[u8]) -> u32 {
     (ends.wrapping_add((bytes.len() as u64) << 56).wrapping_mul(ODD) >> 32) as u32
 }
 
+/// The place of the next quote, backslash or control character, or the end. It looks at eight bytes at a time.
+#[inline]
+fn plain_text_end(text: &[u8], mut at: usize) -> usize {
+    let each = |byte: u8| u64::from_le_bytes([byte; 8]);
+    // The subtraction sets the high bit of the first byte that is below the limit.
+    let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80);
+    while let Some(bytes) = text[at..].first_chunk() {
+        let word = u64::from_le_bytes(*bytes);
+        let ends = below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) | below(word, b' ');
+        if ends != 0 {
+            return at + ends.trailing_zeros() as usize / 8;
+        }
+        at += 8;
+    }
+    at + text[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
+}
+
 struct Parser<'a> {
     text: &'a str,
     at: usize,
@@ -291,6 +317,7 @@ impl<'a> Parser<'a> {
         if parser.after_blanks().is_some() { Err(parser.expected("the end")) } else { Ok(id) }
     }
 
+    #[inline]
     fn value(&mut self, depth: usize) -> Result<Id, Malformed> {
         let (first, start) = (self.after_blanks(), self.at);
         let (kind, word) = match first {
@@ -309,11 +336,11 @@ impl<'a> Parser<'a> {
             return Err(self.expected("a value"));
         }
         self.at += word.len();
-        Ok(self.push(kind, false, start, self.at))
+        Ok(self.push(Token::new(kind, start, self.at)))
     }
 
     fn container(&mut self, kind: Kind, end: u8, depth: usize) -> Result<Id, Malformed> {
-        let (id, first) = (self.push(kind, false, 0, 0), self.open.len());
+        let (id, first) = (self.push(Token::new(kind, 0, 0)), self.open.len());
         self.at += 1;
         let mut has_more = !self.skips_mark(end);
         while has_more {
@@ -349,11 +376,10 @@ impl<'a> Parser<'a> {
     fn close_object(&mut self, first: usize) {
         let members = &mut self.open[first..];
         members.sort_unstable_by_key(|it| it.name_hash);
+        if members.is_sorted_by(|a, b| a.name_hash < b.name_hash) {
+            return self.lists.children.extend_from_slice(members);
+        }
         for alike in members.chunk_by_mut(|a, b| a.name_hash == b.name_hash) {
-            if let [only] = alike {
-                self.lists.children.push(*only);
-                continue;
-            }
             let name = |it: &Child| self.lists.bytes(self.text, it.name);
             alike.sort_unstable_by_key(|it| (name(it), it.name));
             let equal = alike.chunk_by(|a, b| name(a) == name(b));
@@ -369,6 +395,7 @@ impl<'a> Parser<'a> {
         if !self.skips(b'0') {
             self.digits()?;
         }
+        let integer_end = self.at;
         if self.skips(b'.') {
             self.digits()?;
         }
@@ -376,52 +403,46 @@ impl<'a> Parser<'a> {
             let _ = self.skips(b'+') || self.skips(b'-');
             self.digits()?;
         }
-        Ok(self.push(Kind::Number, false, start, self.at))
+        let is_plain_integer = self.at == integer_end;
+        Ok(self.push(Token { is_plain_integer, ..Token::new(Kind::Number, start, self.at) }))
     }
 
     fn digits(&mut self) -> Result<(), Malformed> {
-        let digits = self.skip_while(|byte| byte.is_ascii_digit());
+        let rest = &self.text.as_bytes()[self.at..];
+        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        self.at += digits;
         if digits == 0 { Err(self.expected("a digit")) } else { Ok(()) }
     }
 
+    #[allow(clippy::inline_always, reason = "the call would cost as much as a short string")]
+    #[inline(always)]
     fn string(&mut self) -> Result<Id, Malformed> {
-        self.at += 1;
+        let start = self.at + 1;
+        let end = plain_text_end(self.text.as_bytes(), start);
+        self.at = end;
+        if !self.skips(b'"') {
+            return self.string_with_escapes(start);
+        }
+        Ok(self.push(Token::new(Kind::String, start, end)))
+    }
+
+    /// The rest of a string whose plain text goes from `start` to here.
+    #[inline(never)]
+    fn string_with_escapes(&mut self, mut start: usize) -> Result<Id, Malformed> {
         let first = self.lists.unescaped.len();
         loop {
-            let start = self.at;
-            self.skip_plain_text();
-            let end = self.at;
-            let has_ended = self.skips(b'"');
-            if has_ended && self.lists.unescaped.len() == first {
-                return Ok(self.push(Kind::String, false, start, end));
-            }
-            self.lists.unescaped.push_str(&self.text[start..end]);
-            if has_ended {
-                return Ok(self.push(Kind::String, true, first, self.lists.unescaped.len()));
+            self.lists.unescaped.push_str(&self.text[start..self.at]);
+            if self.skips(b'"') {
+                let token = Token::new(Kind::String, first, self.lists.unescaped.len());
+                return Ok(self.push(Token { is_escaped: true, ..token }));
             }
             if !self.skips(b'\\') {
                 return Err(self.expected("the end of the string"));
             }
             let character = self.escape().ok_or_else(|| self.expected("a valid escape"))?;
             self.lists.unescaped.push(character);
+            (start, self.at) = (self.at, plain_text_end(self.text.as_bytes(), self.at));
         }
-    }
-
-    /// Goes to the next quote, backslash or control character, eight bytes at a time.
-    fn skip_plain_text(&mut self) {
-        let each = |byte: u8| u64::from_le_bytes([byte; 8]);
-        // The subtraction sets the high bit of the first byte that is below the limit.
-        let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80);
-        while let Some(bytes) = self.text.as_bytes()[self.at..].first_chunk() {
-            let word = u64::from_le_bytes(*bytes);
-            let ends =
-                below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) | below(word, b' ');
-            self.at += ends.trailing_zeros() as usize / 8;
-            if ends != 0 {
-                return;
-            }
-        }
-        self.skip_while(|byte| byte != b'"' && byte != b'\\' && byte >= b' ');
     }
 
     /// What follows a backslash. Half of a surrogate pair is no character.
@@ -442,8 +463,8 @@ impl<'a> Parser<'a> {
         digits.try_fold(0, |unit, digit| Some(unit << 4 | digit.to_digit(16)? as u16))
     }
 
-    fn push(&mut self, kind: Kind, is_escaped: bool, start: usize, end: usize) -> Id {
-        self.lists.tokens.push(Token { kind, is_escaped, start: start as u32, end: end as u32 });
+    fn push(&mut self, token: Token) -> Id {
+        self.lists.tokens.push(token);
         self.lists.tokens.len() as Id - 1
     }
 
@@ -464,13 +485,6 @@ impl<'a> Parser<'a> {
         let is_next = self.text.as_bytes().get(self.at) == Some(&byte);
         self.at += usize::from(is_next);
         is_next
-    }
-
-    fn skip_while(&mut self, is_skipped: impl Fn(u8) -> bool) -> usize {
-        let rest = &self.text.as_bytes()[self.at..];
-        let count = rest.iter().position(|byte| !is_skipped(*byte)).unwrap_or(rest.len());
-        self.at += count;
-        count
     }
 
     const fn expected(&self, what: &'static str) -> Malformed {

@@ -146,6 +146,7 @@ impl<'a> Validator<'a> {
         let Some(node) = self.schema.node(id) else { return Ok(()) };
         match *node.checks {
             [Check::Type(types)] if types >> value.kind() as u8 & 1 == 1 => Ok(()),
+            [Check::Type(types)] if types & INTEGER != 0 && value.is_plain_integer() => Ok(()),
             _ => self.enter(node, value, seen),
         }
     }
@@ -240,7 +241,6 @@ impl<'a> Validator<'a> {
                 holds(self.finds(pattern, value)?, "pattern")
             }
             (Check::Unique, Kind::Array) => holds(self.is_unique(value)?, "uniqueItems"),
-            (Check::Required(names), Kind::Object) => self.has_all("required", *names, value),
             _ => Ok(()),
         }
     }
@@ -271,24 +271,43 @@ impl<'a> Validator<'a> {
     fn has_all(&mut self, keyword: &'static str, names: Id, object: Value<'_>) -> Checked<'a> {
         for name in self.schema.tape.at(names).elements().filter(|it| it.kind() == Kind::String) {
             self.pay(name.steps())?;
-            if object.member_like(name).is_none() {
+            if object.member(name.text()).is_none() {
                 return holds(false, keyword).map_err(|it| it.within(Step::Member(name.text())));
             }
         }
         Ok(())
     }
 
+    /// A missing member is reported before a wrong one.
     fn members(
         &mut self,
-        Members { named, patterns, other }: &Members,
+        members: &'a Members,
         object: Value<'_>,
         seen: &mut [bool],
     ) -> Checked<'a> {
-        let named = named.map(|id| self.schema.tape.at(id));
-        for (at, (name, member)) in object.members().enumerate() {
+        let checked = self.each_member(members, object, seen);
+        if let Some((names, count)) = members.properties.required
+            && object.kind() == Kind::Object
+            && checked.as_ref().ok() != Some(&count)
+        {
+            self.has_all("required", names, object)?;
+        }
+        checked.map(drop)
+    }
+
+    /// Returns how many of the members are required properties.
+    fn each_member(
+        &mut self,
+        Members { properties, patterns, other, .. }: &'a Members,
+        object: Value<'_>,
+        seen: &mut [bool],
+    ) -> Checked<'a, usize> {
+        let mut required = 0;
+        for (at, ((name, member), hash)) in object.members().zip(object.name_hashes()).enumerate() {
             self.pay(name.steps())?;
-            let declared = named.and_then(|it| it.member_like(name));
-            let step = || declared.map_or(UNNAMED, |(name, _)| Step::Member(name.text()));
+            let declared = properties.find(hash, name.bytes());
+            let step = || declared.map_or(UNNAMED, |it| Step::Member(&it.name));
+            required += usize::from(declared.is_some_and(|it| it.is_required));
             let mut is_matched = declared.is_some();
             for (pattern, id) in patterns {
                 if self.finds(pattern, name)? {
@@ -296,12 +315,12 @@ impl<'a> Validator<'a> {
                     self.child(step, *id, member)?;
                 }
             }
-            if let Some(id) = declared.map(|(_, it)| it.id).or(other.filter(|_| !is_matched)) {
+            if let Some(id) = declared.map(|it| it.schema).or(other.filter(|_| !is_matched)) {
                 self.child(step, id, member)?;
             }
             mark(seen, at, is_matched || other.is_some());
         }
-        Ok(())
+        Ok(required)
     }
 
     fn names(&mut self, id: Id, object: Value<'_>) -> Checked<'a> {
