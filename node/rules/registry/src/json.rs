@@ -10,13 +10,18 @@ pub fn text(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all keys are strings")
 }
 
+/// Most keys fit in so many bytes.
+const USUAL_BYTES: usize = 128;
+
 /// An object that is being written.
 #[must_use]
 pub struct Object(Vec<u8>);
 
 impl Object {
     pub fn new() -> Self {
-        Self(vec![b'{'])
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        bytes.push(b'{');
+        Self(bytes)
     }
 
     pub fn with(self, name: &str, value: &(impl Serialize + ?Sized)) -> Self {
@@ -37,7 +42,9 @@ impl Object {
         if self.0.len() > 1 {
             self.0.push(b',');
         }
-        self.0.extend(parts.iter().flat_map(|part| part.bytes()));
+        for part in parts {
+            self.0.extend_from_slice(part.as_bytes());
+        }
         self
     }
 

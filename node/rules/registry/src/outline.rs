@@ -5,12 +5,24 @@
 
 use flowstone_formats::Format;
 
+/// One spelling of a schema has these words, and another one does not.
+const IMPLIED_WORDS: [u32; 2] = [hash_of(b"type"), hash_of(b"namespace")];
+
 pub fn outline(format: Format, text: &str) -> u32 {
     if format == Format::Protobuf {
         return declared_names(text.as_bytes());
     }
-    let words = text.as_bytes().split(|byte| !is_word(*byte));
-    words.filter(|word| !matches!(*word, b"" | b"type" | b"namespace")).fold(0, add)
+    // A start does this for each schema, so it is one pass over the bytes.
+    let (mut sum, mut word) = (0, 0);
+    for &byte in text.as_bytes() {
+        if is_word(byte) {
+            word = mix(word, byte);
+        } else if word != 0 {
+            sum = if IMPLIED_WORDS.contains(&word) { sum } else { add_hash(sum, word) };
+            word = 0;
+        }
+    }
+    add_hash(sum, word)
 }
 
 /// The package, and the names of messages, enums, fields and values. Comments, options and the names of types do not count.
@@ -33,23 +45,41 @@ fn declared_names(mut rest: &[u8]) -> u32 {
         match (byte, first) {
             (b';' | b'{' | b'}', _) => first = b"",
             (b'=', b"option" | b"syntax") => {}
-            (b'=', _) => sum = add(sum, last),
+            (b'=', _) => sum = add_hash(sum, hash_of(last)),
             _ if !is_word(byte) => {}
             (_, b"") => (first, last) = (token, token),
-            (_, b"package" | b"message" | b"enum") => sum = add(sum, token),
+            (_, b"package" | b"message" | b"enum") => sum = add_hash(sum, hash_of(token)),
             _ => last = token,
         }
     }
     sum
 }
 
-const fn is_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_'
+fn is_word(byte: u8) -> bool {
+    static IS_WORD: [bool; 256] = {
+        let (mut all, mut byte) = ([false; 256], 0);
+        while byte < 128 {
+            all[byte] = (byte as u8).is_ascii_alphanumeric() || byte as u8 == b'_';
+            byte += 1;
+        }
+        all
+    };
+    IS_WORD[byte as usize]
+}
+
+const fn mix(hash: u32, byte: u8) -> u32 {
+    (hash ^ byte as u32).wrapping_mul(0x9e37_79b1).rotate_left(15)
+}
+
+const fn hash_of(mut word: &[u8]) -> u32 {
+    let mut hash = 0;
+    while let [byte, rest @ ..] = word {
+        (hash, word) = (mix(hash, *byte), rest);
+    }
+    hash
 }
 
 /// A sum does not depend on the order of the words.
-fn add(sum: u32, word: &[u8]) -> u32 {
-    let mix =
-        |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x9e37_79b1).rotate_left(15);
-    sum.wrapping_add(word.iter().chain(b"..").fold(0, mix))
+const fn add_hash(sum: u32, word: u32) -> u32 {
+    sum.wrapping_add(mix(mix(word, 0), 0))
 }

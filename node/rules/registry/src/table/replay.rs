@@ -195,7 +195,10 @@ impl Table {
 
     fn set_schema(&mut self, subject: &str, id: u32, schema: Option<&Arc<Stored>>) {
         let context = self.context_mut(subject::context(subject));
-        let old = context.schemas.remove(&id);
+        let old = match schema {
+            Some(schema) => context.schemas.insert(id, schema.clone()),
+            None => context.schemas.remove(&id),
+        };
         if let Some(old) = &old {
             context.outlines.remove(&(outline(old.format, &old.text), id));
             let ids = context.ids_by_guid.remove(&first_half(old.guid)).unwrap_or_default();
@@ -207,7 +210,6 @@ impl Table {
             let (below, above) = ids.split_at(ids.partition_point(|it| *it < id));
             *ids = [below, &[id], above].concat().into();
             context.outlines.insert((outline(schema.format, &schema.text), id));
-            context.schemas.insert(id, schema.clone());
         }
         let bytes =
             |it: &Arc<Stored>| it.memory_bytes() + entry(8) + entry(16) + entry(24) + heap(4);
