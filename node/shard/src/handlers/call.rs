@@ -20,6 +20,11 @@ use std::rc::Rc;
 /// Handles a request, and returns the future of its reply.
 pub type Answering<'a> = Pin<Box<dyn Future<Output = Pending> + 'a>>;
 
+/// As `Box::pin`, which would build a large future on the stack and then copy it.
+pub(super) fn pin_in_place<F>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), make()))
+}
+
 /// A request's context.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {

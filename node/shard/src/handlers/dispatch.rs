@@ -1,6 +1,6 @@
 //! Passes a request to its handler: Produce and Fetch in this crate, all others in node/broker.
 
-use super::call::{Answering, Call, Fetching};
+use super::call::{Answering, Call, Fetching, pin_in_place};
 use super::{fetch, produce};
 use crate::connections::client::{Client, ConnectionState};
 use crate::shard::Shard;
@@ -9,7 +9,6 @@ use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::turn_began;
 use flowstone_security::permissions::Permissions;
 use flowstone_wire::{Api, Request, RequestBody};
-use std::pin::Pin;
 use std::rc::Rc;
 
 /// Handles a request. The returned future gives the reply: at once, or, for a produce, once its records are committed.
@@ -55,11 +54,6 @@ pub fn timed(request: &RequestBody) -> Option<Timed> {
         RequestBody::Fetch(it) => Some(Timed::fetch(fetch::follower(it).is_some())),
         _ => None,
     }
-}
-
-/// As `Box::pin`, which would build a large future on the stack and then copy it.
-fn pin_in_place<F>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
-    Box::into_pin(Box::write(Box::new_uninit(), make()))
 }
 
 fn permissions<'a>(shard: &'a Shard, client: &'a Client, api: Api) -> Permissions<'a> {

@@ -1,11 +1,11 @@
 //! Produce (key 0): appends one batch for each partition, and answers once they are committed.
 //!
-//! There are two steps, so that the next request of a connection does not wait for this one's flush. `begin`
-//! checks and appends, in the order of the requests. `Begun::answer` waits for the commits.
+//! There are two steps, so that the next request of a connection does not wait for this one's flush.
+//! `Begun::begin` checks and appends, in the order of the requests. `Begun::answer` waits for the commits.
 //!
 //! The futures of rare waits are boxed. Otherwise every request would allocate and copy their memory.
 
-use super::call::{Answering, Call};
+use super::call::{Answering, Call, pin_in_place};
 use super::produce_checks::{TimeSlice, check, check_with_codec};
 use super::produce_errors::counted;
 use super::{produce_mirror, produce_moved, produce_paused, produce_room, produce_tiered};
@@ -146,7 +146,8 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     if acks == 0 {
         client.sends_acks_0.get_or_init(|| shard.node.status.acks_0_producers.clone());
     }
-    let mut begun = begin(call, request).await;
+    let mut begun = Begun::new(call, &request);
+    begun.begin(call, request).await;
     // As in Kafka, a client that gets no response is not held to its time.
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
     let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
@@ -155,7 +156,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     shard.connections.produced.update(|it| it + client.limits.request_bytes as u64);
     let last_refusal = client.last_refusal.clone();
     let (shard, arrived) = (Rc::clone(shard), client.arrived(began));
-    Box::pin(async move {
+    pin_in_place(move || async move {
         begun.answer(&shard, began).await;
         let response = begun.response.with_throttle_time_ms(throttle_ms);
         if acks == 0 {
@@ -167,18 +168,6 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
         response.note_refusal(&last_refusal);
         response.encode(&shard, reply_to, arrived)
     })
-}
-
-/// Checks and appends the batches. The result only waits for their commits.
-///
-/// The next request of the connection is not read before this returns, so batches keep their order.
-async fn begin(call: Call<'_>, request: ProduceRequest) -> Begun {
-    let mut begun = Begun::new(call, &request);
-    let refused = refuse_whole(call.permissions, &request);
-    let transactional_id = request.transactional_id.as_ref().map_or("", |id| id);
-    let entries = begun.check_all(call, transactional_id, request.topic_data, refused).await;
-    begun.submit(call, transactional_id, entries).await;
-    begun
 }
 
 /// Verifies the transactional batches of a request, of which there is at least one. Returns those that are refused.
@@ -257,6 +246,14 @@ impl Begun {
             hints: (client.version >= LEADER_HINTS_SINCE_VERSION).then_some(client.listener),
             timeline: Timeline::new(shard.index, client.queued_nanos, began),
         }
+    }
+
+    /// Checks and appends the batches. The next request of the connection is not read before this returns, so batches keep their order.
+    async fn begin(&mut self, call: Call<'_>, request: ProduceRequest) {
+        let refused = refuse_whole(call.permissions, &request);
+        let transactional_id = request.transactional_id.as_ref().map_or("", |id| id);
+        let entries = self.check_all(call, transactional_id, request.topic_data, refused).await;
+        self.submit(call, transactional_id, entries).await;
     }
 
     /// Gives the response a line for each batch, and returns the batches that are still to be appended. `refused` is the error of all.
