@@ -31,8 +31,19 @@ const RESIDENT_EIGHTHS: usize = 7;
 const KEPT_SHARE: usize = 16;
 /// Reads from disk take at most one in this many bytes of the cache, so that a replay does not evict the tails.
 const READS_SHARE: usize = 4;
+/// Commits evict records each time that they have added one in this many bytes of the memory.
+const GROWTH_SHARE: usize = 4096;
 
 impl Shard {
+    /// Notes that a commit has added up to `bytes` to the cached records.
+    pub fn cache_has_grown(&self, bytes: usize) {
+        self.grown_bytes.update(|grown| grown + bytes);
+        if self.grown_bytes.get() >= self.memory_bytes.get() / GROWTH_SHARE {
+            self.grown_bytes.set(0);
+            self.shrink_cache();
+        }
+    }
+
     /// Evicts records until they fit beside all other uses of the memory. An evicted buffer is such a use until its last slice
     /// is dropped.
     pub fn shrink_cache(&self) {

@@ -23,14 +23,14 @@ use flowstone_log::Activity;
 use flowstone_log::overlap::{GROUPS_MAX, Overlap};
 use flowstone_log::routing::{DiskTotals, Route, Routing};
 use flowstone_runtime::local::{Notify, Permit, Semaphore};
-use flowstone_runtime::{deadline, now, spawn};
+use flowstone_runtime::{PAGE_BYTES, deadline, now, spawn, turn_began};
 use flowstone_types::Instant;
 
 use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::drive::Drive;
-use crate::journal::Journal;
-use crate::log::{Inner, State};
+use crate::journal::{Journal, Piece};
+use crate::log::{Inner, Pending, State};
 use crate::progress::Meter;
 use crate::tail::Run;
 use group::Member;
@@ -58,7 +58,7 @@ pub struct Committer {
     /// When the logs in `full` are tried again, however busy the others are.
     retry_at: Cell<Instant>,
     stopped: Cell<bool>,
-    /// Held by the lane that takes the next group for the journal. It passes this on early if writes overlap.
+    /// Held by the lane that takes the next group for the journal. If writes overlap, that lane offers it to the others early.
     journal_turn: Semaphore,
     /// When the next write to the journal may begin beside others.
     journal_due: Cell<Instant>,
@@ -74,6 +74,8 @@ struct Queue {
     /// Logs that an earlier group has left to a preparation, which has ended.
     prepared: RefCell<Vec<Member>>,
     wake: Notify,
+    /// The turn of a lane that is writing. Another lane gets it only once there is work, so a lone write wakes no second lane.
+    offered_turn: Cell<Option<Permit>>,
     running_groups: Cell<usize>,
     running_logs: Cell<usize>,
     overlap: RefCell<Overlap>,
@@ -85,10 +87,20 @@ impl Queue {
             logs: RefCell::default(),
             prepared: RefCell::default(),
             wake: Notify::new(),
+            offered_turn: Cell::new(None),
             running_groups: Cell::new(0),
             running_logs: Cell::new(0),
             overlap: RefCell::new(Overlap::new(slow_latency)),
         }
+    }
+
+    fn wake_lanes(&self) {
+        self.offered_turn.set(None);
+        self.wake.notify_all();
+    }
+
+    fn offer(&self, turn: Option<Permit>) {
+        self.offered_turn.set(turn.filter(|_| self.len() == 0));
     }
 
     fn overlaps(&self) -> bool {
@@ -105,6 +117,7 @@ impl Queue {
 struct Lane {
     logs: Vec<Rc<Inner>>,
     members: Vec<Member>,
+    pieces: Vec<Piece>,
     /// Of [`Committer::journal_turn`].
     turn: Option<Permit>,
 }
@@ -187,7 +200,7 @@ impl Committer {
         state.group.is_queued = route.is_some();
         if let Some(queue) = route.map(|route| self.queue_of(route)) {
             queue.logs.borrow_mut().push(log.clone());
-            queue.wake.notify_all();
+            queue.wake_lanes();
         }
     }
 
@@ -195,7 +208,17 @@ impl Committer {
     pub fn retry(&self, log: Rc<Inner>) {
         self.full.borrow_mut().push(log);
         self.retry_at.set(self.retry_at.get().min(now().after(FULL_RETRY)));
-        self.to_journal.wake.notify_all();
+        self.to_journal.wake_lanes();
+    }
+
+    /// The bytes of the batches that wait for space. The room of the disk does not count them.
+    pub fn bytes_without_space(&self) -> usize {
+        let bytes = |pending: &Pending| match pending {
+            Pending::Batch(batch) => batch.bytes.len(),
+            Pending::Seal(_) | Pending::Move(_) => 0,
+        };
+        let of_log = |log: &Rc<Inner>| log.state.borrow().pending.iter().map(bytes).sum::<usize>();
+        self.full.borrow().iter().map(of_log).sum()
     }
 
     /// Takes `log` out of its queues.
@@ -209,8 +232,8 @@ impl Committer {
     /// Ends the lanes once their queues are empty.
     pub fn stop(&self) {
         self.stopped.set(true);
-        self.to_journal.wake.notify_all();
-        self.to_segments.wake.notify_all();
+        self.to_journal.wake_lanes();
+        self.to_segments.wake_lanes();
     }
 
     /// What it did so far.
@@ -278,6 +301,7 @@ impl Committer {
                 deadline(self.journal_due.get(), woken).await;
             } else {
                 self.commit(Route::Journal, &mut lane).await;
+                lane.turn = lane.turn.take().or_else(|| queue.offered_turn.take());
                 if lane.turn.is_none() && queue.running_groups.get() == 0 {
                     queue.wake.notify_all();
                 }
@@ -371,10 +395,10 @@ impl Committer {
             Route::Journal => self.through_journal(lane, files_at_once).await,
             Route::Segments => self.in_segments(&mut lane.members, files_at_once).await,
         }
-        shard.shrink_cache();
+        shard.cache_has_grown(bytes + logs * PAGE_BYTES);
         queue.running_groups.update(|groups| groups - 1);
         queue.running_logs.update(|running| running - logs);
-        let ended = now();
+        let ended = turn_began().max(began);
         let nanos = ended.since(began).as_nanos() as u64;
         *self.stats.borrow_mut() += CommitStats {
             groups: 1,

@@ -167,7 +167,7 @@ impl Drop for Turn<'_> {
 
 impl Drop for Committing<'_> {
     fn drop(&mut self) {
-        let (drive, now) = (self.drive, now());
+        let (drive, now) = (self.drive, turn_began());
         drive.commits_until.store(now.after(COMMITS_EXPECTED_FOR).0, Relaxed);
         drive.commit_bytes.fetch_sub(self.bytes, Relaxed);
         if let Ok(mut pacer) = drive.pacer.try_lock() {

@@ -63,6 +63,8 @@ pub(crate) struct Shard {
     pub memory_bytes: Cell<usize>,
     /// As [`Store::leave_memory`] has set it.
     pub foreign_bytes: Cell<usize>,
+    /// What commits have added to the cached records since they last evicted any.
+    pub grown_bytes: Cell<usize>,
     pub next_id: Cell<u64>,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: Cell<i64>,
@@ -121,6 +123,7 @@ impl Store {
             tails: RefCell::default(),
             memory_bytes: Cell::new(config.memory_bytes),
             foreign_bytes: Cell::new(0),
+            grown_bytes: Cell::new(0),
             next_id: Cell::new(0),
             producer_expiration_ms: Cell::new(config.producer_expiration_ms),
             closed: Cell::new(false),
@@ -157,9 +160,11 @@ impl Store {
 
     /// Has the cache leave `bytes` of the shard's memory to others, in addition to all buffers of the shard.
     pub fn leave_memory(&self, bytes: usize) {
-        // Batches that wait for a slow disk were copied out of their buffers.
+        // Batches that wait for a slow or a full disk were copied out of their buffers.
         let waiting: usize = self.0.disks.iter().map(|disk| disk.room.used()).sum();
-        self.0.foreign_bytes.set(bytes + waiting);
+        let without_space: usize =
+            self.0.committers.iter().map(|it| it.bytes_without_space()).sum();
+        self.0.foreign_bytes.set(bytes + waiting + without_space);
         self.0.shrink_cache();
     }
 

@@ -40,13 +40,17 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// The batch, as it waits behind a commit that began at `commit`. It is a slice, and keeps its whole request in memory. So it
-    /// is copied out if the wait may be long.
+    /// The batch, as it waits behind a commit that began at `commit`. It is copied out if the wait may be long.
     pub fn behind(mut self, commit: Option<Instant>) -> Self {
         if commit.is_some_and(|began| began.after(SLOW_COMMIT) <= turn_began()) {
-            self.bytes = Bytes::copy_from_slice(&self.bytes);
+            self.copy_out();
         }
         self
+    }
+
+    /// Gives the batch memory of its own. As a slice, it keeps its whole request or fetch response in memory.
+    pub fn copy_out(&mut self) {
+        self.bytes = Bytes::copy_from_slice(&self.bytes);
     }
 }
 

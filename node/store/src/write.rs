@@ -470,6 +470,11 @@ impl Inner {
         if matches!(state.health, Health::Online) {
             tracing::warn!(log = %self.path().display(), %error, "the log cannot be written until this write succeeds; retrying twice a second");
             state.health = Health::Full;
+            for pending in &mut state.pending {
+                if let Pending::Batch(batch) = pending {
+                    batch.copy_out();
+                }
+            }
             // What waits here keeps no one else from writing.
             let waiting = state.room_waiting + state.room_in_flight;
             (state.room_waiting, state.room_in_flight) = (0, 0);

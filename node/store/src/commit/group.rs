@@ -120,8 +120,8 @@ impl Committer {
 
     /// Commits a group with one write. What the journal does not take goes to the segments.
     pub(super) async fn through_journal(&self, lane: &mut Lane, files_at_once: usize) {
-        let (mut pieces, mut direct) = (Vec::with_capacity(lane.members.len()), Vec::new());
-        for Member { log, run, checksum, missing } in lane.members.drain(..) {
+        let (Lane { members, pieces, turn, .. }, mut direct) = (lane, Vec::new());
+        for Member { log, run, checksum, missing } in members.drain(..) {
             match run.zip(checksum) {
                 Some((run, checksum)) if log.state.borrow().may_journal(&run) => {
                     pieces.push(Piece { log, run, checksum, missing });
@@ -132,11 +132,12 @@ impl Committer {
                 }
             }
         }
-        if !pieces.is_empty() && !self.journaled(&pieces, &mut lane.turn).await {
-            for Piece { log, run, missing, .. } in pieces {
+        if !pieces.is_empty() && !self.journaled(pieces, turn).await {
+            for Piece { log, run, missing, .. } in pieces.drain(..) {
                 direct.extend(self.leave_to_segment(log, built_bytes(&run, missing), missing));
             }
         }
+        pieces.clear();
         if !direct.is_empty() {
             let write = |(log, bytes)| write_or_wait(log, bytes, false);
             self.end_in_segments(gather_bounded(direct, files_at_once, write).await);
@@ -189,7 +190,7 @@ impl Committer {
         self.end_in_segments(written);
     }
 
-    /// Makes these pieces durable by the journal, if it takes them. On a slow drive, passes `turn` on once they have their place.
+    /// Makes these pieces durable by the journal, if it takes them. On a slow drive, offers `turn` once they have their place.
     async fn journaled(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> bool {
         if !self.journal.has_room(pieces) {
             return false;
@@ -243,7 +244,7 @@ impl Committer {
         let (overlap, began) = (&self.to_journal.overlap, turn_began());
         if overlap.borrow().is_on() {
             self.journal_due.set(began.after(overlap.borrow().spacing()));
-            *turn = None;
+            self.to_journal.offer(turn.take());
         }
         let written = append.write().await;
         overlap.borrow_mut().ended(turn_began().0 - began.0, append.bytes, append.is_alone);

@@ -55,7 +55,7 @@ pub(super) async fn prepare(log: Rc<Inner>) {
     }
     let queue = committer.queue_of(route);
     queue.prepared.borrow_mut().push(Member::new(log, run, route));
-    queue.wake.notify_all();
+    queue.wake_lanes();
 }
 
 /// Builds the batches that the journal has got early. Returns a run that it has not got, if that comes first.

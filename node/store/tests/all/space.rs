@@ -78,6 +78,24 @@ fn evenly_loaded_partitions_fill_the_volume_before_a_write_is_refused() {
     });
 }
 
+#[test]
+fn a_batch_that_waits_for_space_does_not_keep_its_request() {
+    live_in(1, |control, machine| async move {
+        let (_dir, store) = store_in(Path::new(DATA)).await;
+        let logs = open_all(&[&store], 1).await;
+        fill(&control, machine);
+        let (small, (log, ear)) = (batch(0, 100).bytes, &logs[0]);
+        let request = bytes::Bytes::from([&small[..], &vec![0; MIB as usize]].concat());
+        append(log, checked(request.slice(..small.len())));
+        ear.until(|ear| ear.stalled.get()).await;
+        assert!(request.is_unique());
+        control.set_capacity(machine, None);
+        tick(&store, 2).await;
+        ear.until_durable(1).await;
+        assert_eq!(numbers(&read_all(log, 1 << 20).await), [0]);
+    });
+}
+
 /// The files are those that Apache Kafka leaves: each ends with its last batch.
 #[test]
 fn the_first_write_after_a_start_takes_little_space() {
