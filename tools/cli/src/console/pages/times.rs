@@ -18,7 +18,7 @@ pub fn sections(facts: &ClusterFacts) -> Markup {
     html! {
         @if !slow.is_empty() {
             h2 { "Slow requests" }
-            table {
+            table.slow {
                 tr { th { "Node" } th { "Request" } th { "Waited for" } th { "Stage" } th { "Partition" } th.n { "Time" } th.n { "Count" } th.n { "Latest" } }
                 @for (broker, requests) in slow.iter().take(SLOW_ROWS_MAX) { (slow_row(*broker, requests)) }
             }
