@@ -49,6 +49,8 @@ pub struct Settings {
     /// `flowstone.broker.disconnect.grace.ms`: a broker that alone has lost all its connections, to this controller and to its
     /// neighbours, is fenced after this time, unless it connects again. Apache Kafka's controller always waits for the session timeout.
     pub disconnect_grace: Duration,
+    /// `replica.lag.time.max.ms`: after this time, a leader on a slow disk needs only `min.insync.replicas` to hand over.
+    pub lag_time_max: Duration,
     /// `min.insync.replicas`, if neither the topic nor the cluster has its own value.
     pub min_insync_replicas: i32,
     /// `unclean.leader.election.enable`, if neither the topic nor the cluster has its own value.
@@ -71,6 +73,7 @@ impl Settings {
             node_id,
             session_timeout: Duration::from_secs(9),
             disconnect_grace: Duration::from_millis(500),
+            lag_time_max: Duration::from_secs(30),
             min_insync_replicas: 1,
             unclean_leader_election: false,
             balance_interval: Some(Duration::from_mins(5)),

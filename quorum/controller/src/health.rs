@@ -81,11 +81,18 @@ impl MetadataProgress {
     }
 }
 
+/// The reports of a slow directory that have followed each other without a pause.
+#[derive(Clone, Copy, Debug)]
+struct Reports {
+    first: Instant,
+    last: Instant,
+}
+
 /// What the controller knows beside the sessions.
 #[derive(Default, Debug)]
 pub(crate) struct Health {
-    /// When each log directory was last reported as slow.
-    slow_directories: BTreeMap<Uuid, Instant>,
+    /// The log directories that were reported as slow.
+    slow_directories: BTreeMap<Uuid, Reports>,
     /// The avoided brokers, as [`Active::new_verdict`] has last told.
     told: BTreeMap<NodeId, Ailment>,
     /// The leader epochs that an active broker may not know yet.
@@ -156,15 +163,23 @@ impl Active {
     pub(crate) fn report_slow_directories(&mut self, broker: NodeId, directories: &[Uuid]) {
         let now = self.now;
         let slow = &mut self.health.slow_directories;
-        slow.retain(|_, at| now.since(*at) < REPORT_LASTS);
+        slow.retain(|_, reports| now.since(reports.last) < REPORT_LASTS);
         let own = self.image.brokers[&broker].log_dirs.iter();
-        slow.extend(own.filter(|it| directories.contains(it)).map(|it| (*it, now)));
+        for directory in own.filter(|it| directories.contains(it)) {
+            slow.entry(*directory).or_insert(Reports { first: now, last: now }).last = now;
+        }
     }
 
     /// Whether a broker has just reported this log directory as slow.
     pub(crate) fn is_slow(&self, directory: Uuid) -> bool {
         let reported = self.health.slow_directories.get(&directory);
-        reported.is_some_and(|at| self.now.since(*at) < REPORT_LASTS)
+        reported.is_some_and(|it| self.now.since(it.last) < REPORT_LASTS)
+    }
+
+    /// Whether a broker has reported this log directory as slow for `replica.lag.time.max.ms`.
+    pub(crate) fn stays_slow(&self, directory: Uuid) -> bool {
+        let reported = self.health.slow_directories.get(&directory);
+        reported.is_some_and(|it| it.last.since(it.first) >= self.settings.lag_time_max)
     }
 
     /// Whether the broker has a directory for new replicas that is not slow.

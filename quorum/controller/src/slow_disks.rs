@@ -5,6 +5,7 @@
 //! Invariants:
 //!
 //! - The floor of the ISR is kept. A paused broker stays unfenced for a session, so only brokers that answer the asking one count.
+//! - No timeout of Kafka removes a leader. So after `replica.lag.time.max.ms`, the floor for a leader is `min.insync.replicas`.
 //! - A leader is replaced only in the leader epoch for which it has asked. That epoch ends even if the leader must stay, so that no
 //!   late copy of its request replaces it when it acknowledges `acks=1` alone again.
 
@@ -157,16 +158,20 @@ impl Active {
         // A replica whose log could not be created yet has no directory.
         let mut places = partition.replicas.iter().zip(&partition.directories);
         let is_lost = places.any(|place| place == (&broker, &LOST_DIRECTORY));
+        let is_overdue = partition.leader == broker
+            && told_directory(partition, broker).is_some_and(|it| self.stays_slow(it));
+        let healthy = isr.iter().filter(is_healthy).map(rack);
+        let keeps_floor = if is_overdue {
+            healthy.count() >= min_isr.max(1)
+        } else {
+            floor::is_kept(isr.iter().map(rack), healthy, min_isr)
+        };
         replica.leader_epoch == leads_in.0
             && !may_elect_silent
             && isr.contains(&broker)
             && image.metadata_version().has_directories()
             && !is_lost
             && isr.iter().all(is_flowstone)
-            && floor::is_kept(
-                isr.iter().map(rack),
-                isr.iter().filter(is_healthy).map(rack),
-                min_isr,
-            )
+            && keeps_floor
     }
 }

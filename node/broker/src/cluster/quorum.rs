@@ -113,6 +113,7 @@ pub fn settings(node: &Node, security: Security, bootstrap: Vec<MetadataRecord>)
         controller: flowstone_controller::Settings {
             session_timeout: millis(keys.broker_session_timeout_ms),
             disconnect_grace: millis(keys.broker_disconnect_grace_ms),
+            lag_time_max: millis(keys.replica_lag_time_ms_max),
             min_insync_replicas: topic.min_insync_replicas,
             unclean_leader_election: topic.unclean_leader_election,
             balance_interval: keys.leader_rebalance.then(|| Duration::from_secs(balance)),

@@ -79,6 +79,35 @@ fn the_floor_is_kept() {
     assert_eq!([3, 2].map(|id| ask(&mut cluster, t, id, FOLLOWS, true)), [false, true]);
 }
 
+/// Broker 1 leads two replicas in two racks. Returns after how many seconds of reports `broker` may leave, within a minute.
+fn leaves_after(broker: i32, change: impl Fn(&mut Cluster, Uuid, u64)) -> Option<u64> {
+    let (mut cluster, _) = three_with(|it| it.rack = Some(it.broker_id.to_string()));
+    let (two, epoch) = (cluster.create(topic("two", &[&[1, 2]])), 1 - broker);
+    let seconds = (0..60).find(|second| {
+        change(&mut cluster, two, *second);
+        cluster.pass(Duration::from_secs(1));
+        ask(&mut cluster, two, broker, epoch, false)
+    })?;
+    assert!(ask(&mut cluster, two, broker, epoch, true));
+    assert_eq!(cluster.led(two, 0), (2, vec![2], vec![]));
+    Some(seconds)
+}
+
+#[test]
+fn after_the_lag_time_a_leader_needs_only_min_insync_replicas() {
+    assert_eq!(leaves_after(1, |_, _, _| ()), Some(30));
+    assert_eq!(leaves_after(2, |_, _, _| ()), None, "its leader removes a follower");
+    assert_eq!(leaves_after(1, |it, _, _| it.configure("two", "min.insync.replicas", "2")), None);
+    let both_are_slow = |it: &mut Cluster, two, _| assert!(!ask(it, two, 2, FOLLOWS, false));
+    assert_eq!(leaves_after(1, both_are_slow), None);
+    let recovers = |it: &mut Cluster, _, second| {
+        if second == 20 {
+            it.pass(Duration::from_secs(5));
+        }
+    };
+    assert_eq!(leaves_after(1, recovers), Some(50));
+}
+
 #[test]
 fn a_paused_broker_neither_counts_for_the_floor_nor_becomes_the_leader() {
     let leaves = |replicas: &[i32], broker_id, leader_epoch, answering: &[i32]| {

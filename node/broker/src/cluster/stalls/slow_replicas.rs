@@ -20,7 +20,7 @@ use flowstone_replicas::traffic::add;
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, sleep};
 use flowstone_shard::shard::Shard;
-use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId, Uuid};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId, Uuid, millis};
 use flowstone_wire::symptoms::Kind;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,7 +97,8 @@ impl Peers {
     }
 }
 
-/// Whether a replica has left its ISR because `directory` is slow, and the ISR keeps its floor without it.
+/// Whether a replica has left its ISR because `directory` is slow, and the ISR keeps its floor without it. Once a write hangs for
+/// `replica.lag.time.max.ms`, `min.insync.replicas` are enough: an idle replica would join, and stop the next producer.
 pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
     let (me, image) = (shard.node.id, shard.view.image());
     let (Some(told), Ok(settings)) = (image.topics.partition(id), shard.view.settings(id.topic))
@@ -108,13 +109,16 @@ pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
         |node: &NodeId| image.rack(*node),
         usize::try_from(settings.min_insync_replicas).unwrap_or(1),
     );
-    shard.node.dirs.iter().any(|dir| dir.directory_id() == directory && dir.is_slow())
-        && told.replicas.iter().zip(&*told.directories).any(|place| place == (&me, &LOST_DIRECTORY))
-        && floor::is_kept(
-            told.isr.iter().chain([&me]).map(rack),
-            told.isr.iter().map(rack),
-            min_isr,
-        )
+    let mut dirs = shard.node.dirs.iter();
+    let Some(dir) = dirs.find(|dir| dir.directory_id() == directory && dir.is_slow()) else {
+        return false;
+    };
+    let hangs =
+        dir.oldest_write_age() >= millis(shard.node.config.settings.replica_lag_time_ms_max);
+    let isr = told.isr.iter().map(rack);
+    told.replicas.iter().zip(&*told.directories).any(|place| place == (&me, &LOST_DIRECTORY))
+        && (floor::is_kept(isr.clone().chain([rack(&me)]), isr, min_isr)
+            || hangs && told.isr.len() >= min_isr.max(1))
 }
 
 /// Tells the controller of slow disks until the node stops.
