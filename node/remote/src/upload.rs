@@ -156,7 +156,7 @@ async fn write_batches(pieces: Pieces<'_>, bytes: u32, key: &str) -> Result<Enco
     if let Err(RemoteError::Store(error)) = &written {
         tier.note::<()>(&Err(error.clone()));
     }
-    written.map(|_| at_rest.expect("all pieces are encoded"))
+    written.map(|()| at_rest.expect("all pieces are encoded"))
 }
 
 /// An encoder that knows the size of its object. With compression, that takes a pass over the segment.

@@ -99,21 +99,16 @@ impl Bucket {
         cuts: &mut Cuts<'_>,
     ) -> Result<Outcome, ObjectError> {
         let mut exchange = self.exchange(key, action, self.limits.retries);
-        let attempts = async {
-            loop {
-                let next = match self.credentials().await {
-                    Ok(credentials) => self.attempt(&mut exchange, &credentials, &body, cuts).await,
-                    Err(why) => exchange.lost(&why),
-                };
-                match next {
-                    Next::End(outcome) => return outcome,
-                    Next::Request(longest) => pause(longest).await,
-                    Next::Renew(_) => {}
-                }
-            }
+        let attempt = async |exchange: &mut Exchange<'_>, credentials: &Credentials| {
+            let Signed { method, target, headers } = exchange.request(credentials, wall_clock());
+            let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
+            let request = Request { method, target: &target, headers: &headers };
+            let body = ["PUT", "POST"].contains(&method).then(|| body.clone());
+            let response = self.server.send(&request, body).await;
+            Ok::<_, ObjectError>(self.take(exchange, credentials, response, cuts).await)
         };
-        let outcome = self.in_time(Box::pin(attempts)).await;
-        outcome.ok_or_else(|| self.late(&exchange))?
+        let outcome = self.in_time(Box::pin(self.repeat(&mut exchange, attempt))).await;
+        outcome.ok_or_else(|| self.late(&exchange))??
     }
 
     /// Completes an upload of `length` bytes. `body` lists its parts.
@@ -126,21 +121,32 @@ impl Bucket {
     ) -> Result<(), ObjectError> {
         let action = Action::CompleteUpload(upload, flowstone_tls::sha256(&body));
         let mut exchange = self.exchange(key, action, self.limits.retries);
+        let attempt = async |exchange: &mut Exchange<'_>, credentials: &Credentials| {
+            let mut begun = self.begin(exchange, credentials, body.len() as u64).await;
+            if let Ok(call) = &mut begun {
+                call.send(vec![body.clone()]).await;
+            }
+            Ok::<_, ObjectError>(self.await_stored(exchange, credentials, begun, length).await)
+        };
+        self.repeat(&mut exchange, attempt).await?.map(drop)
+    }
+
+    /// Makes attempts until the exchange ends. The outer error is that of an attempt, and the inner one is the server's.
+    pub async fn repeat<E>(
+        &self,
+        exchange: &mut Exchange<'_>,
+        mut attempt: impl AsyncFnMut(&mut Exchange<'_>, &Credentials) -> Result<Next, E>,
+    ) -> Result<Result<Outcome, ObjectError>, E> {
         loop {
-            let next = match self.credentials().await {
-                Ok(credentials) => {
-                    let mut begun =
-                        self.begin(&mut exchange, &credentials, body.len() as u64).await;
-                    if let Ok(call) = &mut begun {
-                        call.send(vec![body.clone()]).await;
-                    }
-                    self.await_stored(&mut exchange, &credentials, begun, length).await
-                }
+            let next = match self.credentials.current().await {
+                Ok(credentials) => attempt(exchange, &credentials).await?,
                 Err(why) => exchange.lost(&why),
             };
             match next {
-                Next::End(outcome) => return outcome.map(drop),
-                Next::Request(longest) => pause(longest).await,
+                Next::End(outcome) => return Ok(outcome),
+                Next::Request(longest) => {
+                    sleep(longest * u32::from(random_u64() as u8) / 255).await;
+                }
                 Next::Renew(_) => {}
             }
         }
@@ -148,10 +154,6 @@ impl Bucket {
 
     pub fn host(&self) -> &str {
         &self.access.bucket.host
-    }
-
-    pub async fn credentials(&self) -> Result<Credentials, String> {
-        self.credentials.current().await
     }
 
     pub fn exchange<'a>(
@@ -197,21 +199,6 @@ impl Bucket {
         };
         let end = deadline(now().after(self.limits.call.saturating_add(storing)), end).await;
         end.unwrap_or_else(|| Next::End(Err(self.late(exchange))))
-    }
-
-    async fn attempt(
-        &self,
-        exchange: &mut Exchange<'_>,
-        credentials: &Credentials,
-        body: &Bytes,
-        cuts: &mut Cuts<'_>,
-    ) -> Next {
-        let Signed { method, target, headers } = exchange.request(credentials, wall_clock());
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
-        let request = Request { method, target: &target, headers: &headers };
-        let body = ["PUT", "POST"].contains(&method).then(|| body.clone());
-        let response = self.server.send(&request, body).await;
-        self.take(exchange, credentials, response, cuts).await
     }
 
     /// Reads the body of a response. [`Next::Renew`] means that the credentials have been renewed.
@@ -289,11 +276,6 @@ impl Bucket {
             exchange.describe(&HttpError::TimedOut(self.limits.call).to_string()),
         )
     }
-}
-
-/// Waits for a random part of this time.
-pub async fn pause(longest: Duration) {
-    sleep(longest * u32::from(random_u64() as u8) / 255).await;
 }
 
 /// The first ranges of a read, which each get their own memory. The outcome has the rest.

@@ -62,19 +62,17 @@ impl Limits {
         object_bytes: 64 << 20,
         part_bytes: 16 << 20,
         silence_name: "rsm.config.storage.s3.api.call.attempt.timeout",
-        retries: Retries { attempts: 3, first_pause: Duration::from_millis(50), has_quota: true },
+        retries: Retries { attempts: 3, first_pause: Duration::from_millis(50) },
         threads: 8,
     };
 
     /// A failed call ends a command, so it tries for longer than a broker.
     pub fn of_command(timeout: Duration) -> Self {
-        let retries =
-            Retries { attempts: 6, first_pause: Duration::from_millis(200), has_quota: false };
         Self {
             silence: timeout,
             call: Duration::MAX,
             silence_name: "--timeout",
-            retries,
+            retries: Retries { attempts: 6, first_pause: Duration::from_millis(200) },
             threads: 64,
             ..Self::OF_BROKER
         }

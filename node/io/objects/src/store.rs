@@ -111,7 +111,7 @@ impl ObjectStore {
         }
     }
 
-    /// Writes an object of `length` bytes, which `next` returns piece by piece from `position` on. Returns the last position.
+    /// Writes an object of `length` bytes, which `next` returns piece by piece from `position` on.
     /// A part that a bucket has not taken is read again, from a clone of its first position.
     pub async fn put_stream<P: Clone, E: From<ObjectError>>(
         &self,
@@ -119,18 +119,15 @@ impl ObjectStore {
         length: u64,
         mut position: P,
         mut next: impl AsyncFnMut(&mut P) -> Result<Bytes, E>,
-    ) -> Result<P, E> {
+    ) -> Result<(), E> {
         match &self.0 {
-            _ if length == 0 => self.put(key, Bytes::new()).await?,
-            Kind::Bucket(bucket) => {
-                return Box::pin(bucket.put_stream(key, length, position, next)).await;
-            }
+            _ if length == 0 => Ok(self.put(key, Bytes::new()).await?),
+            Kind::Bucket(bucket) => Box::pin(bucket.put_stream(key, length, position, next)).await,
             Kind::Directory(directory) => {
                 Box::pin(directory.put_stream(key, length, async || next(&mut position).await))
-                    .await?;
+                    .await
             }
         }
-        Ok(position)
     }
 
     /// One page of the objects whose keys begin with `prefix` and follow `after`. `token` is that of the previous page.

@@ -75,7 +75,7 @@ async fn stream(store: &ObjectStore, key: &str, pieces: usize) -> Result<(), Obj
     let pieces = all.chunks(10_000).take(pieces).map(Bytes::copy_from_slice);
     let written =
         store.put_stream(key, 100_000, pieces, async |it| it.next().ok_or(Damaged(String::new())));
-    written.await.map(drop)
+    written.await
 }
 
 /// Five parts of eleven pieces, which all differ. The source fails after `pieces` of them.

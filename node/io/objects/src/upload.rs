@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_runtime::{now, spawn};
-use flowstone_s3::{Action, Exchange, Framing, Next, ObjectError, Outcome, Parts, Retries};
+use flowstone_s3::{
+    Action, Credentials, Exchange, Framing, Next, ObjectError, Outcome, Parts, Retries,
+};
 use flowstone_types::Instant;
 use tracing::warn;
 
-use crate::bucket::{Bucket, pause};
+use crate::bucket::Bucket;
 
 /// A server that has not taken a trailing checksum, or an upload in parts, is tested again after this time. The cause may have
 /// been an outage.
 const TEST_AGAIN: Duration = Duration::from_mins(10);
-/// How often a part is sent. One part that fails for good wastes all earlier ones, so it gets more attempts than other calls, and no quota.
+/// How often a part is sent. One part that fails for good wastes all earlier ones, so it gets more attempts than other calls.
 const PART_ATTEMPTS: u32 = 10;
 
 /// What uploads have shown about a server.
@@ -38,10 +40,12 @@ struct Cursor<P> {
 }
 
 /// One object on its way.
-struct Upload<'a, F> {
+struct Upload<'a, P, F> {
     bucket: &'a Rc<Bucket>,
     key: &'a str,
     next: F,
+    /// Behind the bytes that were sent last.
+    cursor: Cursor<P>,
     has_trailers: bool,
 }
 
@@ -52,19 +56,18 @@ impl Bucket {
         length: u64,
         position: P,
         next: impl AsyncFnMut(&mut P) -> Result<Bytes, E>,
-    ) -> Result<P, E> {
+    ) -> Result<(), E> {
         let has_trailers = Box::pin(self.test_trailers(key)).await?;
-        let mut upload = Upload { bucket: self, key, next, has_trailers };
         let start = Cursor { position, rest: Bytes::new() };
+        let mut upload = Upload { bucket: self, key, next, cursor: start.clone(), has_trailers };
         let mut refusal = None;
         if length > self.limits.part_bytes && now() >= self.abilities.lacks_parts_until.get() {
-            match Box::pin(upload.in_parts(length, start.clone())).await? {
-                Ok(position) => return Ok(position),
-                Err(why) => refusal = Some(why),
-            }
+            let Err(why) = Box::pin(upload.in_parts(length)).await? else { return Ok(()) };
+            (refusal, upload.cursor) = (Some(why), start);
         }
         let action = if has_trailers { Action::Framed(length) } else { Action::Stream };
-        let sent = Box::pin(upload.send(action, 1, length, &start)).await??;
+        Box::pin(upload.send(action, 1, length)).await??;
+        assert!(upload.cursor.rest.is_empty(), "the pieces have the announced length");
         if let Some(why) = refusal
             && self.abilities.lacks_parts_until.replace(now().after(TEST_AGAIN))
                 == Instant::default()
@@ -73,7 +76,7 @@ impl Bucket {
                 "the store takes no uploads in parts, so each object is sent with one request: {why}"
             );
         }
-        Ok(sent.end.into_last())
+        Ok(())
     }
 
     /// Whether the server takes a trailing checksum. Older servers refuse it with all kinds of errors, or store the framing as
@@ -108,30 +111,9 @@ impl Bucket {
     }
 }
 
-/// A body that the server has taken.
-struct Sent<P> {
-    outcome: Outcome,
-    checksum: Option<String>,
-    end: Cursor<P>,
-}
-
-impl<P> Cursor<P> {
-    fn into_last(self) -> P {
-        assert!(self.rest.is_empty(), "the pieces have the announced length");
-        self.position
-    }
-}
-
-impl<F> Upload<'_, F> {
+impl<P: Clone, E: From<ObjectError>, F: AsyncFnMut(&mut P) -> Result<Bytes, E>> Upload<'_, P, F> {
     /// The inner error says why the server may take only a single request.
-    async fn in_parts<P: Clone, E: From<ObjectError>>(
-        &mut self,
-        length: u64,
-        start: Cursor<P>,
-    ) -> Result<Result<P, ObjectError>, E>
-    where
-        F: AsyncFnMut(&mut P) -> Result<Bytes, E>,
-    {
+    async fn in_parts(&mut self, length: u64) -> Result<Result<(), ObjectError>, E> {
         let begin = Action::BeginUpload { has_checksums: self.has_trailers };
         let id = match self.bucket.perform(self.key, begin, Bytes::new()).await {
             Ok(Outcome::Upload(id)) => id,
@@ -139,8 +121,8 @@ impl<F> Upload<'_, F> {
             // A proxy that knows no POST may fail in any way.
             Err(why) => return Ok(Err(why)),
         };
-        let ended = self.send_parts(&id, length, start).await;
-        if !matches!(ended, Ok(Ok(_))) {
+        let ended = self.send_parts(&id, length).await;
+        if !matches!(ended, Ok(Ok(()))) {
             // The server would keep the parts, and no listing shows them. The caller does not wait for a store that hangs.
             let bucket = Rc::clone(self.bucket);
             let key = self.key.to_owned();
@@ -155,80 +137,57 @@ impl<F> Upload<'_, F> {
     }
 
     /// The outer error is the source's, and the inner one is the server's.
-    async fn send_parts<P: Clone, E>(
+    async fn send_parts(
         &mut self,
         upload: &str,
         length: u64,
-        mut cursor: Cursor<P>,
-    ) -> Result<Result<P, ObjectError>, E>
-    where
-        F: AsyncFnMut(&mut P) -> Result<Bytes, E>,
-    {
+    ) -> Result<Result<(), ObjectError>, E> {
         let size = Parts::size(length, self.bucket.limits.part_bytes);
         let mut parts = Parts::default();
         for at in (0..length).step_by(size as usize) {
             let bytes = size.min(length - at);
             let framed = self.has_trailers.then_some(bytes);
             let action = Action::Part { upload, number: parts.next_number(), framed };
-            match self.send(action, PART_ATTEMPTS, bytes, &cursor).await? {
-                Ok(Sent { outcome: Outcome::Part(etag), checksum, end }) => {
-                    parts.push(&etag, checksum.as_deref());
-                    cursor = end;
-                }
+            match self.send(action, PART_ATTEMPTS, bytes).await? {
+                Ok((Outcome::Part(etag), checksum)) => parts.push(&etag, checksum.as_deref()),
                 Ok(_) => unreachable!("a part ends with its ETag"),
                 Err(why) => return Ok(Err(why)),
             }
         }
-        let position = cursor.into_last();
-        let completed = self.bucket.complete(self.key, upload, parts.into_body().into(), length);
-        Ok(completed.await.map(|()| position))
+        assert!(self.cursor.rest.is_empty(), "the pieces have the announced length");
+        Ok(self.bucket.complete(self.key, upload, parts.into_body().into(), length).await)
     }
 
-    /// Sends `length` bytes from `start` on. The outer error is the source's, and the inner one is the server's.
-    async fn send<P: Clone, E>(
+    /// Sends the next `length` bytes, and also returns their checksum. The outer error is the source's, and the inner one is the
+    /// server's.
+    async fn send(
         &mut self,
         action: Action<'_>,
         attempts: u32,
         length: u64,
-        start: &Cursor<P>,
-    ) -> Result<Result<Sent<P>, ObjectError>, E>
-    where
-        F: AsyncFnMut(&mut P) -> Result<Bytes, E>,
-    {
-        let bucket = self.bucket;
-        let retries = Retries { attempts, has_quota: false, ..bucket.limits.retries };
+    ) -> Result<Result<(Outcome, Option<String>), ObjectError>, E> {
+        let (bucket, start, mut framing) = (self.bucket, self.cursor.clone(), None);
+        let retries = Retries { attempts, ..bucket.limits.retries };
         let mut exchange = bucket.exchange(self.key, action, retries);
-        loop {
-            let mut end = start.clone();
-            let mut framing = self.has_trailers.then(|| Framing::new(length));
-            match self.attempt(&mut exchange, length, &mut end, framing.as_mut()).await? {
-                Next::End(outcome) => {
-                    let checksum = framing.as_ref().map(Framing::checksum);
-                    return Ok(outcome.map(|outcome| Sent { outcome, checksum, end }));
-                }
-                Next::Request(longest) => pause(longest).await,
-                Next::Renew(_) => {}
-            }
-        }
+        let attempt = async |exchange: &mut Exchange<'_>, credentials: &Credentials| {
+            self.cursor = start.clone();
+            framing = self.has_trailers.then(|| Framing::new(length));
+            self.attempt(exchange, credentials, length, framing.as_mut()).await
+        };
+        let outcome = bucket.repeat(&mut exchange, attempt).await?;
+        Ok(outcome.map(|outcome| (outcome, framing.as_ref().map(Framing::checksum))))
     }
 
-    async fn attempt<P, E>(
+    async fn attempt(
         &mut self,
         exchange: &mut Exchange<'_>,
+        credentials: &Credentials,
         length: u64,
-        cursor: &mut Cursor<P>,
         mut framing: Option<&mut Framing>,
-    ) -> Result<Next, E>
-    where
-        F: AsyncFnMut(&mut P) -> Result<Bytes, E>,
-    {
-        let bucket = self.bucket;
-        let credentials = match bucket.credentials().await {
-            Ok(credentials) => credentials,
-            Err(why) => return Ok(exchange.lost(&why)),
-        };
+    ) -> Result<Next, E> {
+        let (bucket, cursor) = (self.bucket, &mut self.cursor);
         let body_bytes = framing.as_ref().map_or(length, |framing| framing.body_bytes());
-        let mut begun = bucket.begin(exchange, &credentials, body_bytes).await;
+        let mut begun = bucket.begin(exchange, credentials, body_bytes).await;
         let mut left = length;
         while left > 0
             && let Ok(call) = &mut begun
@@ -248,6 +207,6 @@ impl<F> Upload<'_, F> {
                 None => return Ok(Next::End(Err(bucket.late(exchange)))),
             }
         }
-        Ok(bucket.await_stored(exchange, &credentials, begun, length).await)
+        Ok(bucket.await_stored(exchange, credentials, begun, length).await)
     }
 }

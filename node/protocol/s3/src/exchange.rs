@@ -12,7 +12,7 @@ use flowstone_types::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 
 use crate::framing::TRAILER;
-use crate::retries::{Attempts, Failure};
+use crate::retries::Failure;
 use crate::signature::{Request, sign};
 use crate::{Bucket, Credentials, Lifecycle, ObjectError, Page, Retries, error_code, listing, xml};
 
@@ -32,7 +32,6 @@ pub struct Learned {
     pub keeps_versions: Cell<bool>,
     /// It has refused `x-amz-checksum-sha256`. The signature covers the body too.
     lacks_checksums: Cell<bool>,
-    retry_tokens_spent: Cell<u32>,
 }
 
 /// What is done with a key.
@@ -138,7 +137,8 @@ pub struct Exchange<'a> {
     learned: &'a Learned,
     key: &'a str,
     action: Action<'a>,
-    attempts: Attempts<'a>,
+    retries: Retries,
+    failures: u32,
     method: &'static str,
     is_conditional: bool,
     has_checksum: bool,
@@ -169,13 +169,13 @@ impl<'a> Exchange<'a> {
         };
         let has_checksum =
             matches!(action, Action::Put(_) | Action::Create(_)) && !learned.lacks_checksums.get();
-        let attempts = Attempts::new(retries, &learned.retry_tokens_spent);
         Self {
             bucket,
             learned,
             key,
             action,
-            attempts,
+            retries,
+            failures: 0,
             method,
             is_conditional,
             has_checksum,
@@ -387,7 +387,6 @@ impl<'a> Exchange<'a> {
             }
             _ => Outcome::Done,
         };
-        self.attempts.succeeded();
         Next::End(Ok(outcome))
     }
 
@@ -418,7 +417,8 @@ impl<'a> Exchange<'a> {
     }
 
     fn failed(&mut self, why: &str, failure: Failure) -> Next {
-        match self.attempts.failed(failure) {
+        self.failures += 1;
+        match self.retries.pause(self.failures, failure) {
             Some(pause) => Next::Request(pause),
             None => Next::End(Err(ObjectError::Unavailable(self.describe(why)))),
         }

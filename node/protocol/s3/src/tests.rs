@@ -7,8 +7,7 @@ use flowstone_types::Timestamp;
 use crate::signature::{Request, sign};
 use crate::*;
 
-const RETRIES: Retries =
-    Retries { attempts: 6, first_pause: Duration::from_millis(50), has_quota: true };
+const RETRIES: Retries = Retries { attempts: 6, first_pause: Duration::from_millis(50) };
 
 fn credentials() -> Credentials {
     Credentials { id: "a".to_owned(), secret: "b".to_owned(), token: None }
@@ -99,17 +98,6 @@ fn a_creation_does_without_the_headers_that_the_server_lacks() {
     ] {
         assert_eq!(create(&learned, statuses), (requests.to_owned(), outcome));
     }
-}
-
-#[test]
-fn retries_cease_in_an_outage_and_return_with_successes() {
-    let learned = Learned::default();
-    let attempts = || create(&learned, &[500; 9]).0.split(' ').count();
-    assert_eq!([(); 9].map(|()| attempts()), [6, 6, 6, 6, 6, 6, 6, 1, 1]);
-    for _ in 0..14 {
-        create(&learned, &[200]);
-    }
-    assert_eq!(attempts(), 2);
 }
 
 #[test]
