@@ -4,14 +4,14 @@
 //! The leader lists its partition after its election, and then once a day.
 
 use crate::error::RemoteError;
-use crate::log::{Progress, RemoteLog, Term, local_segments};
+use crate::log::{Leader, Progress, RemoteLog, Term, local_segments};
 use crate::peers::{Peers, Question};
 use flowstone_base::remote_counters::RemoteWork;
 use flowstone_runtime::{guarded_clock, now, random_u64};
 use flowstone_segments::{Part, SegmentId, StartMarker};
 use flowstone_store::gather;
 use flowstone_tiering::{Admission, Catalogue, Reconciliation, retained_start};
-use flowstone_types::{Instant, LeaderEpoch, Offset, Timestamp};
+use flowstone_types::{Instant, Offset, Timestamp};
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -45,18 +45,10 @@ pub(crate) struct Expiry {
     hole: Option<(Offset, Instant)>,
 }
 
-/// A replica that leads.
-#[derive(Clone, Copy)]
-struct Leader<'a> {
-    remote: &'a RemoteLog,
-    term: Term,
-    epoch: LeaderEpoch,
-}
-
 impl Expiry {
     pub async fn round(
         &mut self,
-        remote: &RemoteLog,
+        remote: &Rc<RemoteLog>,
         is_check: bool,
     ) -> Result<Instant, RemoteError> {
         self.is_check_due |= is_check;

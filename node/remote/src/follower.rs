@@ -5,7 +5,6 @@ use crate::log::RemoteLog;
 use bytes::Bytes;
 use flowstone_base::remote_counters::RemoteWork;
 use flowstone_log::{Epochs, ProducerState, RemotePart};
-use flowstone_objects::ObjectError;
 use flowstone_runtime::wall_clock;
 use flowstone_segments::{Manifest, Part};
 use flowstone_tiering::{RemoteSegment, Summary, Wanted};
@@ -69,21 +68,11 @@ impl RemoteLog {
         segment: &RemoteSegment,
         manifest: &Manifest,
     ) -> Result<(RemotePart, ProducerState), RemoteError> {
-        let (tier, key) = (&self.tier, self.key(segment, Part::Indexes));
         let decoder = self.decoder(manifest).await?;
-        let damaged = |what: &dyn Display| {
-            self.distrust(segment.segment_id());
-            RemoteError::damaged(&key, what)
-        };
+        let damaged = |what: &dyn Display| self.damaged(segment, Part::Indexes, what);
         let read = async |range: &Range<u64>| -> Result<Bytes, RemoteError> {
-            if range.is_empty() {
-                return Ok(Bytes::new());
-            }
-            let stored = tier.call(tier.store.get(&key, Some(range.clone()))).await;
-            if matches!(stored, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
-                self.list_again(segment);
-            }
-            decoder.index(range, stored?).map_err(|what| damaged(&what))
+            let stored = self.get_ranges(segment, Part::Indexes, std::slice::from_ref(range)).await;
+            decoder.index(range, stored?.remove(0)).map_err(|what| damaged(&what))
         };
         let epochs = read(&manifest.indexes.leader_epoch).await?;
         let epochs = Epochs::decode(&String::from_utf8_lossy(&epochs));

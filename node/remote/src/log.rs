@@ -64,6 +64,14 @@ pub(crate) struct Term {
     pub is_read_only: bool,
 }
 
+/// A replica that leads in this term.
+#[derive(Clone, Copy)]
+pub(crate) struct Leader<'a> {
+    pub remote: &'a Rc<RemoteLog>,
+    pub term: Term,
+    pub epoch: LeaderEpoch,
+}
+
 /// The remote segments of one replica.
 pub struct RemoteLog {
     /// The tiered storage of its shard.

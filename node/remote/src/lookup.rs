@@ -3,6 +3,7 @@
 use crate::error::RemoteError;
 use crate::log::{Progress, RemoteLog, Term, first_base};
 use crate::tier::Tier;
+use bytes::Bytes;
 use flowstone_log::names::MANIFEST_CACHE;
 use flowstone_objects::ObjectError;
 use flowstone_runtime::local::Permit;
@@ -15,6 +16,8 @@ use flowstone_tiering::{
 };
 use flowstone_types::{Offset, PartitionId};
 use futures_lite::future::or;
+use std::fmt::Display;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};
@@ -62,8 +65,38 @@ impl RemoteLog {
         })
     }
 
+    /// Gets ranges of an object that follow each other, with one GET.
+    pub(crate) async fn get_ranges(
+        &self,
+        segment: &RemoteSegment,
+        part: Part,
+        ranges: &[Range<u64>],
+    ) -> Result<Vec<Bytes>, RemoteError> {
+        // The segment lacks this index, or its manifest is damaged.
+        if ranges.iter().any(Range::is_empty) {
+            return Ok(vec![Bytes::new(); ranges.len()]);
+        }
+        let got =
+            self.tier.call(self.tier.store.get_ranges(&self.key(segment, part), ranges)).await;
+        if matches!(got, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
+            self.list_again(segment);
+        }
+        got
+    }
+
+    /// Distrusts a segment, and returns the error for its damaged object.
+    pub(crate) fn damaged(
+        &self,
+        segment: &RemoteSegment,
+        part: Part,
+        why: impl Display,
+    ) -> RemoteError {
+        self.distrust(segment.segment_id());
+        RemoteError::damaged(&self.key(segment, part), why)
+    }
+
     /// An object of this segment was not found. Another segment may have replaced it, or a former leader has deleted it.
-    pub fn list_again(&self, segment: &RemoteSegment) {
+    fn list_again(&self, segment: &RemoteSegment) {
         let mut catalogue = self.catalogue.borrow_mut();
         catalogue.forget(&[segment.segment_id()]);
         catalogue.outdate();

@@ -12,11 +12,10 @@ use crate::peers::{Peers, Question};
 use crate::read::Source;
 use crate::upload::{until_decided, upload};
 use flowstone_config::TopicTiering;
-use flowstone_runtime::{fs, guarded_clock, now, sleep, wall_clock};
+use flowstone_runtime::{fs, guarded_clock, now, wall_clock};
 use flowstone_store::missing_bytes;
 use flowstone_tiering::{Access, Depth, Wanted};
 use flowstone_types::{Instant, Offset};
-use futures_lite::future::or;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +26,6 @@ const WAITING_PAUSE: Duration = Duration::from_millis(250);
 /// While a copy is missing, the pause between two attempts is half of the wait so far, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
-/// How often a check that waits asks whether the store hangs.
-const HANG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An upload that no listing shows after this time is lost.
 const LISTED_WITHIN: Duration = Duration::from_secs(15);
 /// With less free space, a disk is short of it, whatever `flowstone.undelete.free.percent` says.
@@ -114,23 +111,11 @@ impl Offload {
         config: &TopicTiering,
         sealed_end: Offset,
     ) -> Result<(), RemoteError> {
-        let hangs = async {
-            loop {
-                sleep(HANG_POLL_INTERVAL).await;
-                if remote.tier.is_unresponsive()
-                    && due_end(remote, config).await?.is_some()
-                    && is_short_of_space(remote).await?
-                {
-                    return Ok(None);
-                }
-            }
-        };
-        let check = async { self.check(remote, term, config, sealed_end).await.map(Some) };
-        let result = or(check, hangs).await;
+        let result = self.check(remote, term, config, sealed_end).await;
         self.tried = now();
         // If the store answers, the segments that it has not just listed wait for the next attempt.
         let listed_end = match &result {
-            Ok(listed_end) => *listed_end,
+            Ok(listed_end) => Some(*listed_end),
             Err(error) if remote.tier.is_outage(error) && is_short_of_space(remote).await? => None,
             Err(error) => return Err(error.clone()),
         };

@@ -1,7 +1,7 @@
 //! A leader in doubt compares its partition with the store. `flowstone_tiering::Admission` decides what follows.
 
 use crate::error::RemoteError;
-use crate::log::{RemoteLog, Term};
+use crate::log::{Leader, RemoteLog, Term};
 use crate::tier::Tier;
 use flowstone_log::{Epochs, ProducerState, RemotePart};
 use flowstone_runtime::now;
@@ -9,7 +9,7 @@ use flowstone_segments::{SegmentId, names};
 use flowstone_tiering::{
     Ahead, Catalogue, Conflict, Decision, Depth, History, LeaderView, Reconciliation, Stage, Wanted,
 };
-use flowstone_types::{Instant, LeaderEpoch, Offset};
+use flowstone_types::{Instant, Offset};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -47,14 +47,6 @@ impl Drop for Comparing {
     }
 }
 
-/// One comparison.
-#[derive(Clone, Copy)]
-struct Pass<'a> {
-    remote: &'a Rc<RemoteLog>,
-    term: Term,
-    epoch: LeaderEpoch,
-}
-
 impl Reconciler {
     pub async fn round(&mut self, remote: &Rc<RemoteLog>) -> Result<Instant, RemoteError> {
         let is_leader = remote.observe()?;
@@ -71,16 +63,16 @@ impl Reconciler {
         if let Some((_, due)) = self.refused.filter(|it| it.0 == term && now() < it.1) {
             return Ok(next.min(due));
         }
-        let pass = Pass { remote, term, epoch };
-        if matches!(stage, Stage::Continuing(..)) || pass.ends_agree().await? {
-            pass.agree()?;
+        let leader = Leader { remote, term, epoch };
+        if matches!(stage, Stage::Continuing(..)) || leader.ends_agree().await? {
+            leader.agree()?;
         } else {
             // In a new term, all listings are new.
             if self.refused.is_some_and(|it| it.0 == term) {
                 remote.outdate(Catalogue::outdate).await;
             }
             remote.read_all(term, Offset::ZERO).await?;
-            pass.judge(&mut self.compared).await?;
+            leader.judge(&mut self.compared).await?;
         }
         let due = now().after(remote.tier.check_interval().max(PAUSE_MIN));
         self.refused = remote.conflict().map(|_| (term, due));
@@ -88,7 +80,7 @@ impl Reconciler {
     }
 }
 
-impl Pass<'_> {
+impl Leader<'_> {
     /// Looks only at the objects from the log's end on, so that producers need not wait for a whole listing.
     async fn ends_agree(self) -> Result<bool, RemoteError> {
         let (remote, end) = (self.remote, self.remote.log()?.log_end());

@@ -43,8 +43,6 @@ const REFUSAL_SHOWN: Duration = Duration::from_secs(45);
 const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(3);
 /// The same for the read of the fence, in a store that counts as up. It may wait behind other calls.
 const LATER_SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
-/// Local retention waits this long for any answer of the store, and again for that to a probe.
-const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 
 /// The tiered storage of one shard.
 pub struct Tier {
@@ -71,8 +69,6 @@ pub struct Tier {
     problem: RefCell<Option<RemoteError>>,
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
-    /// When the store has last answered a call.
-    answered: Cell<Instant>,
     probed: Notify,
     /// When the read of the fence began, while it waits for the store.
     checking_since: Cell<Option<Instant>>,
@@ -108,7 +104,6 @@ impl Tier {
             health: Cell::new(StoreHealth::Unknown),
             problem: RefCell::default(),
             shown_until: Cell::default(),
-            answered: Cell::default(),
             probed: Notify::new(),
             checking_since: Cell::default(),
             reports: RefCell::default(),
@@ -200,24 +195,11 @@ impl Tier {
             .is_some_and(|it| features::serves(&it.features, TIERED))
     }
 
-    /// Notes the result of a call.
-    pub fn note<T>(&self, result: &Result<T, ObjectError>) {
-        match result {
-            Ok(_) | Err(ObjectError::NotFound(_) | ObjectError::Damaged(_)) => {
-                self.answered.set(now());
-            }
-            Err(error) => self.fail(error.clone().into()),
+    /// Notes the error of a call. A missing or damaged object says nothing about the store.
+    pub(crate) fn note(&self, error: &ObjectError) {
+        if matches!(error, ObjectError::Unavailable(_) | ObjectError::Refused(_)) {
+            self.fail(error.clone().into());
         }
-    }
-
-    /// Whether the store hangs. A caller's own wait does not show that, because it may be in a queue of this shard. So a store
-    /// that has answered no call lately is probed, and a later question has the result.
-    pub(crate) fn is_unresponsive(&self) -> bool {
-        let is_long_ago = |time| now().since(time) >= UNRESPONSIVE_AFTER;
-        if is_long_ago(self.answered.get()) {
-            self.probe();
-        }
-        matches!(self.health.get(), StoreHealth::Probing(since) if is_long_ago(since))
     }
 
     /// Makes a call, unless the store counts as down.
@@ -226,9 +208,7 @@ impl Tier {
         call: impl Future<Output = Result<T, ObjectError>>,
     ) -> Result<T, RemoteError> {
         self.check().await?;
-        let result = Box::pin(call).await;
-        self.note(&result);
-        Ok(result?)
+        Ok(Box::pin(call).await.inspect_err(|error| self.note(error))?)
     }
 
     pub(crate) async fn get_if_present(&self, key: &str) -> Result<Option<Bytes>, RemoteError> {
@@ -330,7 +310,6 @@ impl Tier {
         if failures > 0 {
             self.shown_until.set(now());
         }
-        self.answered.set(now());
         self.health.set(StoreHealth::Up);
         self.probed.notify_all();
     }

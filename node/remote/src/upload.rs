@@ -154,7 +154,7 @@ async fn write_batches(pieces: Pieces<'_>, bytes: u32, key: &str) -> Result<Enco
     let written: Result<_, RemoteError> =
         Box::pin(tier.store.put_stream(key, length, pieces, next)).await;
     if let Err(RemoteError::Store(error)) = &written {
-        tier.note::<()>(&Err(error.clone()));
+        tier.note(error);
     }
     written.map(|()| at_rest.expect("all pieces are encoded"))
 }

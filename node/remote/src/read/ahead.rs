@@ -96,8 +96,7 @@ impl Cursors {
 /// `positions` count on into the following segments.
 async fn read_ahead(source: Source, positions: Range<u64>, below: Offset, needs_aborts: bool) {
     let (mut segment, mut bytes) = (source.segment, positions.end);
-    let is_slow = source.log.tier.reads.cache.is_slow();
-    let get_bytes = if is_slow { 0 } else { (positions.end - positions.start) / GETS_AT_ONCE_MIN };
+    let get_bytes = (positions.end - positions.start) / GETS_AT_ONCE_MIN;
     let mut has_room = begin(&source, positions, get_bytes, needs_aborts);
     for _ in 0..GETS_AHEAD_MAX {
         bytes = bytes.saturating_sub(segment.bytes);

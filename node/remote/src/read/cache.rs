@@ -21,8 +21,6 @@ use crate::RemoteError;
 const GETS_MAX: usize = 16;
 /// The GETs of a shard that read ahead. With 30 ms for each, they bring at least 1 GB a second.
 pub const GETS_AHEAD_MAX: usize = 32;
-/// After a GET that took longer, each block is read ahead with its own GET. Larger ones would run into the timeout of calls.
-const SLOW_GET: Duration = Duration::from_secs(10);
 /// The memory of an entry without its content.
 const ENTRY_BYTES: u64 = 512;
 /// Reading ahead does not evict a part for so long after its use.
@@ -41,8 +39,6 @@ pub struct Cache {
     order: RefCell<BTreeSet<(Instant, Key)>>,
     gets: Semaphore,
     gets_ahead: Semaphore,
-    /// Whether the last GET that read ahead was slow.
-    is_slow: Cell<bool>,
 }
 
 /// Any reference but that of the cache is a lease.
@@ -92,7 +88,6 @@ impl Cache {
             order: RefCell::default(),
             gets: Semaphore::new(GETS_MAX),
             gets_ahead: Semaphore::new(GETS_AHEAD_MAX),
-            is_slow: Cell::new(false),
         })
     }
 
@@ -130,11 +125,6 @@ impl Cache {
             }
         }
         Ok(lease)
-    }
-
-    /// Whether the store is too slow for GETs of several blocks.
-    pub fn is_slow(&self) -> bool {
-        self.is_slow.get()
     }
 
     /// Begins to get parts that nobody waits for yet: one part, or blocks that follow each other. Missing neighbours share a
@@ -254,11 +244,7 @@ async fn fill(lease: Lease, source: Source, ahead: Option<Permit>) {
         return cache.remove(lease.entries[0].key);
     }
     let items: Vec<_> = lease.entries.iter().map(|entry| entry.key.1).collect();
-    let began = now();
     let mut all = source.download(&items).await.map(Vec::into_iter);
-    if is_ahead {
-        cache.is_slow.set(now().since(began) > SLOW_GET);
-    }
     for entry in &lease.entries {
         let item = entry.key.1;
         let stored = match &mut all {

@@ -1,14 +1,12 @@
 //! One remote segment as readers see it: blocks of records and indexes, and their GETs.
 
 use std::cell::{OnceCell, RefCell};
-use std::fmt::Display;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_log::{OffsetIndex, ProducerState, TimeIndex, TransactionIndex};
-use flowstone_objects::ObjectError;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{PAGE_BYTES, offload};
 use flowstone_segments::{Decoder, Manifest, Part, SegmentId, Span};
@@ -165,23 +163,12 @@ impl Source {
 
     /// Gets the stored bytes of one part, or of blocks that follow each other, with one GET.
     pub async fn download(&self, items: &[Item]) -> Result<Vec<Bytes>, RemoteError> {
-        let log = &self.log;
         let ranges: Vec<_> = items.iter().map(|item| self.span(*item).stored).collect();
-        // The segment lacks this index, or its manifest is damaged.
-        if ranges.iter().any(Range::is_empty) {
-            return Ok(vec![Bytes::new(); items.len()]);
-        }
-        let key = log.key(&self.segment, items[0].part());
-        let got = log.tier.call(log.tier.store.get_ranges(&key, &ranges)).await;
-        if matches!(got, Err(RemoteError::Store(ObjectError::NotFound(_)))) {
-            log.list_again(&self.segment);
-        }
-        got
+        self.log.get_ranges(&self.segment, items[0].part(), &ranges).await
     }
 
     /// Decodes the stored bytes of a part.
     pub async fn decode(&self, item: Item, stored: Bytes) -> Result<Content, RemoteError> {
-        let log = &self.log;
         let span = self.span(item);
         let part = item.part();
         let (decoder, bytes) = (Arc::clone(&self.decoder), self.manifest.chunks.segment_bytes());
@@ -189,18 +176,14 @@ impl Source {
         let decode = move || decode(&decoder, item, &span, stored, (id, end), bytes);
         let is_cheap = part == Part::Log && self.decoder.is_plain();
         let content = if is_cheap { decode() } else { offload(decode).await };
-        content.map_err(|why| damaged(log, &self.segment, part, why))
+        content.map_err(|why| self.log.damaged(&self.segment, part, why))
     }
 
     /// The error for bytes that are no batch of this segment.
     pub fn damage_at(&self, position: u64) -> RemoteError {
         self.log.tier.reads.cache.forget(self.key);
-        damaged(
-            &self.log,
-            &self.segment,
-            Part::Log,
-            format_args!("corrupt batch at byte {position} of the segment"),
-        )
+        let why = format!("corrupt batch at byte {position} of the segment");
+        self.log.damaged(&self.segment, Part::Log, why)
     }
 
     /// An index has no positions in the segment.
@@ -263,9 +246,4 @@ fn decode(
 
 fn key_of(log: &RemoteLog, segment: &RemoteSegment) -> SegmentKey {
     (log.number, segment.base, segment.id)
-}
-
-fn damaged(log: &RemoteLog, segment: &RemoteSegment, part: Part, why: impl Display) -> RemoteError {
-    log.distrust(segment.segment_id());
-    RemoteError::damaged(&log.key(segment, part), why)
 }

@@ -174,8 +174,7 @@ def test_checked_segments_leave_the_disk_during_an_outage_also_after_a_restart(n
 def test_checked_segments_leave_the_disk_while_the_store_hangs(new_broker, request):
     server = RangeStore()
     request.addfinalizer(server.shutdown)
-    patient = {f"rsm.config.storage.s3.api.call.{key}": "3600000" for key in ("timeout", "attempt.timeout")}
-    broker = new_broker(settings=bucket_at(server.port) | patient | SHORT_OF_SPACE).start()
+    broker = new_broker(settings=bucket_at(server.port) | {"rsm.config.storage.s3.api.call.timeout": "3000"} | SHORT_OF_SPACE).start()
     topic = Topic(broker, local_bytes=-2)
     topic.write(broker, 4)
     topic.until_checked(broker)
@@ -189,7 +188,7 @@ def test_checked_segments_leave_the_disk_while_the_store_hangs(new_broker, reque
 def test_a_check_that_waits_for_other_partitions_does_not_take_the_store_for_unresponsive(new_broker, request):
     server, count = RangeStore(), 32
     request.addfinalizer(server.shutdown)
-    broker = new_broker(settings=bucket_at(server.port) | {"flowstone.shards": "1"}).start()
+    broker = new_broker(settings=bucket_at(server.port) | {"flowstone.shards": "1"} | SHORT_OF_SPACE).start()
     topic, homes = Topic(broker, None, f"-p {count}", local_bytes=-2), [broker.data / f"t-{index}" for index in range(count)]
 
     def is_written(index, timestamp):
