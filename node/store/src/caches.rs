@@ -138,7 +138,7 @@ impl Shard {
         index: OffsetIndex,
         times: TimeIndex,
     ) -> Rc<Indexes> {
-        let indexes = Rc::new(Indexes { index, times, aborted: OnceCell::new() });
+        let indexes = Rc::new(Indexes { index, times, aborted: OnceCell::new(), lost_from: None });
         self.keep_grown_indexes(log, base, &indexes);
         indexes
     }

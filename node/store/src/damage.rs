@@ -109,10 +109,14 @@ impl State {
         self.goes_on() && (self.core.local_start()..self.ends.written()).contains(&offset)
     }
 
+    /// Whether the segment at `base` is sealed, and has its index files.
+    pub fn is_stored(&self, base: Offset) -> bool {
+        base < self.writer.base && !self.sealing.contains_key(&base)
+    }
+
     /// Whether a segment is sealed, stored and committed. Other replicas serve only committed records.
     fn may_repair(&self, span: &Span) -> bool {
-        let is_stored =
-            span.end <= self.writer.base && !self.sealing.contains_key(&span.segment.base);
+        let is_stored = span.end <= self.writer.base && self.is_stored(span.segment.base);
         is_stored && span.end <= self.committed() && self.core.has_spans(&[*span])
     }
 

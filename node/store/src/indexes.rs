@@ -1,6 +1,7 @@
 //! The indexes of sealed segments: loaded when a read needs them, and rebuilt if their files are damaged.
 
 use std::cell::OnceCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use flowstone_log::names::segment_file;
@@ -16,6 +17,7 @@ use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::log::Inner;
 use crate::scan::{SegmentScan, are_of_whole};
+use crate::shortened::indexed_end;
 
 /// The indexes of a sealed segment.
 pub(crate) struct Indexes {
@@ -23,6 +25,8 @@ pub(crate) struct Indexes {
     pub times: TimeIndex,
     /// Loaded when aborted transactions are first asked for.
     pub aborted: OnceCell<TransactionIndex>,
+    /// The index files show that the segment has lost its batches from this offset on (`shortened.rs`).
+    pub lost_from: Option<Offset>,
 }
 
 impl Indexes {
@@ -88,8 +92,23 @@ impl Inner {
         {
             return Ok(built);
         }
-        let (_, index, times) = self.scan_sealed(base, bytes).await?.seal(Timestamp::NONE);
+        let (mut segment, gap) = self.scan_sealed(base, bytes).await?;
         let path = self.path();
+        if !gap.is_empty()
+            && let indexed = indexed_end(&path, base).await?
+            && indexed.shows_loss(bytes, &gap)
+        {
+            tracing::error!(path = %self.log_path(base).display(), first_offset = %gap.start, last_offset = %gap.end.plus(-1), "the segment is shorter than its indexes: it has lost these records. See \"Damaged files\" in docs/repair.md");
+            // Retention and searches by time count the lost records too.
+            let both = segment.largest.into_iter().chain(indexed.largest);
+            segment.largest = both.max_by_key(|it| it.timestamp);
+            let (_, index, times) = segment.seal(Timestamp::NONE);
+            let (aborted, lost_from) = (OnceCell::new(), Some(gap.start));
+            let indexes = Rc::new(Indexes { index, times, aborted, lost_from });
+            self.shard.keep_grown_indexes(self.id, base, &indexes);
+            return Ok(indexes);
+        }
+        let (_, index, times) = segment.seal(Timestamp::NONE);
         let store = async {
             write_file(&path, &segment_file(base, FileKind::OffsetIndex), index.encode()).await?;
             write_file(&path, &segment_file(base, FileKind::TimeIndex), times.encode()).await
@@ -127,12 +146,17 @@ impl Inner {
         if are_of_whole(log, bytes, (&index, &times), interval).await? {
             return Ok((index, times));
         }
-        let (path, what) = (self.file_path(base, offsets), "it ends before its segment".into());
+        let (path, what) =
+            (self.file_path(base, offsets), "it does not end with its segment".into());
         Err(StorageError::Damaged { path, what })
     }
 
-    /// Reads a sealed segment from front to back, for its indexes.
-    async fn scan_sealed(self: &Rc<Self>, base: Offset, bytes: u64) -> Result<Active, ReadError> {
+    /// Reads a sealed segment from front to back, for its indexes. Also returns the offsets between its batches and the next segment.
+    async fn scan_sealed(
+        self: &Rc<Self>,
+        base: Offset,
+        bytes: u64,
+    ) -> Result<(Active, Range<Offset>), ReadError> {
         let interval = self.state.borrow().core.config().index_interval_bytes;
         let mut segment = Active::new(base, Timestamp::NONE);
         let file = self.shard.file(self, base, false).await?;
@@ -149,7 +173,7 @@ impl Inner {
         let is_whole = segment.bytes == bytes
             || (scan.ended().0 == End::Clean && next == Some(scan.next_offset()));
         if is_whole {
-            return Ok(segment);
+            return Ok((segment, scan.next_offset()..next.unwrap_or(base)));
         }
         let error = self.corrupt(base, segment.bytes, scan.next_offset());
         self.read_failed(scan.next_offset(), &error);

@@ -51,6 +51,7 @@ mod retention;
 mod room;
 mod scan;
 mod seal;
+mod shortened;
 mod space;
 mod store;
 mod tail;

@@ -7,6 +7,7 @@
 //! Flushed batches are never truncated. The recovery point and the clean-shutdown marker tell how far a log was flushed:
 //! one that ends before that is damaged, not torn. It stays offline, and its files stay as they are.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use crate::log::Writer;
 use crate::producers;
 use crate::scan::SegmentScan;
 use crate::seal::store_files;
+use crate::shortened::{create_missing, indexed_end};
 use crate::tiered::load_remote_part;
 use crate::transactions;
 use crate::write::WRITE_BYTES_MAX;
@@ -130,6 +132,9 @@ async fn recover(
     let is_clean = found.clean && !is_distrusted && !may_cut;
     let known = if may_cut { None } else { found.recovery_point };
     let recovery_point = cut_from.or(known).unwrap_or(Offset::ZERO);
+    let missing = create_missing(path, files, start).await?;
+    let files =
+        &if missing.is_empty() { Cow::Borrowed(files) } else { [files, &missing].concat().into() };
     let mut plan = recovery::plan(files, is_clean, recovery_point, found.start);
     remove(path, &plan.remove).await?;
     if is_distrusted {
@@ -332,6 +337,11 @@ impl Loader<'_> {
             newest_bytes = bytes.len() as u64;
         }
         self.must_be_whole(planned, next_base, &scan, &path)?;
+        let gap = scan.next_offset()..next_base.unwrap_or(base);
+        let is_shortened = self.may_cut
+            && scan.ended().0 == End::Clean
+            && !gap.is_empty()
+            && indexed_end(self.found.path, base).await?.shows_loss(segment.bytes, &gap);
         self.note_undecided(&segment.aborted);
         if planned.has_aborted && segment.aborted.is_empty() {
             // Nobody will write another in its place.
@@ -365,7 +375,7 @@ impl Loader<'_> {
             planned.file_bytes = segment.bytes;
         }
         file.datasync().await.map_err(StorageError::io(Action::Flush, &path))?;
-        Ok((segment, scan.next_offset(), scan.ended().0))
+        Ok((segment, gap.start, if is_shortened { End::Torn } else { scan.ended().0 }))
     }
 
     /// Whether what a scan found in a segment is all that is known to have been there: if not, the segment is

@@ -36,6 +36,10 @@ pub trait Watcher {
     fn segment_stored(&self) {}
     /// A segment is damaged, and [`Log::repair`] should be called. This is repeated with each tick while that is due.
     fn repair_due(&self) {}
+    /// Whether another replica may have the batches that are damaged here.
+    fn may_be_repaired(&self) -> bool {
+        false
+    }
 }
 
 /// Where an appended batch is.

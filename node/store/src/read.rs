@@ -349,6 +349,7 @@ impl Inner {
         loop {
             if place.position >= place.limit {
                 // A gap at the segment's end: what is wanted comes first in the next one.
+                Box::pin(self.check_end(place.base)).await?;
                 let next = place.next.filter(|next| *next < wanted.below);
                 let Some(next) = next else { return Ok(None) };
                 place = self.place(next).await?;

@@ -2,7 +2,7 @@
 //!
 //! The segment is read from front to back. Each hole whose own bytes another replica has is restored in place, so that needs no
 //! free space, and does not depend on other holes. Batches that are compacted differently need a new segment
-//! (`cleaning/substitute.rs`).
+//! (`cleaning/substitute.rs`). So does a lost end: the rest of a file that is shortened or missing, or behind a hole too large to hold.
 //!
 //! Invariants:
 //! - A restore gives no intact byte another value. So a crash leaves each sector as it was, or mended.
@@ -18,8 +18,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_log::Activity;
 use flowstone_log::compaction::Span;
-use flowstone_log::repair::{Fetched, Hole, Mend, OwnLog, StandIn, Survey, Surveyed, Unfit};
+use flowstone_log::repair::{
+    Fetched, Hole, IndexedEnd, Mend, OwnLog, StandIn, Survey, Surveyed, Unfit,
+};
 use flowstone_log::scheduling::Class;
+use flowstone_log::windows::headers;
 use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, deadline, now, spawn, wall_clock};
 use flowstone_types::{NodeId, Offset};
 use thiserror::Error;
@@ -27,8 +30,9 @@ use tracing::{info, warn};
 
 use crate::cleaning::{Stop, Substitute, substitute};
 use crate::damage::Outcome;
-use crate::error::{Action, StorageError};
+use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Inner, Log};
+use crate::shortened::indexed_end;
 
 /// How long a repair waits for a compaction of its log to give up. The repairs of other logs wait meanwhile.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
@@ -106,20 +110,76 @@ struct Repair<'a, S> {
 impl<S: Sources> Repair<'_, S> {
     /// Mends what it can. Returns the reason for the first hole that stays.
     async fn run(&mut self) -> Result<(), Unrepaired> {
+        let (log, span, mut substitutes) = (self.log, self.span, Vec::new());
+        let indexed = indexed_end(&log.path(), span.segment.base).await?;
+        let lost_from = match log.shard.file(log, span.segment.base, false).await {
+            Ok(file) => self.mend_holes(&file, &indexed, &mut substitutes).await?,
+            Err(error) if ReadError::from(error.clone()).is_missing_file() => {
+                Some((0, span.segment.base))
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let mut mended: Vec<_> =
+            substitutes.iter().map(|(it, from)| (it.offsets.clone(), *from)).collect();
+        let mut lost_end = lost_from.map(|(at, next)| Hole::lost_end(at, next..span.end, indexed));
+        let mut bytes = span.segment.bytes;
+        if let Some(hole) = &mut lost_end {
+            let offsets = hole.offsets.clone();
+            self.note_unreadable(&offsets);
+            // Before anything is written: usually, the first step shows whether a replica can help.
+            let first = self.step_of(hole).await?;
+            mended.push((offsets, first.1));
+            substitutes.push(first);
+            bytes = bytes.max(indexed.position).max(hole.position);
+        }
+        if substitutes.is_empty() {
+            return Ok(());
+        }
+        let mut found = substitutes.into_iter();
+        let next = async || {
+            let next = match (found.next(), &mut lost_end) {
+                (None, Some(hole)) if !hole.offsets.is_empty() => Some(self.step_of(hole).await?),
+                (found, _) => found,
+            };
+            Ok::<_, Unrepaired>(next.map(|(substitute, _)| substitute))
+        };
+        substitute(log, (span, bytes), next).await?;
+        for (offsets, from) in mended {
+            self.count(&offsets, from);
+        }
+        Ok(())
+    }
+
+    /// Restores the holes that need no new segment, and adds the others to `substitutes`. Returns the position and the offset at
+    /// which a lost end begins.
+    async fn mend_holes(
+        &mut self,
+        file: &File,
+        indexed: &IndexedEnd,
+        substitutes: &mut Vec<(Substitute, NodeId)>,
+    ) -> Result<Option<(u64, Offset)>, Unrepaired> {
         let (log, mut survey) = (self.log, Survey::new(self.span, self.bytes_max));
-        let file = log.shard.file(log, self.span.segment.base, false).await?;
-        let (mut window, mut first_error) = (Bytes::new(), None);
-        let (mut substitutes, mut held_bytes) = (Vec::new(), 0);
-        loop {
+        let (mut window, mut first_error, mut held_bytes) = (Bytes::new(), None, 0);
+        let lost_from = loop {
             let began = survey.position();
-            let surveyed = survey.feed(&window, &log.state.borrow().core.epochs)?;
+            let surveyed = survey.feed(&window, &log.state.borrow().core.epochs);
+            let (position, next) = (survey.position(), survey.next_offset());
             let hole = match surveyed {
-                Surveyed::More(bytes) => {
-                    window = self.read(&file, survey.position(), bytes).await?;
+                Ok(Surveyed::More(bytes)) => {
+                    window = self.read(file, position, bytes).await?;
                     continue;
                 }
-                Surveyed::Hole(hole) => hole,
-                Surveyed::End => break,
+                Ok(Surveyed::Hole(hole))
+                    if hole.is_readable || hole.bytes.len() <= self.bytes_max =>
+                {
+                    hole
+                }
+                Ok(Surveyed::Hole(hole)) => break Some((hole.position, hole.offsets.start)),
+                Ok(Surveyed::End) if !indexed.shows_loss(position, &(next..self.span.end)) => {
+                    break None;
+                }
+                Ok(Surveyed::End) | Err(Unfit::TooLarge(_)) => break Some((position, next)),
+                Err(unfit) => return Err(unfit.into()),
             };
             window = window.slice((hole.end() - began) as usize..);
             let stays = match self.find_stand_in(&hole).await {
@@ -136,23 +196,40 @@ impl<S: Sources> Repair<'_, S> {
                     (!fits).then_some(Unfit::TooLarge(self.bytes_max).into())
                 }
                 Err(why @ Unrepaired::Stopped(_)) => return Err(why),
+                // The file may end within a batch.
+                Err(_) if !hole.is_readable && hole.end() == self.span.segment.bytes => {
+                    break Some((hole.position, hole.offsets.start));
+                }
                 Err(why) => Some(why),
             };
             first_error = first_error.or(stays);
-            let from = hole.offsets.start.max(log.state.borrow().core.local_start());
-            if !hole.is_readable && from < hole.offsets.end {
-                self.outcome.unreadable.get_or_insert(from);
+            if !hole.is_readable {
+                self.note_unreadable(&hole.offsets);
             }
+        };
+        first_error.map_or(Ok(lost_from), Err)
+    }
+
+    fn note_unreadable(&mut self, offsets: &Range<Offset>) {
+        let from = offsets.start.max(self.log.state.borrow().core.local_start());
+        if from < offsets.end {
+            self.outcome.unreadable.get_or_insert(from);
         }
-        first_error.map_or(Ok(()), Err)?;
-        let (substitutes, sources): (Vec<_>, Vec<_>) = substitutes.into_iter().unzip();
-        if !substitutes.is_empty() {
-            substitute(log, self.span, &substitutes).await?;
-        }
-        for (it, from) in substitutes.iter().zip(sources) {
-            self.count(&it.offsets, from);
-        }
-        Ok(())
+    }
+
+    /// Fetches the first batches of a lost end. The hole is behind them afterwards, and has no offsets after the last step.
+    async fn step_of(&self, hole: &mut Hole) -> Result<(Substitute, NodeId), Unrepaired> {
+        let (Mend::Substitute { batches, compacted_below }, from) =
+            self.find_stand_in(hole).await?
+        else {
+            unreachable!("a lost end has no bytes to restore")
+        };
+        let last = headers(std::slice::from_ref(&batches)).last();
+        let next = last.map_or(hole.offsets.end, |(_, header)| header.last_offset().plus(1));
+        let (bytes, offsets) = (self.span.segment.bytes, hole.offsets.start..next);
+        let positions = hole.position.min(bytes)..bytes;
+        (hole.position, hole.offsets.start) = (hole.position + batches.len() as u64, next);
+        Ok((Substitute { positions, offsets, batches, compacted_below }, from))
     }
 
     /// The batches for a hole, and the broker that has sent the last ones. One replica may be compacted further than another, so
@@ -193,6 +270,7 @@ impl<S: Sources> Repair<'_, S> {
             is_compacted: log.config().compaction.is_some(),
             tombstones: log.tombstone_state(),
             durable_end: log.durable_end(),
+            index_interval_bytes: log.config().index_interval_bytes,
         };
         Ok(stand_in.verdict(&own).map(|mend| (mend, brokers[at])).map_err(|it| it.to_string()))
     }

@@ -79,7 +79,7 @@ impl SegmentScan {
 
 /// Whether the stored indexes of a sealed segment were made when it ended. Those that a clean stop made before the
 /// segment grew lack what came later. Looks at the batches behind the last indexed one; damage among them is left to
-/// whoever reads them.
+/// whoever reads them. Indexes that name an offset behind the last batch are not the segment's either.
 pub(crate) async fn are_of_whole(
     (file, path): (File, PathBuf),
     bytes: u64,
@@ -92,7 +92,10 @@ pub(crate) async fn are_of_whole(
     let mut scan = SegmentScan::open(file, path, Scanner::new(base, from, base, bytes, true));
     loop {
         let at = scan.scanner.position();
-        let Some((header, _)) = scan.next().await? else { return Ok(true) };
+        let Some((header, _)) = scan.next().await? else {
+            let is_within = times.last().is_none_or(|it| it.offset < scan.next_offset());
+            return Ok(is_within || at < bytes);
+        };
         if header.max_timestamp > latest || at > reach {
             return Ok(false);
         }

@@ -107,6 +107,7 @@ impl Log {
         let log = &self.0;
         let _reading = log.tasks.begin(Activity::Read).await;
         let (segment, end) = log.state.borrow().sealed_at(base)?;
+        log.check_end(base).await?;
         let indexes = log.indexes(base, segment.bytes).await?;
         let mut transaction_index = None;
         if segment.has_aborted {

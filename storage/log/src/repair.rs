@@ -3,11 +3,15 @@
 //! A [`Survey`] goes through the segment, and finds each [`Hole`]. A [`StandIn`] collects the batches for one hole from any
 //! number of replicas, and says how they get into the segment. The shell reads, fetches and writes.
 //!
+//! A file that was shortened has no intact batch behind its hole. Such a lost end is replaced in steps, each a [`Hole`] of its own.
+//! The segment's indexes show what it had ([`IndexedEnd`]).
+//!
 //! Invariants:
 //! - A repair changes only holes. Each batch that stands in has a correct checksum, offsets of its hole, and its leader epoch.
 //! - Replicas compact on their own, so they may have other records in a hole than this log had. Such records stand in only if
 //!   neither log lacks a tombstone from the hole on. Otherwise a deleted key could return.
 
+mod indexed_end;
 mod stand_in;
 mod survey;
 
@@ -17,6 +21,7 @@ use bytes::Bytes;
 use flowstone_types::Offset;
 use thiserror::Error;
 
+pub use indexed_end::IndexedEnd;
 pub use stand_in::{Fetched, Mend, OwnLog, StandIn};
 pub use survey::{Survey, Surveyed};
 
@@ -31,9 +36,16 @@ pub struct Hole {
     pub offsets: Range<Offset>,
     /// Only a leader epoch is in doubt, so readers still get the batch.
     pub is_readable: bool,
+    /// The hole is a lost end, of a segment with these indexes.
+    pub lost_end: Option<IndexedEnd>,
 }
 
 impl Hole {
+    /// All of a segment from `position` on.
+    pub const fn lost_end(position: u64, offsets: Range<Offset>, indexed: IndexedEnd) -> Self {
+        Self { position, bytes: Bytes::new(), offsets, is_readable: false, lost_end: Some(indexed) }
+    }
+
     /// The position behind it.
     pub const fn end(&self) -> u64 {
         self.position + self.bytes.len() as u64

@@ -313,7 +313,7 @@ impl Partition {
 
     /// Whether another replica may have the batches that are damaged here.
     pub fn may_be_repaired(&self) -> bool {
-        !self.is_led() || self.has_followers()
+        flowstone_store::Watcher::may_be_repaired(&*self.shell)
     }
 
     /// What a client is told of a read that has failed. Kafka's consumers give up after CORRUPT_MESSAGE, so damage that may be

@@ -551,6 +551,10 @@ impl Watcher for Shell {
         self.work.repair(self.id);
     }
 
+    fn may_be_repaired(&self) -> bool {
+        !matches!(self.replica().role(), Role::Leader(leader) if leader.followers().is_empty())
+    }
+
     fn moved(&self) {
         self.work.place(self.id);
     }

@@ -248,6 +248,10 @@ impl<'a> Pass<'a> {
             fed = result.map_err(|it| failed(&reader, it.into()))?;
             after(stage.get()).await?;
         }
+        if fed == Fed::End && reader.next_offset() < span.end {
+            let _reading = log.tasks.begin(Activity::Read).await;
+            log.check_end(base).await?;
+        }
         Ok(fed == Fed::End)
     }
 
@@ -337,7 +341,9 @@ impl<'a> Pass<'a> {
     pub fn check(&self) -> Result<(), Stop> {
         let (log, state) = (self.log, self.log.state.borrow());
         let is_online = matches!(state.health, Health::Online) && log.dir_failure().is_none();
-        let is_wanted = state.core.config().compaction.is_some() && !log.shard.closed.get();
+        let has_task =
+            self.activity == Activity::Repair || state.core.config().compaction.is_some();
+        let is_wanted = has_task && !log.shard.closed.get();
         let is_current = state.cleaning.is_untruncated() && log.tasks.may_begin(self.activity);
         if is_online && is_wanted && is_current { Ok(()) } else { Err(Stop::Outdated) }
     }

@@ -1,4 +1,5 @@
-//! Writes a damaged segment anew, with batches of a replica that is compacted differently. It is swapped in like a cleaned one.
+//! Writes a damaged segment anew, with its lost end, or with batches of a replica that is compacted differently. It is swapped in
+//! like a cleaned one.
 //!
 //! Invariant: before the swap, the checkpoint on stable storage has those batches as dirty. They may have values that this log
 //! had removed, and a tombstone must not expire before a pass has removed them again.
@@ -21,6 +22,8 @@ use crate::transactions;
 
 /// The new segment takes at most one in this many of the free bytes. Producers need the rest.
 const FREE_SHARE: u64 = 2;
+/// An index holds positions as i32.
+const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// What takes the place of a hole.
 pub(crate) struct Substitute {
@@ -34,22 +37,23 @@ pub(crate) struct Substitute {
     pub compacted_below: Offset,
 }
 
-/// Replaces all holes of a segment, for a repair that is running. After an error the segment is as it was.
-pub(crate) async fn substitute(
+/// Replaces all holes of a segment, for a repair that is running. `next` gives them in order. The new segment is expected to
+/// have `bytes`. After an error the segment is as it was.
+pub(crate) async fn substitute<E: From<Stop> + From<StorageError>>(
     log: &Rc<Inner>,
-    span: Span,
-    all: &[Substitute],
-) -> Result<(), Stop> {
+    (span, bytes): (Span, u64),
+    next: impl AsyncFnMut() -> Result<Option<Substitute>, E>,
+) -> Result<(), E> {
     let path = log.path();
     let space = log.log_dir().measure_space().await;
-    if span.segment.bytes
-        > space.map_err(StorageError::io(Action::Find, &path))?.usable / FREE_SHARE
-    {
+    let room = space.map_err(StorageError::io(Action::Find, &path))?.usable / FREE_SHARE;
+    if bytes > room {
         return Err(StorageError::DiskFull(log.log_path(span.segment.base)).into());
     }
     // A `*.cleaned` file of an earlier pass would make a start abandon this swap.
     discard(&path).await?;
-    let swapped = write_and_swap(&Pass::of_repair(log), span, all).await;
+    let sizes = bytes..room.min(SEGMENT_BYTES_MAX);
+    let swapped = write_and_swap(&Pass::of_repair(log), span, sizes, next).await;
     if swapped.is_err()
         && log.state.borrow().goes_on()
         && let Err(error) = discard(&path).await
@@ -59,43 +63,58 @@ pub(crate) async fn substitute(
     swapped
 }
 
-async fn write_and_swap(pass: &Pass<'_>, span: Span, all: &[Substitute]) -> Result<(), Stop> {
+/// `sizes` reaches from the expected size of the new segment to its limit.
+async fn write_and_swap<E: From<Stop> + From<StorageError>>(
+    pass: &Pass<'_>,
+    span: Span,
+    sizes: Range<u64>,
+    mut next_hole: impl AsyncFnMut() -> Result<Option<Substitute>, E>,
+) -> Result<(), E> {
     let (log, old) = (pass.log, span.segment);
     let (base, path) = (old.base, log.log_path(old.base));
+    let corrupt = |position, offset| E::from(Stop::from(log.corrupt(base, position, offset)));
     let interval = log.state.borrow().core.config().index_interval_bytes;
     let mut segment = Active::new(base, old.created);
     if old.has_aborted {
         segment.aborted = transactions::load(&log.path(), base, Some(span.end)).await?;
     }
-    let file = log.shard.file(log, base, false).await?;
-    let mut output = Output::create(pass, base, old.bytes).await?;
+    let mut output = Output::create(pass, base, sizes.start).await?;
     let (mut position, mut next) = (0, base);
-    for hole in all.iter().map(Some).chain([None]) {
-        let end = hole.map_or(old.bytes, |it| it.positions.start);
-        let scanner = Scanner::new(base, position, next, end, true);
-        let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
-        while let Some((header, batch)) = scan.next().await? {
-            segment.push(&header, interval);
-            output.write(&batch).await?;
-        }
-        if scan.ended().1 != end && scan.next_offset() != span.end {
-            return Err(log.corrupt(base, scan.ended().1, scan.next_offset()).into());
+    let (mut dirty, mut compacted) = (span.end, Log(log.clone()).compacted_below());
+    loop {
+        let hole = next_hole().await?;
+        let end = hole.as_ref().map_or(old.bytes, |it| it.positions.start);
+        if position < end {
+            let file = log.shard.file(log, base, false).await?;
+            let scanner = Scanner::new(base, position, next, end, true);
+            let mut scan = SegmentScan::open(file, path.clone(), scanner);
+            while let Some((header, batch)) = scan.next().await? {
+                segment.push(&header, interval);
+                output.write(&batch).await?;
+            }
+            if scan.ended().1 != end && scan.next_offset() != span.end {
+                return Err(corrupt(scan.ended().1, scan.next_offset()));
+            }
         }
         let Some(hole) = hole else { break };
+        if segment.bytes + hole.batches.len() as u64 + old.bytes - hole.positions.end > sizes.end {
+            return Err(StorageError::DiskFull(path).into());
+        }
         for (_, header) in flowstone_log::windows::headers(std::slice::from_ref(&hole.batches)) {
             if !segment.fits(header.last_offset()) {
-                return Err(log.corrupt(base, hole.positions.start, header.base_offset).into());
+                return Err(corrupt(hole.positions.start, header.base_offset));
             }
             segment.push(&header, interval);
         }
         output.write(&hole.batches).await?;
         (position, next) = (hole.positions.end, hole.offsets.end);
+        (dirty, compacted) = (dirty.min(hole.offsets.start), compacted.max(hole.compacted_below));
     }
     let mended = output.finish(segment, old.modified).await?;
 
-    let compacted = Log(log.clone()).compacted_below();
-    let compacted = all.iter().map(|it| it.compacted_below).fold(compacted, Offset::max);
-    let checkpoint = log.state.borrow_mut().cleaning.dirty_from(all[0].offsets.start).clone();
-    pass.store(checkpoint).await?;
-    pass.swap(&[span], &[mended], compacted).await
+    let checkpoint = log.state.borrow_mut().cleaning.dirty_from(dirty).clone();
+    if log.state.borrow().cleaning.stored > dirty {
+        pass.store(checkpoint).await?;
+    }
+    Ok(pass.swap(&[span], &[mended], compacted).await?)
 }

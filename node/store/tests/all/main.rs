@@ -26,6 +26,7 @@ mod replay;
 mod reserve;
 mod retention;
 mod routes;
+mod shortened;
 mod sim;
 mod space;
 mod stale;

@@ -16,15 +16,15 @@ use flowstone_types::{NodeId, Offset, Timestamp};
 
 const FIRST: &str = "/data/topic-0/00000000000000000000.log";
 /// The first segment has 15 batches of this size, each with one record.
-const BATCH_BYTES: usize = 1_078;
+pub const BATCH_BYTES: usize = 1_078;
 const COUNT: u64 = 20;
 
 /// Another replica.
 #[derive(Clone)]
 pub struct Replica {
-    batches: Vec<u8>,
-    expired_below: Option<Offset>,
-    delay: Duration,
+    pub batches: Vec<u8>,
+    pub expired_below: Option<Offset>,
+    pub delay: Duration,
 }
 
 impl Replica {
@@ -33,7 +33,7 @@ impl Replica {
     }
 
     /// The same after compaction has removed the batch at `offset`.
-    fn without(&self, offset: i64) -> Self {
+    pub fn without(&self, offset: i64) -> Self {
         let kept = batches(&self.batches).flatten().filter(|it| it.1.base_offset.0 != offset);
         Self::new(kept.flat_map(|it| it.2.to_vec()).collect())
     }
@@ -67,56 +67,69 @@ async fn flip(batch: usize, byte: usize) {
     spoil(Path::new(FIRST), batch * BATCH_BYTES + byte, 1, |byte| byte ^ 1).await;
 }
 
-struct Node {
+pub struct Node {
     dir: LogDir,
-    store: Store,
-    log: Log,
+    pub store: Store,
+    pub log: Log,
+    pub ear: Rc<Ear>,
 }
 
 impl Node {
-    async fn start(is_compacted: bool) -> Self {
+    pub async fn start(is_compacted: bool) -> Self {
         let (dir, store) = store_in(Path::new("/data")).await;
         let compaction = Compaction { min_dirty_ratio: 0.0, ..Compaction::default() };
         let compaction = is_compacted.then_some(compaction);
         let config = LogConfig { segment_bytes: 16 << 10, compaction, ..LogConfig::default() };
-        let (log, _) = open(&store, config).await;
+        let (log, ear) = open(&store, config).await;
         log.set_high_watermark(log.log_end());
-        Self { dir, store, log }
+        Self { dir, store, log, ear }
     }
 
     /// A log that is only on disk, and an intact copy. Offset 12 replaces the key of offset 3.
     async fn filled(is_compacted: bool) -> (Self, Replica) {
+        Self::filled_with(COUNT, is_compacted).await
+    }
+
+    /// The same with `count` batches, each later than the one before.
+    pub async fn filled_with(count: u64, is_compacted: bool) -> (Self, Replica) {
         let node = Self::start(is_compacted).await;
-        for number in 0..COUNT {
+        for number in 0..count {
             let (mut builder, key) =
                 (BatchBuilder::new(Offset(0)), if number == 12 { 3 } else { number });
-            builder.push(wall_clock(), Some(&key.to_be_bytes()), Some(&[number as u8; 1_000]), &[]);
+            let time = Timestamp(wall_clock().0 + number as i64);
+            builder.push(time, Some(&key.to_be_bytes()), Some(&[number as u8; 1_000]), &[]);
             append(&node.log, checked(builder.build()));
         }
         sleep(Duration::from_secs(1)).await;
         let copy = Replica::new(read_all(&node.log, 1 << 20).await);
-        assert_eq!(copy.batches.len(), COUNT as usize * BATCH_BYTES);
+        assert_eq!(copy.batches.len(), count as usize * BATCH_BYTES);
         // This stores that the log lacks no tombstone.
         node.log.store_tombstone_state(node.log.tombstone_state()).await.unwrap();
         (node.restart().await, copy)
     }
 
-    async fn restart(self) -> Self {
+    pub async fn restart(self) -> Self {
+        self.restart_after(async {}).await
+    }
+
+    /// Runs `meanwhile` while the node is down.
+    pub async fn restart_after(self, meanwhile: impl Future<Output = ()>) -> Self {
         let is_compacted = self.log.config().compaction.is_some();
         self.store.shutdown().await.unwrap();
         self.dir.close(-1).await.unwrap();
+        meanwhile.await;
         Self::start(is_compacted).await
     }
 
-    async fn can_read(&self, offset: i64) -> bool {
+    pub async fn can_read(&self, offset: i64) -> bool {
         self.log.read(Offset(offset), self.log.log_end(), 1, true).await.is_ok()
     }
 
-    async fn repair(&self, from: &Replica) {
+    pub async fn repair(&self, from: &Replica) {
         self.log.repair(from, 1 << 20).await;
     }
 
-    fn damaged_offsets(&self) -> Vec<i64> {
+    pub fn damaged_offsets(&self) -> Vec<i64> {
         self.log.damage().iter().map(|it| it.offset.0).collect()
     }
 }
@@ -347,7 +360,12 @@ fn a_power_cut_at_any_step_leaves_the_old_or_the_mended_bytes() {
                 let found = start_on(image, &source);
                 seen[usize::from(found == mended)] += 1;
                 let mut sectors = found.chunks(512).zip(old.chunks(512).zip(mended.chunks(512)));
-                let is_mixed = !is_substitute && sectors.all(|(it, (a, b))| it == a || it == b);
+                // The simulator may stop a write at any byte.
+                let is_mixed = !is_substitute
+                    && sectors.all(|(it, (old, mended))| {
+                        let written = it.iter().zip(mended).take_while(|(a, b)| a == b).count();
+                        it[written..] == old[written..]
+                    });
                 assert!(found == old || found == mended || is_mixed);
             }
         }

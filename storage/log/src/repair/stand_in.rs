@@ -35,6 +35,8 @@ pub struct OwnLog {
     pub tombstones: TombstoneState,
     /// Its records below this offset are durable.
     pub durable_end: Offset,
+    /// Its `index.interval.bytes`.
+    pub index_interval_bytes: u32,
 }
 
 /// How batches get into a segment.
@@ -42,7 +44,7 @@ pub struct OwnLog {
 pub enum Mend {
     /// They are the bytes that the hole had. So they are written over it, and the indexes stay right.
     Restore(Bytes),
-    /// They are compacted differently. The segment must be written anew, and compacted again from the hole on.
+    /// They are compacted differently, or begin a lost end. The segment must be written anew, and compacted again from the hole on.
     Substitute {
         /// The batches. There may be none.
         batches: Bytes,
@@ -86,9 +88,13 @@ impl<'a> StandIn<'a> {
         }
     }
 
-    /// The offset to fetch next. `None` once all batches are there.
+    /// The offset to fetch next. `None` once all batches are there, or those for one step of a lost end.
     pub fn wanted(&self) -> Option<Offset> {
-        let is_filled = self.is_recognised && self.batches.len() == self.hole.bytes.len();
+        let is_filled = if self.hole.lost_end.is_some() {
+            self.batches.len() > self.bytes_max / 2
+        } else {
+            self.is_recognised && self.batches.len() == self.hole.bytes.len()
+        };
         (self.next < self.hole.offsets.end && !is_filled).then_some(self.next)
     }
 
@@ -115,11 +121,20 @@ impl<'a> StandIn<'a> {
     /// Decides, once nothing is wanted any more.
     pub fn verdict(self, own: &OwnLog) -> Result<Mend, Unfit> {
         assert_eq!(self.wanted(), None, "all batches are there");
-        if self.batches.len() == self.hole.bytes.len() && (self.is_recognised || self.is_complete) {
+        let has_size = self.hole.lost_end.is_none() && self.batches.len() == self.hole.bytes.len();
+        if has_size && (self.is_recognised || self.is_complete) {
             return Ok(Mend::Restore(self.batches.into()));
         }
         if !own.is_compacted {
-            return Err(Unfit::Differs);
+            if !self.is_lost_end(own) {
+                return Err(Unfit::Differs);
+            }
+            // It has been compacted earlier. A log that never was has no record of its tombstones.
+            if own.tombstones.expired_below.is_some_and(|below| below > self.hole.offsets.start) {
+                return Err(Unfit::MayRevive);
+            }
+            let batches = self.batches.into();
+            return Ok(Mend::Substitute { batches, compacted_below: Offset::ZERO });
         }
         // If a source lacks a tombstone, an older value here would stay. If this log lacks one, the source may bring its value.
         if self.may_lack_tombstones
@@ -135,6 +150,14 @@ impl<'a> StandIn<'a> {
             return Err(Unfit::Ahead);
         }
         Ok(Mend::Substitute { batches: self.batches.into(), compacted_below: self.compacted_below })
+    }
+
+    /// Whether the batches are those of a lost end: none is left out, and each is where the segment's indexes have it.
+    fn is_lost_end(&self, own: &OwnLog) -> bool {
+        let Some(indexed) = self.hole.lost_end.filter(|_| self.is_complete) else { return false };
+        batches(&self.batches).flatten().all(|(at, header, _)| {
+            indexed.agrees(&header, self.hole.position + at as u64, own.index_interval_bytes)
+        })
     }
 
     /// Whether a log that has removed tombstones below this offset may lack one from the hole on.

@@ -49,6 +49,11 @@ impl Survey {
         self.position
     }
 
+    /// The offset after the batches and holes that it has passed.
+    pub const fn next_offset(&self) -> Offset {
+        self.next
+    }
+
     /// Looks at `window`, the file's bytes from [`Survey::position`] on.
     pub fn feed(&mut self, window: &Bytes, epochs: &Epochs) -> Result<Surveyed, Unfit> {
         let (base, bytes, began) = (self.span.segment.base, self.span.segment.bytes, self.position);
@@ -89,7 +94,8 @@ impl Survey {
     }
 
     fn pass_hole(&mut self, bytes: Bytes, next: Offset, is_readable: bool) -> Surveyed {
-        let hole = Hole { position: self.position, bytes, offsets: self.next..next, is_readable };
+        let (position, offsets) = (self.position, self.next..next);
+        let hole = Hole { position, bytes, offsets, is_readable, lost_end: None };
         (self.position, self.next) = (hole.end(), next);
         Surveyed::Hole(hole)
     }

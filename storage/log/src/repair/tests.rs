@@ -12,6 +12,7 @@ const COMPACTED: OwnLog = OwnLog {
     is_compacted: true,
     tombstones: TombstoneState { expired_below: Some(Offset(10)), copying_from: None },
     durable_end: Offset(50),
+    index_interval_bytes: 200,
 };
 
 fn filled(mut builder: BatchBuilder, value: &[u8]) -> Vec<u8> {
@@ -207,6 +208,46 @@ fn the_same_size_does_not_show_the_same_records() {
     let in_transaction = builder(12).producer(ProducerId(1), 0, 0).transactional();
     let records = [filled(in_transaction, b"aborted"), batches_at(&[14])].concat();
     assert_eq!(judge(&hole, &COMPACTED, |_| response(records.clone())), Err(Unfit::MayBeAborted));
+}
+
+/// The indexes of a segment from offset 10 with these batches.
+fn indexed(bases: &[i64]) -> IndexedEnd {
+    let mut segment = Active::new(Offset(10), Timestamp(0));
+    for base in bases {
+        let header = BatchHeader::parse(&batches_at(&[*base])).unwrap();
+        segment.push(&header, COMPACTED.index_interval_bytes);
+    }
+    let (_, index, times) = segment.seal(Timestamp(0));
+    IndexedEnd::decode(Offset(10), &index.encode(), &times.encode())
+}
+
+#[test]
+fn only_an_index_that_names_a_batch_of_the_gap_shows_a_loss() {
+    let shows = |bases: &[i64], left: usize| {
+        let next = bases[..left].last().map_or(10, |base| base + 2);
+        indexed(bases).shows_loss((left * batch_bytes()) as u64, &(Offset(next)..END))
+    };
+    assert_eq!([0, 3, 7].map(|left| shows(&ALL, left)), [true, true, false]);
+    assert!(shows(&[10], 0) && !shows(&ALL[..3], 3) && !shows(&[], 0));
+    let mut damaged = indexed(&ALL[..3]);
+    damaged.position ^= 1 << 20;
+    assert!(!damaged.shows_loss(3 * batch_bytes() as u64, &(Offset(16)..END)));
+}
+
+/// The log may have been compacted by Apache Kafka, which leaves no record of the tombstones that it has removed.
+#[test]
+fn a_log_that_is_not_compacted_takes_only_the_lost_end_that_it_has_indexed() {
+    let own = OwnLog { is_compacted: false, tombstones: TombstoneState::default(), ..COMPACTED };
+    let check = |had: &[i64], replica: &[i64]| {
+        let hole = Hole::lost_end(batch_bytes() as u64, Offset(12)..END, indexed(had));
+        judge(&hole, &own, from(replica))
+    };
+    let batches = batches_at(&ALL[1..]).into();
+    assert_eq!(check(&ALL, &ALL), Ok(Mend::Substitute { batches, compacted_below: Offset(0) }));
+    assert_eq!(check(&ALL, &[12, 14, 16, 18, 20, 24]), Err(Unfit::Differs));
+    for had in [&[10, 14, 16, 18, 20, 22][..], &[10, 12, 14], &[10, 22]] {
+        assert_eq!(check(had, &ALL), Err(Unfit::Differs), "{had:?}");
+    }
 }
 
 #[test]

@@ -103,6 +103,7 @@ pub struct Ear {
     pub durable: Cell<i64>,
     pub failed: RefCell<Option<StorageError>>,
     pub stalled: Cell<bool>,
+    pub is_only_replica: Cell<bool>,
     pub changed: Notify,
 }
 
@@ -121,6 +122,10 @@ impl Watcher for Ear {
     fn stalled(&self, _error: &StorageError) {
         self.stalled.set(true);
         self.changed.notify_all();
+    }
+
+    fn may_be_repaired(&self) -> bool {
+        !self.is_only_replica.get()
     }
 }
 

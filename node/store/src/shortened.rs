@@ -1,0 +1,98 @@
+//! Sealed segments whose file was cut between two batches, emptied or removed. Only their indexes tell that from a gap which
+//! compaction has left (`flowstone_log::repair::IndexedEnd`).
+//!
+//! Invariant: index files that show a loss stay as they are while another replica may have the records. So a restart finds the loss
+//! again, and whoever passes a gap at a segment's end calls [`Inner::check_end`].
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+
+use flowstone_log::names::{Named, classify, segment_file};
+use flowstone_log::repair::IndexedEnd;
+use flowstone_log::{FileKind, Scanner, recovery};
+use flowstone_runtime::{File, OpenOptions, fs, wall_clock};
+use flowstone_types::Offset;
+use tracing::{error, warn};
+
+use crate::error::{Action, ReadError, StorageError};
+use crate::home::write_file;
+use crate::load::remove;
+use crate::log::Inner;
+use crate::scan::SegmentScan;
+
+impl Inner {
+    /// Fails if the segment at `base` has lost its end. Without another replica, the loss is accepted, as in Kafka.
+    pub async fn check_end(self: &Rc<Self>, base: Offset) -> Result<(), ReadError> {
+        if !self.has_segment(base) || !self.state.borrow().is_stored(base) {
+            return Ok(());
+        }
+        let bytes = self.limit(base);
+        let Some(offset) = self.indexes(base, bytes).await?.lost_from else { return Ok(()) };
+        let path = self.log_path(base);
+        if !self.watcher.may_be_repaired() {
+            error!(path = %path.display(), %offset, "no other replica has the lost records of this segment, so consumers skip them");
+            let kinds = [FileKind::OffsetIndex, FileKind::TimeIndex];
+            remove(&self.path(), &kinds.map(|kind| segment_file(base, kind))).await?;
+            return self.rebuild_indexes(base, bytes).await.map(drop);
+        }
+        let offset = offset.max(self.state.borrow().core.local_start());
+        let error = ReadError::Corrupt { path, position: bytes, offset };
+        self.read_failed(offset, &error);
+        Err(error)
+    }
+}
+
+/// Reads the index files of the segment at `base`, of the partition at `path`. A file that cannot be read tells nothing.
+pub(crate) async fn indexed_end(path: &Path, base: Offset) -> Result<IndexedEnd, StorageError> {
+    let read = async |kind| {
+        let file = path.join(segment_file(base, kind));
+        match fs::read(&file).await.map_err(StorageError::io(Action::Read, &file)) {
+            Err(error) if !error.may_pass() => Ok(Vec::new()),
+            read => read,
+        }
+    };
+    let (index, times) = (read(FileKind::OffsetIndex).await?, read(FileKind::TimeIndex).await?);
+    Ok(IndexedEnd::decode(base, &index, &times))
+}
+
+/// Gives an empty file to each segment of which only the indexes are left, and returns those files. `start` is the local start.
+///
+/// Retention and truncation leave such indexes too, but only before the first segment and behind the last one.
+pub(crate) async fn create_missing(
+    path: &Path,
+    files: &[recovery::Found],
+    start: Offset,
+) -> Result<Vec<recovery::Found>, StorageError> {
+    let (mut logs, mut indexed, mut created) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for file in files {
+        match classify(&file.name) {
+            Named::Segment(base, FileKind::Log) => logs.extend([(base, file.bytes)]),
+            Named::Segment(base, FileKind::OffsetIndex) => indexed.push(base),
+            Named::Segment(..) | Named::Leftover | Named::Swap | Named::Other => {}
+        }
+    }
+    for base in indexed.into_iter().filter(|base| !logs.contains_key(base)) {
+        if let Some((before, bytes)) = logs.range(..base).next_back()
+            && let Some((next, _)) = logs.range(base..).next()
+            && indexed_end(path, base).await?.shows_loss(0, &(base.max(start)..*next))
+            && end_of(path, *before, *bytes).await? <= base
+        {
+            let name = segment_file(base, FileKind::Log);
+            warn!(path = %path.join(&name).display(), "this segment is missing, and an empty file takes its place until it is repaired");
+            write_file(path, &name, "").await?;
+            created.push(recovery::Found { name, bytes: 0, modified: wall_clock() });
+        }
+    }
+    Ok(created)
+}
+
+/// The offset after the batches of a segment.
+async fn end_of(dir: &Path, base: Offset, bytes: u64) -> Result<Offset, StorageError> {
+    let path = dir.join(segment_file(base, FileKind::Log));
+    let file = File::open(&path, OpenOptions::default()).await;
+    let file = file.map_err(StorageError::io(Action::Open, &path))?;
+    let mut scan = SegmentScan::open(file, path, Scanner::new(base, 0, base, bytes, false));
+    while scan.next().await?.is_some() {}
+    Ok(scan.next_offset())
+}

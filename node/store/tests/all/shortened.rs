@@ -1,0 +1,190 @@
+//! Sealed segments that have lost their end, on a simulated disk. The log has three segments, from the offsets 0, 15 and 30.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::common::*;
+use crate::repair::{BATCH_BYTES, Node, Replica, spoil};
+use flowstone_runtime::{File, OpenOptions, fs, sleep, wall_clock};
+use flowstone_store::Log;
+use flowstone_types::{Offset, TombstoneState};
+
+const SECOND: &str = "/data/topic-0/00000000000000000015.log";
+const COUNT: u64 = 35;
+
+/// Leaves so many bytes of the second segment. `None` removes its file.
+async fn shorten(bytes: Option<usize>) {
+    let Some(bytes) = bytes else { return fs::remove_file(Path::new(SECOND)).await.unwrap() };
+    let options = OpenOptions { write: true, ..OpenOptions::default() };
+    let file = File::open(Path::new(SECOND), options).await.unwrap();
+    file.set_len(bytes as u64).await.unwrap();
+}
+
+async fn shortened(bytes: Option<usize>, is_compacted: bool) -> (Node, Replica) {
+    let (node, copy) = Node::filled_with(COUNT, is_compacted).await;
+    (node.restart_after(shorten(bytes)).await, copy)
+}
+
+/// Reads as a consumer does. Returns the offset at which it stops.
+async fn stops_at(log: &Log) -> i64 {
+    let mut next = log.log_start();
+    while next < log.log_end()
+        && let Ok(out) = log.read(next, log.log_end(), 1, true).await
+    {
+        next = out.next;
+    }
+    next.0
+}
+
+/// The repair may hold a quarter of the segment, so it needs several steps.
+async fn repair(node: &Node, from: &Replica) {
+    sleep(Duration::from_secs(10)).await;
+    node.log.repair(from, 4 * BATCH_BYTES).await;
+}
+
+/// The loss is known after each of two starts, and then repaired.
+fn is_reported_and_repaired(bytes: Option<usize>) {
+    for is_compacted in [false, true] {
+        live_in(1, move |_, _| async move {
+            let (node, copy) = shortened(bytes, is_compacted).await;
+            let first_lost = 15 + (bytes.unwrap_or(0) / BATCH_BYTES) as i64;
+            assert_eq!(stops_at(&node.log).await, first_lost);
+            let node = node.restart().await;
+            assert_eq!(stops_at(&node.log).await, first_lost);
+            assert_eq!(node.damaged_offsets(), [first_lost]);
+            repair(&node, &copy).await;
+            assert_eq!((node.damaged_offsets(), node.store.usage().repairs), (vec![], 1));
+            assert!(read_all(&node.log, 1).await == copy.batches);
+            assert!(read_all(&node.restart().await.log, 1 << 20).await == copy.batches);
+        });
+    }
+}
+
+#[test]
+fn a_segment_that_ends_within_a_batch_is_repaired() {
+    for batches in [0, 5, 14] {
+        is_reported_and_repaired(Some(batches * BATCH_BYTES + 500));
+    }
+}
+
+/// Only the time index shows the loss of the last batch.
+#[test]
+fn a_segment_that_ends_between_two_batches_is_repaired() {
+    for batches in [5, 14] {
+        is_reported_and_repaired(Some(batches * BATCH_BYTES));
+    }
+}
+
+#[test]
+fn an_emptied_segment_is_repaired() {
+    is_reported_and_repaired(Some(0));
+}
+
+#[test]
+fn a_missing_segment_is_repaired() {
+    is_reported_and_repaired(None);
+}
+
+#[test]
+fn a_segment_that_is_removed_or_zeroed_under_a_running_node_is_repaired() {
+    for is_removed in [true, false] {
+        live_in(1, move |_, _| async move {
+            let (node, copy) = Node::filled_with(COUNT, false).await;
+            if is_removed {
+                shorten(None).await;
+            } else {
+                spoil(Path::new(SECOND), 0, 9 * BATCH_BYTES, |_| 0).await;
+            }
+            assert_eq!(stops_at(&node.log).await, 15);
+            repair(&node, &copy).await;
+            assert!(read_all(&node.log, 1 << 20).await == copy.batches);
+        });
+    }
+}
+
+#[test]
+fn neither_compaction_nor_an_upload_passes_over_the_loss() {
+    for is_compacted in [true, false] {
+        live_in(1, move |_, _| async move {
+            let (node, _) = shortened(Some(5 * BATCH_BYTES), is_compacted).await;
+            if is_compacted {
+                node.store.clean(wall_clock()).await;
+            } else {
+                assert!(node.log.segment_copy(Offset(15)).await.is_err());
+            }
+            assert_eq!(node.damaged_offsets(), [20]);
+        });
+    }
+}
+
+#[test]
+fn a_cut_that_is_allowed_is_at_the_loss() {
+    for (bytes, end) in [(None, 15), (Some(5 * BATCH_BYTES), 20)] {
+        live_in(1, move |_, _| async move {
+            let (node, _) = shortened(bytes, false).await;
+            let allowed = Path::new("/data/topic-0/flowstone-cut-allowed");
+            let allow = async { fs::write_atomic(allowed, Vec::new()).await.unwrap() };
+            assert_eq!(node.restart_after(allow).await.log.log_end(), Offset(end));
+        });
+    }
+}
+
+#[test]
+fn a_gap_that_no_index_shows_is_no_damage() {
+    for bytes in [None, Some(0), Some(5 * BATCH_BYTES)] {
+        live_in(1, move |_, _| async move {
+            let (node, _) = shortened(bytes, false).await;
+            let remove_indexes = async {
+                for kind in ["index", "timeindex"] {
+                    let _ = fs::remove_file(&Path::new(SECOND).with_extension(kind)).await;
+                }
+            };
+            let node = node.restart_after(remove_indexes).await;
+            assert_eq!((stops_at(&node.log).await, node.damaged_offsets()), (35, vec![]));
+        });
+    }
+}
+
+/// The indexes of a segment that compaction has merged into the one before.
+#[test]
+fn indexes_of_offsets_that_another_segment_has_are_no_missing_segment() {
+    live_in(1, |_, _| async {
+        let (node, copy) = Node::filled_with(COUNT, false).await;
+        let merge = async {
+            let (first, both) = (SECOND.replace("15.log", "00.log"), 30 * BATCH_BYTES);
+            fs::write_atomic(Path::new(&first), copy.batches[..both].to_vec()).await.unwrap();
+            shorten(None).await;
+        };
+        assert!(read_all(&node.restart_after(merge).await.log, 1).await == copy.batches);
+    });
+}
+
+#[test]
+fn a_lost_end_stays_if_a_deleted_key_could_return() {
+    for is_compacted in [true, false] {
+        live_in(1, move |_, _| async move {
+            let (node, copy) = shortened(Some(5 * BATCH_BYTES), is_compacted).await;
+            assert_eq!(stops_at(&node.log).await, 20);
+            // The gap is in the last step.
+            repair(&node, &Replica { expired_below: Some(Offset(30)), ..copy.without(29) }).await;
+            let lacking = TombstoneState { expired_below: Some(Offset(32)), copying_from: None };
+            node.log.store_tombstone_state(lacking).await.unwrap();
+            repair(&node, &copy).await;
+            assert_eq!((node.damaged_offsets(), node.store.usage().repairs), (vec![20], 0));
+            assert_eq!(file_bytes(Path::new("/data/topic-0"), ".cleaned").await, 0);
+        });
+    }
+}
+
+#[test]
+fn without_another_replica_readers_continue_behind_the_loss() {
+    live_in(1, |_, _| async {
+        let (node, _) = shortened(Some(0), false).await;
+        assert_eq!(stops_at(&node.log).await, 15);
+        node.ear.is_only_replica.set(true);
+        assert_eq!(stops_at(&node.log).await, 35);
+        // A replica that is added later can copy the log.
+        let node = node.restart().await;
+        assert_eq!((stops_at(&node.log).await, node.damaged_offsets()), (35, vec![]));
+    });
+}

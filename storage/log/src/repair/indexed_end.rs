@@ -1,0 +1,54 @@
+//! What the stored indexes of a sealed segment tell of its end.
+//!
+//! A gap between two segments shows no loss, because compaction leaves gaps, also in the logs that are copied from a compacted one.
+//! But a segment's indexes are written after its batches are flushed, and name only those batches.
+
+use core::cmp::Ordering;
+use core::ops::Range;
+
+use flowstone_batch::BatchHeader;
+use flowstone_types::Offset;
+
+use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
+
+/// The last entries of a segment's indexes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IndexedEnd {
+    /// The last offset of the last indexed batch. Below the segment if there is none.
+    offset: Offset,
+    /// The position of that batch, or 0.
+    pub position: u64,
+    /// The segment's largest timestamp.
+    pub largest: Option<TimestampOffset>,
+}
+
+impl IndexedEnd {
+    /// Reads the two index files of the segment at `base`. A damaged file tells nothing.
+    pub fn decode(base: Offset, index: &[u8], times: &[u8]) -> Self {
+        let index = OffsetIndex::decode(base, index, u64::MAX).unwrap_or(OffsetIndex::new(base));
+        Self {
+            offset: index.last_offset().unwrap_or(base.plus(-1)),
+            position: index.last_position().into(),
+            largest: TimeIndex::decode(base, times).ok().and_then(|it| it.last()),
+        }
+    }
+
+    /// Whether the segment has had a batch in `gap`, the offsets behind its `bytes` and before the next segment.
+    pub fn shows_loss(&self, bytes: u64, gap: &Range<Offset>) -> bool {
+        gap.contains(&self.offset) && self.position >= bytes
+            || self.largest.is_some_and(|it| gap.contains(&it.offset))
+    }
+
+    /// Whether the indexes agree with this batch at `position`. A later batch than the last indexed one has begun within
+    /// `index.interval.bytes`, or it would be indexed too.
+    pub(super) fn agrees(&self, header: &BatchHeader, position: u64, interval_bytes: u32) -> bool {
+        match header.last_offset().cmp(&self.offset) {
+            Ordering::Less => position < self.position,
+            Ordering::Equal => position == self.position,
+            Ordering::Greater => {
+                let unindexed = self.position..=self.position + u64::from(interval_bytes);
+                header.base_offset > self.offset && unindexed.contains(&position)
+            }
+        }
+    }
+}
