@@ -104,11 +104,12 @@ def test_the_journals_of_743f2ae5_are_replayed(run_folder: Path, name: str, requ
 
 
 @pytest.mark.parametrize("has_disk", [True, False])
-def test_the_tiered_topics_of_0_2_0_open_whole(run_folder: Path, name: str, request: pytest.FixtureRequest, *, has_disk: bool) -> None:
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_the_tiered_topics_of_a_release_open_whole(run_folder: Path, name: str, request: pytest.FixtureRequest, release: str, *, has_disk: bool) -> None:
     site = Site(run_folder / name, None, ["broker,controller"])
     request.addfinalizer(site.close)
     (host,) = site.brokers
-    subprocess.run(["tar", "-xf", ARCHIVE.with_name("tiered.tar.xz"), "-C", site.folder], check=True)
+    subprocess.run(["tar", "-xf", ARCHIVE.with_name(f"tiered-{release}.tar.xz"), "-C", site.folder], check=True)
     store = TIERED | {"rsm.config.storage.root": str(site.folder / "store")} | encrypted(site.folder, "a")
     host.configure("", store | {"controller.quorum.voters": f"1@{host.controller}"})
     flowstone = Command(host.bootstrap, "--timeout", "120s")
@@ -125,9 +126,10 @@ def test_the_tiered_topics_of_0_2_0_open_whole(run_folder: Path, name: str, requ
     report = flowstone(f"tiered verify -c {host.properties}")
     assert [it["check"] for it in report["findings"]] == ["owner"]
     assert [it["key_pair"] for it in report["keys"] if it["segments"]] == [None, "a"]
-    # These segments have no checksum of their indexes, so only the batches show a changed producer id.
+    until((site.folder / "store/flowstone-brokers/fence").exists, what="the broker's hold of the store")
+    # The segments of 0.2.0 have no checksum of their indexes, so only the batches show a changed producer id.
     manifests = sorted(site.folder.glob("store/clear-*/0/*.rsm-manifest"))
     (indexes,) = [it.with_suffix(".indexes") for it in manifests if json.loads(it.read_text())["segmentIndexes"]["transaction"]]
     content = indexes.read_bytes()
     indexes.write_bytes(content[:-25] + bytes([content[-25] ^ 1]) + content[-24:])
-    assert "batches do not show" in flowstone(f"tiered verify -c {host.properties}", status=5)["findings"][0]["found"]
+    assert ("batches do not show" if release == "0.2.0" else "checksum") in flowstone(f"tiered verify -c {host.properties}", status=5)["findings"][0]["found"]
