@@ -21,8 +21,3 @@ pub use flowstone_s3::{
 };
 pub use location::{BucketSettings, Limits, Location};
 pub use store::ObjectStore;
-
-/// For a command, which has no shards: runs `work` on this thread.
-pub fn run<T>(location: Location, work: impl AsyncFnOnce(ObjectStore) -> T) -> std::io::Result<T> {
-    Ok(flowstone_runtime::block_on(async move { work(ObjectStore::new(&location)).await }))
-}

@@ -148,18 +148,27 @@ impl ObjectStore {
         }
     }
 
-    /// All pages of [`Self::list`], in the order of the keys.
-    pub async fn list_all(
+    /// Gives `take` the objects of all pages of [`Self::list`], without keeping them.
+    pub async fn each_object(
         &self,
         prefix: &str,
-        after: Option<&str>,
-    ) -> Result<Vec<Object>, ObjectError> {
-        let Page { mut objects, mut next } = self.list(prefix, after, None).await?;
-        while let Some(token) = next {
-            let page = self.list(prefix, after, Some(&token)).await?;
-            objects.extend(page.objects);
-            next = page.next;
+        mut take: impl FnMut(Object),
+    ) -> Result<(), ObjectError> {
+        let mut token = None::<String>;
+        loop {
+            let page = Box::pin(self.list(prefix, None, token.as_deref())).await?;
+            page.objects.into_iter().for_each(&mut take);
+            token = page.next;
+            if token.is_none() {
+                return Ok(());
+            }
         }
+    }
+
+    /// All objects whose keys begin with `prefix`, in the order of the keys.
+    pub async fn list_all(&self, prefix: &str) -> Result<Vec<Object>, ObjectError> {
+        let mut objects = Vec::new();
+        self.each_object(prefix, |it| objects.push(it)).await?;
         objects.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(objects)
     }

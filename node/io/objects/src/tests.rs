@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_bucket::{Bucket, Fault, Request};
 use flowstone_runtime::sim::World;
-use flowstone_runtime::{deadline, local, now, sleep, spawn};
+use flowstone_runtime::{block_on, deadline, local, now, sleep, spawn};
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::ObjectError::{Damaged, NotFound, Refused, Unavailable};
@@ -168,14 +168,14 @@ async fn check_all_calls(store: ObjectStore) {
         assert!(matches!(store.get("t/0/a", Some(range)).await, Err(Damaged(_))));
     }
     sleep(SECOND).await;
-    let listed = async |prefix: &str, after: Option<&str>| {
-        let objects = store.list_all(prefix, after).await.unwrap();
+    let listed = async |prefix: &str| {
+        let objects = store.list_all(prefix).await.unwrap();
         objects.iter().map(|it| format!("{}={}", it.key, it.bytes)).collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(listed("t", None).await, "t-1/a=0 t/0/a=100000 t/0/b+=0");
-    assert_eq!(listed("", Some("t/0/a")).await, "t/0/b+=0 u=3");
+    assert_eq!(listed("t").await, "t-1/a=0 t/0/a=100000 t/0/b+=0");
+    assert_eq!(store.list("", Some("t/0/a"), None).await.unwrap().objects[0].key, "t/0/b+");
     store.delete(&["t/0/a", "absent", "t/0/b+"]).await.unwrap();
-    assert_eq!(listed("t/0/", None).await, "");
+    assert_eq!(listed("t/0/").await, "");
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn a_failing_bucket_is_neither_empty_nor_waited_for() {
             Some(Err(Unavailable(_)))
         ));
         bucket.on_request(|_| Some(Fault::Answer(200, "<html/>".into())));
-        assert!(matches!(store.list_all("", None).await, Err(Unavailable(_))));
+        assert!(matches!(store.list_all("").await, Err(Unavailable(_))));
         bucket.on_request(|_| Some(Fault::error(404, "NoSuchBucket")));
         assert!(
             matches!(stream(&store, "a", 10).await, Err(Refused(why)) if why.contains("Create the bucket"))
@@ -355,7 +355,7 @@ fn nothing_is_written_below_an_empty_mount_point_or_outside_the_store() {
                 matches!(stream(&store, "t/a", 10).await, Err(Unavailable(why)) if why.contains("is mounted"))
             );
             assert!(matches!(store.get("t/a", None).await, Err(Unavailable(_))));
-            assert!(matches!(store.list_all("", None).await, Err(Unavailable(_))));
+            assert!(matches!(store.list_all("").await, Err(Unavailable(_))));
         }
         assert!(matches!(store.put("../a", content()).await, Err(Refused(_))));
         assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 0);
@@ -370,11 +370,12 @@ fn a_hung_directory_takes_only_its_own_threads_and_does_not_delay_the_end() {
     let (mut hung, other) =
         (Location::directory(&folder.0, ""), Location::directory(&folder.0, ""));
     hung.limits.call = Duration::from_millis(1);
-    let test = async move |store: ObjectStore| {
+    let test = async move {
+        let store = ObjectStore::new(&hung);
         for _ in 0..100 {
             assert!(matches!(store.get("pipe", None).await, Err(Unavailable(_))));
         }
         ObjectStore::new(&other).put("a", content()).await
     };
-    assert_eq!(crate::run(hung, test).unwrap(), Ok(()));
+    assert_eq!(block_on(test), Ok(()));
 }

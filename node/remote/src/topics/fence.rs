@@ -185,8 +185,7 @@ async fn read(tier: &Tier, me: &FenceReader<'_>) -> Result<Option<FenceObject>, 
         return Ok(found);
     }
     tier.check_cluster().await?;
-    let (listed, mut claims) =
-        (tier.call(tier.store.list_all(names::BROKERS, None)).await?, vec![]);
+    let (listed, mut claims) = (tier.call(tier.store.list_all(names::BROKERS)).await?, vec![]);
     for key in listed.into_iter().map(|it| it.key).filter(|key| key != names::FENCE) {
         let bytes = tier.get_if_present(&key).await?;
         claims.extend(bytes.map(|it| (key, it)));

@@ -125,7 +125,7 @@ impl Sweeper {
     }
 
     async fn list_markers(&mut self) -> Result<(), RemoteError> {
-        let markers = self.tier.call(self.tier.store.list_all(names::DELETED, None)).await?;
+        let markers = self.tier.call(self.tier.store.list_all(names::DELETED)).await?;
         for (name, id) in markers.iter().filter_map(|it| names::parse_deleted_marker(&it.key)) {
             self.marked.entry(id).or_insert_with(|| (name.to_owned(), None));
         }

@@ -4,11 +4,12 @@ use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use flowstone_objects::ObjectStore;
 
 use crate::Common;
 use crate::dump::{Decoder, Options, Report};
 use crate::failure::Failure;
-use crate::tiered::BlockingStore;
+use crate::tiered::read_settings;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -55,8 +56,8 @@ impl Log {
         let Self::Dump(dump) = self;
         let options = Options { records: dump.records, decoder: dump.decode, json: common.json };
         let mut out = BufWriter::new(crate::streams::Stdout);
-        let store =
-            dump.config.as_ref().map(|it| BlockingStore::open(it, common.timeout)).transpose()?;
+        let settings = dump.config.as_ref().map(|it| read_settings(it, common.timeout));
+        let store = settings.transpose()?.map(|it| (ObjectStore::new(&it.location), it.keyring));
         let mut report = Report::new(&mut out, options).with_store(store.as_ref());
         dump.paths.iter().try_for_each(|path| report.path(path))?;
         let (damaged, unread) = (report.damaged(), report.unread());

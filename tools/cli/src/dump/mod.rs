@@ -17,13 +17,13 @@ use std::rc::Rc;
 
 use anyhow::Context;
 use flowstone_log::{FileKind, decode_partition_metadata, names};
+use flowstone_objects::ObjectStore;
 use flowstone_raft::SnapshotId;
-use flowstone_segments::Part;
+use flowstone_segments::{Keyring, Part};
 use flowstone_types::{Offset, Uuid};
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
-use crate::tiered::BlockingStore;
 
 pub use decode::Decoder;
 
@@ -43,7 +43,7 @@ pub struct Report<'a> {
     out: &'a mut dyn Write,
     options: Options,
     /// The store and the key pairs of tiered storage.
-    store: Option<&'a BlockingStore>,
+    store: Option<&'a (ObjectStore, Keyring)>,
     damaged: usize,
     unread: usize,
     /// What the journals of the log directory that was read last bring.
@@ -57,7 +57,7 @@ impl<'a> Report<'a> {
     }
 
     /// The same report, which also reads the segments of this store.
-    pub const fn with_store(mut self, store: Option<&'a BlockingStore>) -> Self {
+    pub const fn with_store(mut self, store: Option<&'a (ObjectStore, Keyring)>) -> Self {
         self.store = store;
         self
     }
@@ -75,7 +75,7 @@ impl<'a> Report<'a> {
     /// Reads a file that was asked for, or everything in a directory.
     pub fn path(&mut self, path: &Path) -> anyhow::Result<()> {
         let context = || path.display().to_string();
-        if let Some(store) = self.store.filter(|_| path.is_relative() && !path.exists()) {
+        if let Some((store, _)) = self.store.filter(|_| path.is_relative() && !path.exists()) {
             let has_any = self.remote_objects(store, path).with_context(context)?;
             anyhow::ensure!(
                 has_any,

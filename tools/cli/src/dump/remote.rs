@@ -8,12 +8,13 @@ use std::path::Path;
 
 use bytes::{Buf, Bytes};
 use flowstone_log::TransactionIndex;
+use flowstone_objects::ObjectStore;
+use flowstone_runtime::block_on;
 use flowstone_segments::{Decoder, Keyring, MANIFEST_BYTES_MAX, Manifest, Object, Part};
 use serde_json::json;
 
 use super::{Report, decode};
 use crate::output::bytes_text;
-use crate::tiered::BlockingStore;
 
 /// The bytes of a segment in one read.
 const PIECE_BYTES: u64 = 4 << 20;
@@ -22,7 +23,7 @@ const PIECE_BYTES: u64 = 4 << 20;
 #[derive(Clone, Copy)]
 enum Objects<'a> {
     Files,
-    Store(&'a BlockingStore),
+    Store(&'a ObjectStore),
 }
 
 impl Objects<'_> {
@@ -30,7 +31,8 @@ impl Objects<'_> {
     fn get(self, path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
         match (self, range) {
             (Self::Store(store), range) => {
-                store.get(&path.to_string_lossy(), range).map_err(io::Error::other)
+                block_on(Box::pin(store.get(&path.to_string_lossy(), range)))
+                    .map_err(io::Error::other)
             }
             (Self::Files, None) => {
                 let mut bytes = Vec::new();
@@ -93,14 +95,14 @@ impl Report<'_> {
     /// The segments in the store whose names begin with `prefix`. Returns whether there are any.
     pub(super) fn remote_objects(
         &mut self,
-        store: &BlockingStore,
+        store: &ObjectStore,
         prefix: &Path,
     ) -> anyhow::Result<bool> {
         let prefix =
             if part_of(prefix).is_some() { prefix.with_extension("") } else { prefix.to_owned() };
-        let keys = store.list(&prefix.to_string_lossy())?;
-        let manifests: Vec<_> =
-            keys.iter().map(Path::new).filter(|it| part_of(it) == Some(Part::Manifest)).collect();
+        let listed = block_on(store.list_all(&prefix.to_string_lossy()))?;
+        let keys = listed.iter().map(|it| Path::new(&it.key));
+        let manifests: Vec<_> = keys.filter(|it| part_of(it) == Some(Part::Manifest)).collect();
         for manifest in &manifests {
             self.remote_segment(Objects::Store(store), manifest)?;
         }
@@ -121,7 +123,7 @@ impl Report<'_> {
             bytes_text(length as f64)
         );
         self.begin(&log, "remote segment", &about)?;
-        let keyring = self.store.map_or_else(Keyring::default, |store| store.keyring.clone());
+        let keyring = self.store.map_or_else(Keyring::default, |(_, keyring)| keyring.clone());
         let decoder = match Decoder::new(&parsed, &keyring) {
             Ok(decoder) => decoder,
             Err(why) => {

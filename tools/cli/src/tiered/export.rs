@@ -10,10 +10,11 @@ use clap::Args;
 use flowstone_batch::Codec;
 use flowstone_client::NewTopic;
 use flowstone_types::{PartitionId, Uuid};
+use flowstone_wire::tiered::TieredStatus;
 use serde_json::json;
 
 use super::inventory::{Depth, Inventory};
-use super::leader::{TieredTopic, tiered_topics};
+use super::leader::{TieredTopic, find_broker, tiered_topics};
 use super::prefixes;
 use super::records::{self, COPY_FINISHED, DELETE_FINISHED, DELETE_STARTED, TOPIC};
 use super::store::{Store, StoreOption};
@@ -123,16 +124,13 @@ impl Export {
 fn require_no_uploads(cluster: &mut Cluster, topics: &[TieredTopic]) -> anyhow::Result<()> {
     let uploading: Vec<_> =
         topics.iter().filter(|it| !it.is_copy_disabled).map(|it| it.layout.name.as_str()).collect();
-    for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        if !uploading.is_empty()
-            && survey::tiered(cluster, broker)?.is_some_and(|it| !it.is_read_only)
-        {
-            bail!(
-                "Apache Kafka would miss later uploads of these topics: {}. First run for each: flowstone configs set --topic TOPIC \
-                 remote.log.copy.disable=true local.retention.ms=-2 local.retention.bytes=-2",
-                uploading.join(", ")
-            );
-        }
+    let uploads = |status: Option<TieredStatus>| status.is_some_and(|it| !it.is_read_only);
+    if !uploading.is_empty() && find_broker(cluster, Duration::ZERO, uploads)?.is_some() {
+        bail!(
+            "Apache Kafka would miss later uploads of these topics: {}. First run for each: flowstone configs set --topic TOPIC \
+             remote.log.copy.disable=true local.retention.ms=-2 local.retention.bytes=-2",
+            uploading.join(", ")
+        );
     }
     Ok(())
 }

@@ -4,7 +4,6 @@
 //! start is asked afterwards, so that a segment that expires meanwhile is not missed.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 
 use flowstone_objects::ObjectError;
 use flowstone_runtime::local::oneshot;
@@ -211,7 +210,7 @@ async fn objects(
 ) -> Result<(Vec<Segment>, Vec<StartMarker>), ObjectError> {
     let mut listed = BTreeMap::<SegmentId, Sizes>::new();
     let mut markers = Vec::new();
-    for object in Box::pin(store.objects.list_all(prefix, None)).await? {
+    for object in store.objects.list_all(prefix).await? {
         match names::parse_key(&object.key) {
             Some((_, _, Object::Segment(segment, part))) => {
                 listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
@@ -220,11 +219,13 @@ async fn objects(
             None => {}
         }
     }
-    let reader =
-        Rc::new(Reader { store: store.clone(), prefix: prefix.to_owned(), partition, depth });
     let mut reads = listed.into_iter().map(|(id, sizes)| {
-        let (reader, (done, read)) = (Rc::clone(&reader), oneshot::<Segment>());
-        spawn(async move { drop(done.send(reader.read(id, sizes).await)) });
+        let (store, prefix, (done, read)) = (store.clone(), prefix.to_owned(), oneshot());
+        spawn(async move {
+            let mut segment = Segment { id, manifest: None, fault: None };
+            segment.fault = segment.read(&store, &prefix, partition, sizes, depth).await.err();
+            drop(done.send(segment));
+        });
         read
     });
     let mut under_way: VecDeque<_> = reads.by_ref().take(SEGMENTS_AT_ONCE).collect();
@@ -239,48 +240,34 @@ async fn objects(
     Ok((segments, markers))
 }
 
-struct Reader {
-    store: Store,
-    prefix: String,
-    partition: PartitionId,
-    depth: Depth,
-}
-
-impl Reader {
-    async fn read(&self, id: SegmentId, sizes: Sizes) -> Segment {
-        match self.manifest(id, sizes).await {
-            Ok(manifest) => {
-                let fault = self.check(&manifest, sizes).await.err();
-                Segment { id, manifest: Some(manifest), fault }
-            }
-            Err(fault) => Segment { id, manifest: None, fault: Some(fault) },
-        }
-    }
-
-    async fn manifest(&self, id: SegmentId, sizes: Sizes) -> Result<Manifest, Fault> {
-        let part = Part::Manifest;
-        sizes[part as usize].ok_or(Fault::Incomplete(part))?;
-        let bytes = Box::pin(self.store.objects.get(&id.key(&self.prefix, part), None)).await;
+impl Segment {
+    /// Reads its manifest, and checks the other objects.
+    async fn read(
+        &mut self,
+        store: &Store,
+        prefix: &str,
+        partition: PartitionId,
+        sizes: Sizes,
+        depth: Depth,
+    ) -> Result<(), Fault> {
+        let (size, part) =
+            (|part: Part| sizes[part as usize].ok_or(Fault::Incomplete(part)), Part::Manifest);
+        size(part)?;
+        let bytes = Box::pin(store.objects.get(&self.id.key(prefix, part), None)).await;
         let bytes = bytes.map_err(|error| Fault::of_call(part, error))?;
-        Manifest::parse_of(&bytes, self.partition, id).map_err(Fault::damaged(part))
-    }
-
-    async fn check(&self, manifest: &Manifest, sizes: Sizes) -> Result<(), Fault> {
+        let manifest = Manifest::parse_of(&bytes, partition, self.id);
+        let manifest = &*self.manifest.insert(manifest.map_err(Fault::damaged(part))?);
         for (part, stated) in manifest.object_bytes() {
-            let bytes = sizes[part as usize].ok_or(Fault::Incomplete(part))?;
+            let bytes = size(part)?;
             if bytes != stated {
-                return Err(Fault::Damaged(
-                    part,
-                    format!("it has {bytes} bytes, and its manifest states {stated}"),
-                ));
+                let why = format!("it has {bytes} bytes, and its manifest states {stated}");
+                return Err(Fault::Damaged(part, why));
             }
         }
-        let decoder = Decoder::new(manifest, &self.store.keyring).map_err(Fault::Key)?;
-        if self.depth == Depth::Manifests {
+        let decoder = Decoder::new(manifest, &store.keyring).map_err(Fault::Key)?;
+        if depth == Depth::Manifests {
             return Ok(());
         }
-        Contents { objects: &self.store.objects, prefix: &self.prefix, manifest, decoder }
-            .check()
-            .await
+        Contents { objects: &store.objects, prefix, manifest, decoder }.check().await
     }
 }

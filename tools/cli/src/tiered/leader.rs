@@ -1,6 +1,7 @@
 //! What the cluster says about tiered partitions. Apache Kafka answers these requests too.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use flowstone_tiering::History;
 use flowstone_types::{LeaderEpoch, Offset};
@@ -8,8 +9,10 @@ use flowstone_wire::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use flowstone_wire::messages::{BrokerId, OffsetForLeaderEpochRequest};
+use flowstone_wire::tiered::TieredStatus;
 use flowstone_wire::{ErrorCode, topic_name};
 
+use super::POLL_INTERVAL;
 use crate::client::{Cluster, Topic, until};
 use crate::commands::configs;
 use crate::failure::{Failure, check};
@@ -57,6 +60,24 @@ pub fn tiered_topics(cluster: &mut Cluster, named: &[String]) -> Result<Vec<Tier
         }
     }
     Ok(topics)
+}
+
+/// The first broker whose status `matches`, and still does after this `wait`. Apache Kafka and a broker without a store have no status.
+pub fn find_broker(
+    cluster: &mut Cluster,
+    wait: Duration,
+    matches: impl Fn(Option<TieredStatus>) -> bool,
+) -> Result<Option<i32>, Failure> {
+    let deadline = Instant::now() + wait;
+    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
+        while matches(survey::tiered(cluster, id)?) {
+            if Instant::now() >= deadline {
+                return Ok(Some(id));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+    Ok(None)
 }
 
 /// The offset for one of the special timestamps of ListOffsets.

@@ -1,6 +1,5 @@
 //! `flowstone tiered`: the state of tiered storage, a check of its objects, a restore from them, and the way back to Apache Kafka.
 
-mod blocking;
 mod contents;
 mod discard;
 mod export;
@@ -22,7 +21,7 @@ use clap::Subcommand;
 
 use crate::Common;
 
-pub use blocking::BlockingStore;
+pub use store::read_settings;
 
 /// The pause between two questions to a broker that a command waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

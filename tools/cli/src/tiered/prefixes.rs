@@ -32,7 +32,7 @@ pub async fn unknown(
     let used: BTreeSet<_> =
         topics.iter().map(|it| names::topic_prefix(&it.layout.name, it.layout.id)).collect();
     let (mut unknown, mut partitions) = (BTreeMap::<String, Unknown>::new(), BTreeSet::new());
-    let count = |object: &Object| {
+    let count = |object: Object| {
         let prefix = object.key.split_inclusive('/').next().unwrap_or_default();
         if used.contains(prefix)
             || [names::CLUSTER, names::BROKERS, names::TOPICS, names::DELETED].contains(&prefix)
@@ -50,7 +50,7 @@ pub async fn unknown(
         entry.bytes = entry.bytes.saturating_add(object.bytes);
         entry.topic = parsed.map(|it| it.1).or(entry.topic.take());
     };
-    store.each_object(count).await?;
+    store.objects.each_object("", count).await?;
     let findings = unknown.iter().map(|(prefix, it)| it.finding(prefix, cluster)).collect();
     Ok(Unused { findings, partitions })
 }

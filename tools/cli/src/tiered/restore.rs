@@ -22,7 +22,7 @@ use serde_json::json;
 use super::POLL_INTERVAL;
 use super::contents::Fault;
 use super::inventory::{Depth, Inventory};
-use super::leader::tiered_topics;
+use super::leader::{find_broker, tiered_topics};
 use super::store::{Store, StoreOption};
 use super::stored_topics::{StoredTopic, stored_topics};
 use super::takeover::{self, RETENTION, UNLIMITED};
@@ -98,7 +98,14 @@ impl Restore {
     }
 
     async fn restore(&self, store: &mut Store, cluster: &mut Cluster) -> anyhow::Result<Table> {
-        require_brokers(cluster)?;
+        // Another broker would begin a restored partition at offset 0.
+        if let Some(id) =
+            find_broker(cluster, Duration::ZERO, |it| !it.is_some_and(|it| it.can_restore))?
+        {
+            bail!(
+                "broker {id} has no store, or its release cannot restore topics. Configure or upgrade it"
+            );
+        }
         let mut table = Table::new(&["topic", "id", "partition", "action", "start", "end"]);
         let is_shut_out = store.is_adopted() && takeover::is_shut_out(cluster)?;
         let tiered: BTreeMap<Uuid, String> = tiered_topics(cluster, &[])?
@@ -514,18 +521,6 @@ fn restored_configs(configs: &BTreeMap<String, String>) -> BTreeMap<&str, &str> 
     let set =
         RETENTION.map(|key| (key, UNLIMITED)).into_iter().chain([(TopicTiering::KEY, "true")]);
     [("cleanup.policy", "delete")].into_iter().chain(kept).chain(set).collect()
-}
-
-/// Another broker would begin a restored partition at offset 0.
-fn require_brokers(cluster: &mut Cluster) -> anyhow::Result<()> {
-    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        if !survey::tiered(cluster, id)?.is_some_and(|it| it.can_restore) {
-            bail!(
-                "broker {id} has no store, or its release cannot restore topics. Configure or upgrade it"
-            );
-        }
-    }
-    Ok(())
 }
 
 /// The leader needs the epochs and the producers of the `last` segment. The offsets from `end` on are used again, so no damaged

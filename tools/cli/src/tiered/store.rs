@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use flowstone_objects::{Limits, Object, ObjectError, ObjectStore};
+use flowstone_objects::{Limits, ObjectError, ObjectStore};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_segments::{Keyring, MANIFEST_BYTES_MAX, names};
 
 use crate::Common;
-use crate::client::Cluster;
+use crate::client::{Cluster, block_on};
 use crate::commands::format::load;
 use crate::failure::Failure;
 
@@ -49,7 +49,7 @@ pub fn read_settings(config: &Path, timeout: Duration) -> anyhow::Result<RemoteS
 }
 
 impl StoreOption {
-    /// Runs `work` on the store's thread. A call to the cluster blocks that thread, so no call to the store may be under way.
+    /// Runs `work` to its end. A call to the cluster blocks it, so no call to the store may be under way.
     /// The store may be that of another cluster.
     pub fn open<T>(
         &self,
@@ -57,15 +57,13 @@ impl StoreOption {
         work: impl AsyncFnOnce(&mut Store, &mut Cluster) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let RemoteSettings { location, keyring, .. } = read_settings(&self.config, common.timeout)?;
-        let name = location.to_string();
-        flowstone_objects::run(location, async move |objects: ObjectStore| -> anyhow::Result<T> {
-            let mut cluster = common.connect()?;
-            cluster.refresh(None)?;
-            let cluster_id = cluster.id.clone().context("the cluster does not tell its id")?;
-            let mut store = Store { objects, keyring, name, owner: None, cluster_id };
-            Box::pin(store.read_owner()).await?;
-            Box::pin(work(&mut store, &mut cluster)).await
-        })?
+        let (objects, name) = (ObjectStore::new(&location), location.to_string());
+        let mut cluster = common.connect()?;
+        cluster.refresh(None)?;
+        let cluster_id = cluster.id.clone().context("the cluster does not tell its id")?;
+        let mut store = Store { objects, keyring, name, owner: None, cluster_id };
+        block_on(store.read_owner())?;
+        block_on(Box::pin(work(&mut store, &mut cluster)))
     }
 }
 
@@ -114,19 +112,6 @@ impl Store {
             );
         }
         Ok(())
-    }
-
-    /// Lists the whole store, without keeping the listing.
-    pub async fn each_object(&self, mut take: impl FnMut(&Object)) -> Result<(), ObjectError> {
-        let mut token = None::<String>;
-        loop {
-            let page = Box::pin(self.objects.list("", None, token.as_deref())).await?;
-            page.objects.iter().for_each(&mut take);
-            token = page.next;
-            if token.is_none() {
-                return Ok(());
-            }
-        }
     }
 
     async fn read_owner(&mut self) -> Result<(), ObjectError> {

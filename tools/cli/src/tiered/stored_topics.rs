@@ -40,7 +40,8 @@ pub async fn stored_topics(store: &Store) -> anyhow::Result<Vec<StoredTopic>> {
     let mut listed = BTreeMap::<Uuid, Listed>::new();
     let (mut described, mut removed, mut other_prefixes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
-    let note = |flowstone_objects::Object { key, .. }: &_| {
+    let note = |object: flowstone_objects::Object| {
+        let key = &object.key;
         if let Some((name, id, object)) = names::parse_key(key) {
             let new = || Listed { name: name.to_owned(), ..Listed::default() };
             let topic = listed.entry(id.topic).or_insert_with(new);
@@ -56,7 +57,7 @@ pub async fn stored_topics(store: &Store) -> anyhow::Result<Vec<StoredTopic>> {
         let prefix = key.strip_suffix(names::CLUSTER).filter(|it| !it.is_empty());
         other_prefixes.extend(prefix.map(str::to_owned));
     };
-    store.each_object(note).await?;
+    store.objects.each_object("", note).await?;
     let mut topics = Vec::new();
     for id in described {
         let key = names::description(id);

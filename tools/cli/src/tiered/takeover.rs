@@ -13,13 +13,12 @@ use flowstone_tiering::FenceObject;
 use flowstone_wire::tiered::TieredStatus;
 
 use super::POLL_INTERVAL;
-use super::leader::tiered_topics;
+use super::leader::{find_broker, tiered_topics};
 use super::store::Store;
 use crate::client::{Cluster, block_on};
 use crate::commands::configs;
 use crate::doctor::ask_nodes;
 use crate::failure::Failure;
-use crate::survey;
 
 /// The keys that limit what a topic keeps in both tiers.
 pub const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
@@ -71,11 +70,12 @@ pub fn is_shut_out(cluster: &mut Cluster) -> Result<bool, Failure> {
     let may_claim = !tiered_topics(cluster, &[])?.is_empty();
     let deadline = Instant::now() + HOLDS_WITHIN;
     loop {
-        let without = brokers_without_store(cluster)?;
-        if without.values().any(|it| it.is_shut_out) {
+        let is_lacking = broker_without_store(cluster, Duration::ZERO)?.is_some();
+        let is_out = |it: TieredStatus| it.lacks_store() && it.is_shut_out;
+        if find_broker(cluster, Duration::ZERO, |it| it.is_some_and(is_out))?.is_some() {
             return Ok(true);
         }
-        if without.is_empty() || !may_claim {
+        if !is_lacking || !may_claim {
             return Ok(false);
         }
         if Instant::now() >= deadline {
@@ -126,19 +126,12 @@ pub fn tell_retention(topic: &str, former: &BTreeMap<String, String>) {
 
 /// Returns once all brokers hold the store. Call it after [`require_no_other_user`].
 pub async fn let_brokers_claim(store: &Store, cluster: &mut Cluster) -> anyhow::Result<()> {
-    if !brokers_without_store(cluster)?.is_empty() {
+    if broker_without_store(cluster, Duration::ZERO)?.is_some() {
         let keys: Vec<String> = foreign_claims(store, cluster).await?.into_keys().collect();
         Box::pin(store.objects.delete(&keys)).await?;
     }
-    let deadline = Instant::now() + cluster.timeout + HOLDS_WITHIN;
-    while let Some(id) = brokers_without_store(cluster)?.into_keys().next() {
-        if Instant::now() >= deadline {
-            bail!(
-                "broker {id} cannot take over {}. `flowstone tiered status` shows why",
-                store.name
-            );
-        }
-        sleep(POLL_INTERVAL);
+    if let Some(id) = broker_without_store(cluster, cluster.timeout + HOLDS_WITHIN)? {
+        bail!("broker {id} cannot take over {}. `flowstone tiered status` shows why", store.name);
     }
     Ok(())
 }
@@ -146,7 +139,7 @@ pub async fn let_brokers_claim(store: &Store, cluster: &mut Cluster) -> anyhow::
 /// The objects that no running broker of this cluster has written.
 async fn foreign_claims(store: &Store, cluster: &mut Cluster) -> anyhow::Result<Claims> {
     let mut claims = Claims::new();
-    for object in Box::pin(store.objects.list_all(names::BROKERS, None)).await? {
+    for object in store.objects.list_all(names::BROKERS).await? {
         if let Some(content) = store.objects.get_if_present(&object.key).await? {
             claims.insert(object.key, FenceObject::decode(&content));
         }
@@ -159,12 +152,6 @@ async fn foreign_claims(store: &Store, cluster: &mut Cluster) -> anyhow::Result<
     Ok(claims)
 }
 
-fn brokers_without_store(cluster: &mut Cluster) -> Result<BTreeMap<i32, TieredStatus>, Failure> {
-    let mut all = BTreeMap::new();
-    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        let status = survey::tiered(cluster, id)?;
-        let status = status.filter(TieredStatus::lacks_store);
-        all.extend(status.map(|it| (id, it)));
-    }
-    Ok(all)
+fn broker_without_store(cluster: &mut Cluster, wait: Duration) -> Result<Option<i32>, Failure> {
+    find_broker(cluster, wait, |status| status.is_some_and(|it| it.lacks_store()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
@@ -10,15 +10,16 @@ use flowstone_objects::ObjectError;
 use flowstone_segments::{Manifest, SegmentId, names};
 use flowstone_tiering::{FenceObject, Reconciliation};
 use flowstone_types::Offset;
+use flowstone_wire::tiered::TieredStatus;
 use indicatif::{ProgressBar, ProgressFinish, ProgressIterator};
 use serde_json::json;
 
 use super::contents::Fault;
 use super::inventory::{Depth, Inventory};
-use super::leader::{self, TieredTopic, tiered_topics};
+use super::leader::{self, TieredTopic, find_broker, tiered_topics};
+use super::prefixes;
 use super::store::{Store, StoreOption};
 use super::takeover::is_shut_out;
-use super::{POLL_INTERVAL, prefixes};
 use crate::Common;
 use crate::client::Cluster;
 use crate::failure::Failure;
@@ -232,18 +233,11 @@ async fn lifecycle(store: &Store) -> Vec<Finding> {
 
 /// An empty store would split the history if a broker has another one. That broker keeps reporting no problem.
 fn require_no_other_store(cluster: &mut Cluster, store: &str) -> anyhow::Result<()> {
-    let deadline = Instant::now() + NOTICED_WITHIN;
-    for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        while survey::tiered(cluster, id)?
-            .is_some_and(|it| !it.problem.contains(names::CLUSTER) && !it.is_read_only)
-        {
-            if Instant::now() >= deadline {
-                bail!(
-                    "broker {id} uses another store than {store}. All brokers need the same bucket and prefix, or the same mount"
-                );
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+    let has_store = |it: TieredStatus| !it.problem.contains(names::CLUSTER) && !it.is_read_only;
+    if let Some(id) = find_broker(cluster, NOTICED_WITHIN, |it| it.is_some_and(has_store))? {
+        bail!(
+            "broker {id} uses another store than {store}. All brokers need the same bucket and prefix, or the same mount"
+        );
     }
     Ok(())
 }
