@@ -104,6 +104,11 @@ class Broker:
         """SIGSTOP: the process stands still, and its connections stay open."""
         self.process.send_signal(signal.SIGSTOP)
 
+    def pause_all_threads(self):
+        """The same, but returns only once no thread can rename or remove a file. A thread on a hung disk would never stop."""
+        self.pause()
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+
     def go_on(self):
         """SIGCONT: the end of a pause."""
         self.process.send_signal(signal.SIGCONT)
