@@ -6,11 +6,13 @@ use core::time::Duration;
 use flowstone_types::{Instant, PartitionId, Uuid};
 
 const SHARDS: usize = 16;
-const PARTITIONS: usize = 96;
+const PARTITIONS_PER_SHARD: usize = 6;
+const PARTITIONS: usize = PARTITIONS_PER_SHARD * SHARDS;
 
 /// A broker with one topic.
 struct Broker {
     planner: Planner,
+    shards: usize,
     owners: Vec<usize>,
     now: Instant,
     /// The CPU time of an operation.
@@ -24,23 +26,27 @@ fn id(index: usize) -> PartitionId {
     PartitionId { topic: Uuid(0xfeed_0000_0000_0001), index: index as i32 }
 }
 
-fn homes() -> Vec<usize> {
-    (0..PARTITIONS).map(|index| home_of(id(index), &(0..SHARDS))).collect()
+fn homes(shards: usize) -> Vec<usize> {
+    (0..PARTITIONS_PER_SHARD * shards).map(|index| home_of(id(index), &(0..shards))).collect()
 }
 
 impl Broker {
     fn with_cpus(cpus: usize) -> Self {
+        Self::new(SHARDS, cpus)
+    }
+
+    fn new(shards: usize, cpus: usize) -> Self {
         let now = Instant(1);
-        let planner = Planner::new(Shards { all: 0..SHARDS, cpus, offset: 3 }, now);
+        let planner = Planner::new(Shards { all: 0..shards, cpus, offset: 3 }, now);
         let cost = Duration::from_micros(5);
-        Self { planner, owners: homes(), now, cost, bytes: 8 << 10, can_move: true }
+        Self { planner, shards, owners: homes(shards), now, cost, bytes: 8 << 10, can_move: true }
     }
 
     /// Each partition has `rate` operations in each second. Returns the number of moves that were asked for.
     fn run(&mut self, seconds: u64, mut rate: impl FnMut(usize) -> u32) -> usize {
         let mut count = 0;
         for _ in 0..seconds {
-            let mut loads = vec![ShardLoad::default(); SHARDS];
+            let mut loads = vec![ShardLoad::default(); self.shards];
             for (index, owner) in self.owners.iter().enumerate() {
                 let (rate, load) = (rate(index), &mut loads[*owner]);
                 let operations = u64::from(rate);
@@ -107,7 +113,7 @@ fn the_shards_in_use_follow_the_load() {
         assert_eq!(broker.used(), used, "after {seconds} s at {rate}");
     }
     broker.run(301, |_| 0);
-    assert_eq!((broker.planner.partitions(), broker.owners), (0, homes()));
+    assert_eq!((broker.planner.partitions(), broker.owners), (0, homes(SHARDS)));
 }
 
 #[test]
@@ -119,7 +125,7 @@ fn a_busy_shard_keeps_its_partitions_while_no_work_waits() {
 }
 
 #[test]
-fn the_shards_in_use_double_until_no_work_waits() {
+fn the_shards_in_use_grow_until_no_work_waits() {
     let mut broker =
         Broker { bytes: 100, cost: Duration::from_micros(10), ..Broker::with_cpus(16) };
     broker.run(5, |_| 30);
@@ -129,7 +135,28 @@ fn the_shards_in_use_double_until_no_work_waits() {
         used.push(broker.used());
     }
     used.dedup();
-    assert_eq!(used, [1, 2, 4]);
+    assert_eq!(used, [1, 4]);
+}
+
+/// With 100 bytes, only the overload shows the burst. With 2,000, each full shard also asks for one more by its bytes.
+#[test]
+fn a_burst_after_a_quiet_minute_has_its_shards_of_64_in_three_reports() {
+    for (needed, bytes, trickle) in
+        [(2, 100, 1), (8, 100, 0), (16, 2000, 1), (32, 100, 1), (64, 2000, 0)]
+    {
+        let cost = Duration::from_micros(10);
+        let mut broker = Broker { cost, bytes, ..Broker::new(64, 64) };
+        broker.run(5, |_| 1);
+        broker.run(60, |_| trickle);
+        assert_eq!(broker.used(), 1);
+        // It keeps `needed` shards 70 % busy.
+        let rate = (needed * 70_000 / broker.owners.len()) as u32;
+        broker.run(3, |_| rate);
+        assert!(broker.used() >= needed, "{} of {needed} at {bytes} bytes", broker.used());
+        broker.run(200, |_| rate);
+        let width = broker.planner.width();
+        assert!((needed..=2 * needed).contains(&width), "{width} for {needed} at {bytes} bytes");
+    }
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! How many shards the partitions with traffic use.
 //!
-//! A shard is filled before the next is used. The width doubles while work waits, and the work at which that happened limits a shard
-//! for a while. CPU time alone cannot say whether fewer shards are enough, because the same work costs more on more shards.
+//! A shard is filled before the next is used. An overloaded shard does not show how much work waits, so the width reaches all shards
+//! in two steps. The work at which that happened limits a shard for a while. CPU time alone cannot say whether fewer shards are
+//! enough, because the same work costs more on more shards.
 
 use crate::shards::Shards;
 use core::time::Duration;
@@ -13,6 +14,8 @@ const BYTES_MAX: u64 = 160 << 20;
 const PARTITIONS_MAX: u64 = 1000;
 /// So many reports in a row must show an overloaded shard. A single one may be due to moves, or to a new topic.
 const OVERLOADED_REPORTS: u32 = 2;
+/// The width then grows by this factor. If the next report shows an overload too, all shards are used.
+const OVERLOADED_GROWTH: usize = 4;
 /// How long fewer shards must be enough before fewer are used.
 const NARROWS_AFTER: Duration = Duration::from_secs(30);
 /// How long the first overload limits a shard's work. The time doubles with each further one.
@@ -63,11 +66,14 @@ impl Width {
     pub fn follow(&mut self, shards: &Shards, demand: Demand, now: Instant) {
         let is_overloaded = demand.is_overloaded && self.count < shards.all.len();
         self.overloaded_reports = if is_overloaded { self.overloaded_reports + 1 } else { 0 };
-        if self.overloaded_reports == OVERLOADED_REPORTS {
+        if self.overloaded_reports >= OVERLOADED_REPORTS {
             let limit = (demand.work / self.count as u64 * 3 / 4).max(1);
             self.limit = (limit, now.after(self.limited_for));
             self.limited_for = LIMITED_MAX.min(self.limited_for * 2);
-            return self.set(shards.round_up(2 * self.count as u64));
+            let is_first_step = self.overloaded_reports == OVERLOADED_REPORTS;
+            let count =
+                if is_first_step { self.count * OVERLOADED_GROWTH } else { shards.all.len() };
+            return self.set(shards.round_up(count as u64));
         }
         let ample = self.ample(shards, demand, now);
         let needed = self.needed(demand, 100, now);
@@ -90,7 +96,7 @@ impl Width {
     }
 
     pub const fn set(&mut self, count: usize) {
-        if count != self.count {
+        if count < self.count {
             self.overloaded_reports = 0;
         }
         (self.count, self.spare) = (count, None);
