@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// How long a read may take. New metadata may wait meanwhile, so this is well below `broker.session.timeout.ms`.
 const READ_MAX: Duration = Duration::from_secs(3);
-/// Reads that may be under way. Each one that hangs takes one of the eight threads that also compute handshakes.
+/// Reads that may be under way. Each one that hangs takes a thread of `offload`, and a small host has eight.
 const READS_MAX: usize = 4;
 
 static READS: AtomicUsize = AtomicUsize::new(0);

@@ -7,7 +7,7 @@ use crate::api;
 use crate::broker::Broker;
 use bytes::Bytes;
 use flowstone_base::budget::Budget;
-use flowstone_runtime::{now, offload, sleep, wall_clock};
+use flowstone_runtime::{now, offload_login, sleep, wall_clock};
 use flowstone_security::login::state::{Answer, Login, Next, Now, Refused};
 use flowstone_shard::connections::client::ConnectionState;
 use flowstone_shard::connections::end::End;
@@ -240,7 +240,7 @@ async fn take(
             or(have_come, is_in_the_way).await?;
         }
         let _turn = broker.security.login_turns.acquire().await;
-        let step = offload(work.run).await;
+        let step = offload_login(work.run).await;
         next = login(state).go_on(step, time());
     }
 }

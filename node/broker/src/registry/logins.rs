@@ -7,7 +7,7 @@ use super::state::Verified;
 use crate::broker::Broker;
 use flowstone_http::RequestHead;
 use flowstone_metadata::Image;
-use flowstone_runtime::{now, offload, sleep, wall_clock};
+use flowstone_runtime::{now, offload_login, sleep, wall_clock};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::exchange::{Exchange, Invalid, Proved, Step, Users};
 use flowstone_security::login::settings::{Logins, Method};
@@ -152,9 +152,10 @@ async fn finish(
     loop {
         step = match (step?, scram.take()) {
             (Step::Done(who, _), _) => return Ok(who),
-            (Step::Slow(work), _) => offload(work.run).await,
+            (Step::Slow(work), _) => offload_login(work.run).await,
             (Step::Challenge(exchange, challenge), Some((greeting, password))) => {
-                let (_, proof) = offload(move || greeting.answer(&challenge, &password)).await?;
+                let (_, proof) =
+                    offload_login(move || greeting.answer(&challenge, &password)).await?;
                 exchange.take(&proof, users)
             }
             // A token is refused in two steps.

@@ -3,12 +3,12 @@
 use crate::Security;
 use bytes::Bytes;
 use flowstone_client::{Connection, SaslError, Socket};
-use flowstone_runtime::{now, offload, sleep};
+use flowstone_runtime::{now, offload_login, sleep};
 use flowstone_tls::credentials::{self, Conversation, Credentials};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Most threads of the process that wait for a KDC. The other threads of `offload` stay free while it is away.
+/// Most threads of the process that wait for a KDC. The other threads of `offload_login` stay free while it is away.
 const KDC_CALLS_MAX: usize = 2;
 /// How often a login checks whether it may ask the KDC.
 const KDC_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -48,7 +48,7 @@ impl Security {
         let answer = async |challenge: Bytes| {
             let mut conversation = kept.take().expect("each step puts it back");
             // Hashing the password takes milliseconds.
-            let step = offload(move || (conversation.answer(&challenge), conversation));
+            let step = offload_login(move || (conversation.answer(&challenge), conversation));
             let (next, conversation) = step.await;
             kept = Some(conversation);
             next
@@ -78,7 +78,7 @@ async fn begin(
         }
         sleep(KDC_POLL_INTERVAL).await;
     }
-    offload(move || {
+    offload_login(move || {
         let first = first();
         CALLS.fetch_sub(1, Ordering::Relaxed);
         first

@@ -58,6 +58,7 @@ where
     let count = cpus.len();
     assert!(count > 0, "a plan without a shard");
     topology::note_allowed()?;
+    ring::size_pools(thread::available_parallelism().map_or(count, usize::from));
     grow_descriptor_table();
     let mut shards = Vec::with_capacity(count);
     for (index, cpu) in cpus.into_iter().enumerate() {

@@ -70,8 +70,8 @@ pub use net::{
 pub use ring::{DiskTraits, block_on, catch_termination, set_disks};
 pub use task::{
     busy_nanos, deadline, give_way, hangups, loop_delays, now, offload, offload_costly,
-    offload_remote, open_files_max, random_bytes, random_u64, shard_count, shard_index, sleep,
-    sleep_until, sleeps, spawn, stalled_since, termination, turn_began, wall_clock, watch_stalls,
-    yield_now,
+    offload_login, offload_remote, open_files_max, random_bytes, random_u64, shard_count,
+    shard_index, sleep, sleep_until, sleeps, spawn, stalled_since, termination, turn_began,
+    wall_clock, watch_stalls, yield_now,
 };
 pub use yielder::Yielder;

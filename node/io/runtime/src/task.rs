@@ -131,6 +131,11 @@ pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     world!(ring::offload(work).await, crate::sim::offload(work).await)
 }
 
+/// As [`offload`], for TLS handshakes and SASL. They have threads of their own, so records never wait behind them.
+pub async fn offload_login<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    world!(ring::offload_login(work).await, crate::sim::offload(work).await)
+}
+
 /// As [`offload`], for work whose cost a client chooses. Such work has a few threads of its own and runs in the order of
 /// arrival, so it delays only its like.
 pub async fn offload_costly<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

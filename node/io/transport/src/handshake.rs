@@ -6,7 +6,7 @@
 use crate::patience::within;
 use crate::secured::Secured;
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, now, offload};
+use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, now, offload_login};
 use flowstone_tls::{RECORD_BYTES_MAX, Refusal, Session};
 use std::io;
 use std::time::Duration;
@@ -89,7 +89,7 @@ async fn talk(socket: &Connection, tls: &Secured, turns: &Turns) -> Result<(), H
             return Err(HandshakeError::Lost(io::ErrorKind::ConnectionAborted.into()));
         }
         is_beginning = false;
-        let step = offload(move || {
+        let step = offload_login(move || {
             let mut plain = Vec::new();
             let taken = session.receive(&buffer, &mut plain);
             (session, plain, taken)

@@ -33,7 +33,7 @@ pub(crate) use file::File;
 pub(crate) use host_name::host_name;
 pub(crate) use mail::{Mailbox, Mailer, mailbox};
 pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
-pub(crate) use offload::{offload, offload_costly, offload_remote};
+pub(crate) use offload::{offload, offload_costly, offload_login, offload_remote, size_pools};
 pub(crate) use panic::EndOnPanic;
 pub(crate) use shard::{
     Opened, busy_nanos, fill_random, give_way, loop_delays, now, shard_count, shard_index, sleeps,

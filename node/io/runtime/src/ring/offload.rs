@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -10,8 +11,9 @@ use super::mail::mailbox;
 use super::panic::EndOnPanic;
 use crate::launch::topology::unpin;
 
-/// Maximum number of threads for computation.
-const COMPUTING_MAX: usize = 8;
+/// Maximum number of threads for computation on a host with few CPUs, and as many for logins. Some of them may wait for a name
+/// server or a KDC.
+const SMALL_HOST_MAX: usize = 8;
 
 /// Maximum number of threads for computations whose cost a client chooses.
 const COSTLY_MAX: usize = 2;
@@ -24,7 +26,8 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-static COMPUTING: Pool = Pool::new(COMPUTING_MAX);
+static COMPUTING: Pool = Pool::new(SMALL_HOST_MAX);
+static LOGINS: Pool = Pool::new(SMALL_HOST_MAX);
 static COSTLY: Pool = Pool::new(COSTLY_MAX);
 static REMOTE: Pool = Pool::new(REMOTE_MAX);
 
@@ -32,7 +35,7 @@ static REMOTE: Pool = Pool::new(REMOTE_MAX);
 pub(super) struct Pool {
     state: Mutex<State>,
     more: Condvar,
-    threads_max: usize,
+    threads_max: AtomicUsize,
     /// Starts a thread that serves the pool.
     start: fn(&'static Self) -> io::Result<()>,
 }
@@ -44,9 +47,22 @@ struct State {
     idle: usize,
 }
 
+/// Lets computations use all of `cpus`. Logins get half of them, so that a storm of logins leaves CPU time for records.
+pub(crate) fn size_pools(cpus: usize) {
+    COMPUTING.threads_max.fetch_max(cpus, Relaxed);
+    LOGINS.threads_max.fetch_max(cpus / 2, Relaxed);
+}
+
 /// Runs a computation beside the shards.
 pub(crate) async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     COMPUTING.ask(work).await
+}
+
+/// Runs a step of a handshake or a login. Other computations do not wait for it.
+pub(crate) async fn offload_login<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    LOGINS.ask(work).await
 }
 
 /// Runs a computation that may take seconds. Other computations do not wait for it.
@@ -74,6 +90,7 @@ impl Pool {
 
     const fn started_by(threads_max: usize, start: fn(&'static Self) -> io::Result<()>) -> Self {
         let state = State { queue: VecDeque::new(), threads: 0, idle: 0 };
+        let threads_max = AtomicUsize::new(threads_max);
         Self { state: Mutex::new(state), more: Condvar::new(), threads_max, start }
     }
 
@@ -97,7 +114,7 @@ impl Pool {
     pub(super) fn run(&'static self, work: Work) {
         let mut state = self.lock();
         state.queue.push_back(work);
-        if state.idle >= state.queue.len() || state.threads >= self.threads_max {
+        if state.idle >= state.queue.len() || state.threads >= self.threads_max.load(Relaxed) {
             drop(state);
             self.more.notify_one();
             return;
@@ -150,14 +167,30 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{block_on, deadline, now, spawn};
     use std::sync::Barrier;
-    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::sync::atomic::Ordering::SeqCst;
+
+    /// The logins end only after all computations have run at the same time.
+    #[test]
+    fn each_of_64_cpus_computes_while_logins_take_all_their_threads() {
+        static COMPUTATIONS: Barrier = Barrier::new(64);
+        static LOGINS_END: Barrier = Barrier::new(32 + 1);
+        size_pools(64);
+        let all_done = block_on(async {
+            (0..32).for_each(|_| spawn(offload_login(|| _ = LOGINS_END.wait())));
+            (1..64).for_each(|_| spawn(offload(|| _ = COMPUTATIONS.wait())));
+            let last = offload(|| (COMPUTATIONS.wait(), LOGINS_END.wait()));
+            deadline(now().after(Duration::from_mins(2)), last).await
+        });
+        assert!(all_done.is_some(), "work waits for a thread");
+    }
 
     #[test]
     fn all_work_is_done_where_no_thread_can_be_made() {
         static BOTH: Barrier = Barrier::new(2);
         static LEFT: AtomicUsize = AtomicUsize::new(2);
-        static POOL: Pool = Pool::started_by(COMPUTING_MAX, |_| {
+        static POOL: Pool = Pool::started_by(SMALL_HOST_MAX, |_| {
             BOTH.wait(); // Each has queued its work and counts on the other's thread.
             Err(io::ErrorKind::WouldBlock.into())
         });
