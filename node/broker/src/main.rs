@@ -256,7 +256,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
     let share = host.memory_bytes * u64::from(config.settings.memory_percent.unsigned_abs()) / 100;
     let share = if dev { share.min(DEV_MEMORY_BYTES) } else { share };
     let memory = config.settings.memory_bytes.map_or(share, i64::unsigned_abs);
-    set_memory_limit(usize::try_from(memory).unwrap_or(usize::MAX));
+    set_memory_limit(usize::try_from(memory).unwrap_or(usize::MAX), cpus.len());
     if memory < HUGE_PAGES_FROM_BYTES * cpus.len() as u64 {
         // The call fails only if the kernel has no huge pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);

@@ -705,7 +705,7 @@ metrics! {
         "Memory by use: log tails, cached reads from disk, indexes, catalogues of remote segments, unwritten batches, large requests being received or handled (arriving), produce requests that wait for their commit (requests), unsent responses, and pinned pages: sent without a copy and not read yet, or free within a huge page that is in use." =
         |all, out| all.memory_by_kind(out);
     Gauge "flowstone_memory_limit_bytes" [kind]
-        "A shard's even part of flowstone.memory.bytes (store), and the parts of it for the kinds arriving, requests and responses. A busy shard gets more, and an idle one as little as half." =
+        "A shard's even part of flowstone.memory.bytes (store), and the parts of it for the kinds arriving, requests and responses. A busy shard gets more, and an idle one as little as a quarter." =
         Scrape::memory_limits;
     Counter "flowstone_fetch_sent_bytes_total" [way]
         "Bytes of fetch responses to consumers and followers: copied (copy), or sent without a copy to this host (splice) or to another (send_zc)." =

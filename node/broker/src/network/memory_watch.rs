@@ -1,6 +1,7 @@
 //! Gives a shard the memory that its traffic earns it, and has its cache leave what the other uses need.
 
 use crate::broker::Broker;
+use flowstone_base::memory_balance::Traffic;
 use flowstone_runtime::{Sent, now};
 
 /// The memory of one shard.
@@ -9,13 +10,13 @@ pub struct MemoryWatch<'a> {
     /// The shard's memory now.
     bytes: u64,
     /// Its traffic up to the last report.
-    reported: u64,
+    reported: Traffic,
 }
 
 impl<'a> MemoryWatch<'a> {
     /// The shard has its even part.
     pub fn new(broker: &'a Broker) -> Self {
-        Self { broker, bytes: broker.node.memory.shard_bytes, reported: 0 }
+        Self { broker, bytes: broker.node.memory.shard_bytes, reported: Traffic::default() }
     }
 
     /// Reports the shard's traffic to the node, and takes or gives up memory. The controller's own shard has no part in that.
@@ -26,9 +27,13 @@ impl<'a> MemoryWatch<'a> {
             return;
         }
         let Sent { copy, splice, send_zc } = broker.connections.fetched.get();
-        let received = broker.connections.produced.get();
-        let traffic = received + broker.store.written_bytes() + copy + splice + send_zc;
-        let news = traffic - std::mem::replace(&mut self.reported, traffic);
+        let transferred = broker.connections.produced.get() + copy + splice + send_zc;
+        let written = broker.store.written_bytes();
+        let before = std::mem::replace(&mut self.reported, Traffic { written, transferred });
+        let news = Traffic {
+            written: written - before.written,
+            transferred: transferred - before.transferred,
+        };
         let mut balance = node.memory_balance.lock().expect("no shard panics and lives");
         self.bytes = balance.report(broker.index - node.data_shards.start, news, now());
         drop(balance);

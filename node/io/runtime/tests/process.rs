@@ -15,8 +15,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{Folder, on_one_shard, on_shards, skipped};
 use flowstone_runtime::{
-    DiskTraits, File, Io, OpenOptions, Plan, deadline, fs, io_in_use, launch, mailbox, now,
-    offload, probe, set_disks, set_io, shard_index, sleep, spawn, termination, yield_now,
+    Buffer, DiskTraits, File, Io, OpenOptions, Plan, deadline, fit_buffers, fs, io_in_use, launch,
+    mailbox, now, offload, probe, set_disks, set_io, set_memory_limit, shard_index,
+    shard_shares_max, sleep, spawn, termination, yield_now,
 };
 use rustix::process::{Resource, Rlimit, setrlimit};
 
@@ -138,6 +139,38 @@ fn of_an_ordinary_user(name: &str, user: u32) -> Command {
 fn limit(resource: Resource, value: u64) {
     let value = Some(value);
     setrlimit(resource, Rlimit { current: value, maximum: value }).unwrap();
+}
+
+/// The buffers are not written, so they take addresses and no memory.
+#[test]
+fn one_of_64_shards_has_addresses_for_all_memory_unless_addresses_are_limited() {
+    const GIB: usize = 1 << 30;
+    if !is_child() {
+        return check_success(
+            "one_of_64_shards_has_addresses_for_all_memory_unless_addresses_are_limited",
+        );
+    }
+    set_memory_limit(GIB, 64);
+    if shard_shares_max() == 1 {
+        return skipped("this host limits addresses");
+    }
+    set_memory_limit(4096 * GIB, 64);
+    assert!(shard_shares_max() < 64, "they would need 1 PiB of addresses");
+    set_memory_limit(8 * GIB, 64);
+    assert_eq!(shard_shares_max(), 64);
+    on_shards(64, |index| async move {
+        if index == 0 {
+            let cache: Vec<_> = (0..8 * 1024).map(|_| Buffer::lasting(1 << 20)).collect();
+            // A buffer without a place on this shard would count for all shards.
+            assert!(fit_buffers(0) >= 8 * GIB);
+            drop(cache);
+            assert!(fit_buffers(0) <= 2 << 20);
+            assert!(flowstone_runtime::memory().pooled <= 8 << 20);
+        }
+    });
+    limit(Resource::As, 1 << 50);
+    set_memory_limit(8 * GIB, 64);
+    assert_eq!(shard_shares_max(), 1);
 }
 
 /// Linux allows 8 MiB of locked memory by default. With 4 MiB the rings of one process fit, and those of the one before

@@ -25,7 +25,7 @@ pub struct Arena {
     /// `pages`.
     at_hand: [Vec<usize>; CLASS_COUNT],
     pub at_hand_bytes: usize,
-    /// Whether each block takes memory.
+    /// Whether each block takes memory, up to the last one that was ever used.
     is_resident: Vec<bool>,
     resident_pages: usize,
 }
@@ -35,8 +35,7 @@ impl Arena {
         let pages = Pages::new((bytes / PAGE_BYTES).min(PAGES_MAX));
         let region = Arc::new(Region::reserve(pages.count() * PAGE_BYTES)?);
         region.prefer_huge_pages();
-        let is_resident = vec![false; pages.count().div_ceil(BLOCK_PAGES)];
-        let at_hand = Default::default();
+        let (at_hand, is_resident) = Default::default();
         Ok(Self { region, pages, at_hand, at_hand_bytes: 0, is_resident, resident_pages: 0 })
     }
 
@@ -71,7 +70,11 @@ impl Arena {
 
     /// Notes that these pages take memory.
     pub fn touch(&mut self, first: usize, len: usize) {
-        for is in &mut self.is_resident[first / BLOCK_PAGES..(first + len).div_ceil(BLOCK_PAGES)] {
+        let end = (first + len).div_ceil(BLOCK_PAGES);
+        if end > self.is_resident.len() {
+            self.is_resident.resize(end, false);
+        }
+        for is in &mut self.is_resident[first / BLOCK_PAGES..end] {
             self.resident_pages += if std::mem::replace(is, true) { 0 } else { BLOCK_PAGES };
         }
     }
@@ -96,7 +99,7 @@ impl Arena {
         let goal = self.resident_pages.saturating_sub(bytes / PAGE_BYTES);
         for run in self.pages.longest_free().take_while(|run| run.len() >= BLOCK_PAGES) {
             let (before, end) = (self.resident_pages, run.end / BLOCK_PAGES);
-            let mut first = end;
+            let mut first = end.min(self.is_resident.len());
             while first > run.start.div_ceil(BLOCK_PAGES) && self.resident_pages > goal {
                 first -= 1;
                 if std::mem::take(&mut self.is_resident[first]) {

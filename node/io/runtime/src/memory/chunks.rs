@@ -61,7 +61,9 @@ struct Chunk {
 /// The chunks of a region.
 pub struct Chunks {
     chunk_pages: usize,
+    /// Grows up to `count_max` as chunks are needed. Most shards use few of their addresses.
     all: Vec<Chunk>,
+    count_max: usize,
     /// Free chunks that take memory.
     resident: BTreeSet<usize>,
     /// Free chunks that take none.
@@ -86,9 +88,10 @@ impl Chunks {
     pub fn new(count: usize, chunk_pages: usize, on_loan_max: usize) -> Self {
         Self {
             chunk_pages,
-            all: vec![Chunk::default(); count],
+            all: Vec::new(),
+            count_max: count,
             resident: BTreeSet::new(),
-            absent: (0..count).collect(),
+            absent: BTreeSet::new(),
             sparse: BTreeSet::new(),
             buffers: BTreeMap::new(),
             ends: [None; 3],
@@ -103,6 +106,7 @@ impl Chunks {
 
     /// Notes that the first `pages` are being touched, so that they are used before others.
     pub fn touch(&mut self, pages: usize) {
+        self.grow_to(pages / self.chunk_pages);
         let untouched = self.absent.split_off(&(pages / self.chunk_pages));
         self.resident.append(&mut std::mem::replace(&mut self.absent, untouched));
     }
@@ -143,6 +147,10 @@ impl Chunks {
 
     /// Finds a place for `len` pages. Returns `None` if too few free chunks follow each other.
     pub fn take(&mut self, kind: Kind, len: usize) -> Option<Place> {
+        let (known, needed) = (self.all.len(), len.div_ceil(self.chunk_pages));
+        if known < needed || !self.are_free(known - needed..known) {
+            self.grow_to(known + needed);
+        }
         let before = self.ends[kind as usize];
         let first = before.filter(|end| self.continues(*end, len)).or_else(|| self.find(len))?;
         let pages = first..first + len;
@@ -201,6 +209,13 @@ impl Chunks {
             self.all[index].loans -= 1;
             self.on_loan -= usize::from(self.all[index].loans == 0);
             self.settle(index);
+        }
+    }
+
+    fn grow_to(&mut self, count: usize) {
+        for index in self.all.len()..count.min(self.count_max) {
+            self.all.push(Chunk::default());
+            self.absent.insert(index);
         }
     }
 
@@ -378,6 +393,7 @@ mod tests {
         model.pass(1000, 5, |_| false);
         assert_eq!(model.discarded, 0);
         assert!(model.resident.len() <= 20 * 5 + 3 * 16, "{}", model.resident.len());
+        assert!(model.chunks.all.len() <= 10, "unused addresses cost no memory");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //!
 //! A shard reserves address space for its share of the limit and divides it itself ([`Arena`]). So memory that was touched
 //! once is reused for any size. A buffer that finds no place there, or belongs to a thread that is no shard, comes from the
-//! allocator and goes back to it. The space suffices for several shares, because a busy shard gets the memory of idle ones.
+//! allocator and goes back to it. The space suffices for the whole limit, because a busy shard gets the memory of idle ones.
 //!
 //! A buffer counts for the shard that made it until its last slice is dropped, on any thread ([`fit_buffers`]).
 //!
@@ -24,6 +24,7 @@ mod region;
 
 use std::cell::RefCell;
 use std::io;
+use std::iter::successors;
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
@@ -48,9 +49,6 @@ pub const PAGE_BYTES: usize = 4096;
 /// touched only if nothing else fits. With buffers from the allocator instead, three times their size stays
 /// resident.
 const GAPS_PART: usize = 2;
-
-/// A shard has address space for at most this many shares.
-const SHARES_MAX: usize = 8;
 
 /// The address space of all regions of a shard, in shares, for each share that it may use.
 const ADDRESSES_PER_SHARE: usize = 4;
@@ -90,12 +88,11 @@ pub fn memory() -> Memory {
     Memory { used: sum(|c| &c.used), pooled: sum(|c| &c.pooled) + unused }
 }
 
-/// Sets how many bytes the buffers of all shards together may use. Each shard reserves an equal share when it
-/// starts. If huge pages do not suit, the process uses none from now on.
-pub fn set_memory_limit(bytes: usize) {
+/// Sets how many bytes the buffers of all shards together may use. Each of `shard_count` shards reserves its addresses
+/// when it starts. If huge pages do not suit, the process uses none from now on.
+pub fn set_memory_limit(bytes: usize, shard_count: usize) {
     MEMORY_BYTES_MAX.store(bytes, Relaxed);
-    let addresses = bytes.saturating_mul(SHARES_MAX * ADDRESSES_PER_SHARE);
-    IS_ADDRESS_SPACE_SHORT.store(!is_address_space_free(addresses), Relaxed);
+    SHARES_MAX.store(shares_with_addresses(bytes, shard_count), Relaxed);
     if !do_huge_pages_suit(bytes, &huge_page_setting("hpage_pmd_size").unwrap_or_default()) {
         // The call fails only if the kernel has no large pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -104,16 +101,21 @@ pub fn set_memory_limit(bytes: usize) {
 
 /// How many even shares of the limit the buffers of one shard may take.
 pub fn shard_shares_max() -> usize {
-    if IS_ADDRESS_SPACE_SHORT.load(Relaxed) { 1 } else { SHARES_MAX }
+    SHARES_MAX.load(Relaxed)
 }
 
-/// Whether the process can reserve `bytes` of addresses, and they count against no limit.
-fn is_address_space_free(bytes: usize) -> bool {
+/// For how many shares of `limit` each shard can reserve addresses. That is all of them, up to about 64 shards with 300 GiB.
+fn shares_with_addresses(limit: usize, shard_count: usize) -> usize {
     let overcommit = std::fs::read_to_string("/proc/sys/vm/overcommit_memory").unwrap_or_default();
-    overcommit.trim() != "2"
-        && getrlimit(Resource::As).current.is_none()
-        && isize::try_from(bytes).is_ok()
-        && Region::reserve(bytes).is_ok()
+    if overcommit.trim() == "2" || getrlimit(Resource::As).current.is_some() {
+        return 1; // Addresses count against a limit, which other uses of memory need too.
+    }
+    let fits = |shares: &usize| {
+        let bytes = limit.saturating_mul(shares * ADDRESSES_PER_SHARE);
+        isize::try_from(bytes).is_ok() && Region::reserve(bytes).is_ok()
+    };
+    let fewer = |shares: &usize| (*shares > 1).then_some(shares * 7 / 8);
+    successors(Some(shard_count), fewer).find(fits).unwrap_or(1)
 }
 
 /// Sets whether records may be sent without a copy. Call it before the shards start.
@@ -173,7 +175,7 @@ pub async fn touch_memory(bytes: usize) {
         Some((Arc::clone(cache.map_or(&arena.region, |cache| &cache.region)), pages))
     });
     let Some((region, pages)) = touched else { return };
-    // In short jobs, because handshakes and checks of batches wait for the same threads.
+    // In short jobs, because checks of batches wait for the same threads.
     let step = 8 * HUGE_BYTES / PAGE_BYTES;
     for first in (0..pages).step_by(step) {
         let region = Arc::clone(&region);
@@ -240,9 +242,9 @@ fn huge_page_setting(name: &str) -> io::Result<String> {
 
 /// Bytes of the buffers that are in no shard's own memory. They count for all shards equally.
 static FROM_ALLOCATOR: AtomicUsize = AtomicUsize::new(0);
-static IS_ADDRESS_SPACE_SHORT: AtomicBool = AtomicBool::new(false);
 static IS_ZERO_COPY: AtomicBool = AtomicBool::new(true);
 static MEMORY_BYTES_MAX: AtomicUsize = AtomicUsize::new(MEMORY_BYTES_DEFAULT);
+static SHARES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 static ALL: Mutex<Vec<Arc<Counters>>> = Mutex::new(Vec::new());
 
 fn lock_all() -> std::sync::MutexGuard<'static, Vec<Arc<Counters>>> {

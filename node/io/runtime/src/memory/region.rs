@@ -47,7 +47,11 @@ impl Region {
         let start = unsafe { mapped.add(skip) };
         numa::prefer_this_node(start, bytes);
         let (returned, any_returned) = (Mutex::default(), AtomicBool::new(false));
-        Ok(Self { mapped, mapped_bytes, start, bytes, returned, any_returned })
+        let region = Self { mapped, mapped_bytes, start, bytes, returned, any_returned };
+        // A core dump would walk through terabytes of unused addresses, and delay the restart.
+        // SAFETY: the advice changes no byte.
+        let _ = unsafe { region.advise(&(0..bytes / PAGE_BYTES), Advice::LinuxDontDump) };
+        Ok(region)
     }
 
     /// Asks for huge pages. A kernel without them returns an error, which is harmless.

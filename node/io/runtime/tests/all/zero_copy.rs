@@ -17,7 +17,7 @@ const MIB: usize = 1 << 20;
 
 /// Gives the shards enough memory to splice. Returns false if this host cannot.
 fn can_splice() -> bool {
-    set_memory_limit(128 * MIB);
+    set_memory_limit(128 * MIB, 2);
     let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
     let has_huge_pages = mode.is_ok_and(|mode| !mode.contains("[never]"));
     if !has_huge_pages {
