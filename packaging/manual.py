@@ -62,5 +62,6 @@ def warnings(hosts: Hosts, number: int) -> set[str]:
     """Step 7: the checks that do not pass, apart from those of this machine's hardware and limits and of the hosts' missing disks."""
     findings = json.loads(hosts.run(over_ssh(number, block("--readiness").strip() + " --json 2>/dev/null || true")))
     assert {"certificates", "metrics", "access control"} <= {it["check"] for it in findings if it["state"] == "ok"}, findings
-    hardware = {"disk encryption", "drive cache", "file system", "network queues", "clock source", "memory", "NUMA nodes", "open files"}
+    hardware = {"disk encryption", "drive cache", "file system", "clock source", "memory", "NUMA nodes", "open files"}
+    hardware |= {"network queues", "network interrupts"}
     return {it["check"] for it in findings if it["state"] in ("wrong", "warning")} - hardware

@@ -1,7 +1,7 @@
 //! `flowstone host check`: every check, in the order in which they are printed.
 
 use super::settings::{SETTINGS, check_io_uring};
-use super::{Finding, State, numa};
+use super::{Finding, State, network, numa};
 use flowstone_health::judge_space;
 use flowstone_host::{Mount, Root, drives, is_dir_encrypted, mount};
 use std::collections::BTreeSet;
@@ -27,7 +27,8 @@ pub fn check(root: &Root, log_dirs: &[String]) -> Vec<Finding> {
     findings.extend(SETTINGS.iter().map(|setting| setting.check(root)));
     findings.extend([
         write_cache(root, log_dirs),
-        network_queues(root),
+        network::queues(root),
+        network::interrupts(root),
         numa::check(root, log_dirs),
     ]);
     findings.extend(selinux(root));
@@ -279,42 +280,6 @@ fn write_cache(root: &Root, log_dirs: &[String]) -> Finding {
     }
 }
 
-fn network_queues(root: &Root) -> Finding {
-    const CHECK: &str = "network queues";
-    let folder = "/sys/class/net";
-    let cards = root.names(folder).into_iter().filter(|name| {
-        let state = root.text(&format!("{folder}/{name}/operstate"));
-        root.at(&format!("{folder}/{name}/device")).exists()
-            && state.is_ok_and(|state| state == "up")
-    });
-    let queues: Vec<(String, usize, bool)> = cards
-        .map(|card| {
-            let queues = root.names(&format!("{folder}/{card}/queues"));
-            let receiving: Vec<_> = queues.iter().filter(|name| name.starts_with("rx-")).collect();
-            let is_spread = receiving.iter().any(|queue| {
-                let cpus = root.text(&format!("{folder}/{card}/queues/{queue}/rps_cpus"));
-                cpus.is_ok_and(|cpus| cpus.contains(|c: char| c.is_ascii_hexdigit() && c != '0'))
-            });
-            (card, receiving.len(), is_spread)
-        })
-        .collect();
-    // Few CPUs do not need more than one.
-    let narrow = queues.iter().find(|(_, count, spread)| *count == 1 && !spread && cpus(root) >= 4);
-    match (narrow, queues.first()) {
-        (Some((card, ..)), _) => {
-            let advice = "One CPU receives all packets, and its shard is late. See `ethtool -l` for more queues, or spread them by rps_cpus.";
-            Finding::new(
-                CHECK,
-                State::Warning,
-                format!("{card}: 1 for {} CPUs", cpus(root)),
-                advice,
-            )
-        }
-        (None, Some((card, count, _))) => Finding::good(CHECK, format!("{card}: {count}")),
-        (None, None) => Finding::unknown(CHECK, "there is no network card that is up"),
-    }
-}
-
 /// Places where systemd-tmpfiles deletes old files.
 const EMPTIED: [&str; 2] = ["/tmp", "/var/tmp"];
 
@@ -418,7 +383,7 @@ pub(super) fn processes(root: &Root) -> impl Iterator<Item = (String, String)> {
 }
 
 /// How many CPUs are on; 0 where that cannot be read.
-fn cpus(root: &Root) -> usize {
+pub(super) fn cpus(root: &Root) -> usize {
     let Ok(list) = root.text("/sys/devices/system/cpu/online") else { return 0 };
     let count = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));

@@ -4,6 +4,7 @@
 //! All of /proc, /sys and /etc is read below a [`Root`], so that tests can hand in wrong hosts.
 
 mod checks;
+mod network;
 mod numa;
 mod settings;
 mod tune;

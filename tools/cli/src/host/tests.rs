@@ -14,6 +14,8 @@ const HEALTHY: &[(&str, &str)] = &[
     ("/etc/group", "root:x:0:\nflowstone:x:995:\n"),
     ("/proc/1/comm", "systemd\n"),
     ("/proc/77/comm", "chronyd\n"),
+    ("/proc/irq/40/effective_affinity_list", "0\n"),
+    ("/proc/irq/41/effective_affinity_list", "1\n"),
     ("/proc/meminfo", "MemTotal:       65536000 kB\n"),
     ("/proc/self/limits", LIMITS),
     ("/proc/self/mountinfo", MOUNTS),
@@ -29,7 +31,9 @@ const HEALTHY: &[(&str, &str)] = &[
     ("/sys/block/nvme0n1/queue/write_cache", "write through\n"),
     ("/sys/block/nvme1n1/queue/scheduler", "[none] mq-deadline kyber\n"),
     ("/sys/block/nvme1n1/queue/write_cache", "write through\n"),
-    ("/sys/class/net/eth0/device/vendor", "0x15b3\n"),
+    ("/sys/class/net/eth0/device/local_cpulist", "0-3\n"),
+    ("/sys/class/net/eth0/device/msi_irqs/40", "msix\n"),
+    ("/sys/class/net/eth0/device/msi_irqs/41", "msix\n"),
     ("/sys/class/net/eth0/operstate", "up\n"),
     ("/sys/class/net/eth0/queues/rx-0/rps_cpus", "00\n"),
     ("/sys/class/net/eth0/queues/rx-1/rps_cpus", "00\n"),
@@ -131,6 +135,29 @@ fn drives_and_cards_on_the_far_node_are_named() {
 }
 
 #[test]
+fn the_interrupts_of_a_virtio_card_are_those_of_its_pci_device() {
+    let host = Host::new(
+        "virtio",
+        &[
+            ("/proc/irq/50/smp_affinity_list", "2\n"),
+            ("/proc/irq/51/effective_affinity_list", "\n"),
+            ("/proc/irq/51/smp_affinity_list", "0-3,8-11\n"),
+            ("/sys/devices/pci0/local_cpulist", "0-3,8-11\n"),
+            ("/sys/devices/pci0/msi_irqs/50", "msix\n"),
+            ("/sys/devices/pci0/msi_irqs/51", "msix\n"),
+            ("/sys/devices/pci0/virtio2/vendor", "0x1af4\n"),
+        ],
+    );
+    let device = host.0.at("/sys/class/net/eth0/device");
+    fs::remove_dir_all(&device).unwrap();
+    symlink(host.0.at("/sys/devices/pci0/virtio2"), device).unwrap();
+    let Finding { state, found, .. } = network::interrupts(&host.0);
+    assert_eq!((state, &*found), (State::Warning, "eth0: on CPU 2"));
+    host.write("/sys/class/net/eth0/queues/rx-0/rps_cpus", "0f\n");
+    assert_eq!(host.problems(), []);
+}
+
+#[test]
 fn each_wrong_host_is_found_and_named() {
     use State::{Unknown, Warning, Wrong};
     let queue = "/sys/class/net/eth0/queues/rx-1";
@@ -186,6 +213,8 @@ fn each_wrong_host_is_found_and_named() {
         ("connection backlog", Warning, "/proc/sys/net/core/somaxconn", "128"),
         ("drive cache", Warning, "/sys/block/nvme1n1/queue/write_cache", "write back"),
         ("network queues", Warning, queue, ""),
+        ("network interrupts", Warning, "/proc/irq/41/effective_affinity_list", "0"),
+        ("network interrupts", Warning, "/sys/class/net/eth0/device/local_cpulist", "8-11"),
         ("file system", Warning, "/proc/self/mountinfo", "40 28 253:0 / / rw - btrfs /dev/sda1 rw"),
         ("file system", Wrong, "/proc/self/mountinfo", "40 28 253:0 / / rw - tmpfs none rw"),
     ];
