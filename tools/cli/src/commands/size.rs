@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::Common;
 use crate::failure::Failure;
 use crate::output::{Table, bytes_text, print_json, say};
-use crate::size::{Hardware, Workload, assumptions, size};
+use crate::size::{Hardware, Workload, assumptions, capacity, size};
 use crate::units;
 
 const EXAMPLES: &str = "\
@@ -51,6 +51,9 @@ pub struct Size {
     /// Size of a data disk
     #[arg(long, value_name = "BYTES", default_value = "7.68TB", value_parser = positive_bytes)]
     disk_bytes: u64,
+    /// Bytes a second that a data disk writes for hours
+    #[arg(long, value_name = "BYTES", default_value = "500MB", value_parser = positive_bytes)]
+    disk_write: u64,
     /// Gigabits a second of a node's network
     #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..))]
     network_gbit: u32,
@@ -92,9 +95,11 @@ impl Size {
             cores: self.cores,
             disks: self.disks,
             disk_bytes: self.disk_bytes as f64,
+            disk_write_rate: self.disk_write as f64,
             network_gbit: f64::from(self.network_gbit),
         };
         let (nodes, needs) = size(&workload, &node);
+        let (node_write, first_limit) = capacity(&workload, &node);
         let mut table = Table::new(&["resource", "needed", "of_a_node", "unit"]);
         let rounded = |value: f64| json!((value * 100.0).round() / 100.0);
         for need in needs {
@@ -106,8 +111,9 @@ impl Size {
             ]);
         }
         if common.json {
-            let mut all =
-                json!({"nodes": nodes, "needs": table.to_json(), "assumptions": assumptions()});
+            let mut all = json!({"nodes": nodes, "needs": table.to_json(), "assumptions": assumptions(&node)});
+            all["node_write_estimate"] = json!(node_write as u64);
+            all["first_limit"] = json!(first_limit);
             if let Some(bytes) = remote_bytes {
                 all["remote_bytes"] = json!(bytes as u64);
             }
@@ -123,12 +129,16 @@ impl Size {
             "for {write}/s, kept for {hours:.1} hours, replication factor {replicas}, {readers} readers and {partitions} partitions\n"
         ))?;
         table.print(false)?;
+        say(format!(
+            "\nOne such node should carry {}/s from producers. This is an estimate. First limit: {first_limit}.",
+            bytes_text(node_write)
+        ))?;
         if let Some(bytes) = remote_bytes {
             say(format!(
                 "\nTiered storage holds {}. While it is down, the disks must take all new records.",
                 bytes_text(bytes)
             ))?;
         }
-        Ok(say(format!("\nAssumed:\n  {}", assumptions().join("\n  ")))?)
+        Ok(say(format!("\nAssumed:\n  {}", assumptions(&node).join("\n  ")))?)
     }
 }

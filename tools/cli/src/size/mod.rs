@@ -29,6 +29,8 @@ pub struct Hardware {
     pub disks: u32,
     /// Bytes of each disk.
     pub disk_bytes: f64,
+    /// Bytes a second that each disk writes for hours.
+    pub disk_write_rate: f64,
     /// Gigabits a second of its network, in each direction.
     pub network_gbit: f64,
 }
@@ -45,15 +47,13 @@ const CORES_USED: f64 = 0.5;
 const DISK_USED: f64 = 0.65;
 /// Bytes written to a disk for each byte appended: the journal and the segment.
 const WRITES: f64 = 2.0;
-/// Bytes a second that an NVMe disk writes for hours.
-const DISK_WRITE_RATE: f64 = 5e8;
 /// Share of the network that is used at the given rate. The rest is for peaks, and for replicas that catch up.
 const NETWORK_USED: f64 = 0.5;
 /// Copies of partitions on one node.
 const PARTITIONS_MAX: f64 = 10_000.0;
 
 /// What the figures rest on, for people.
-pub fn assumptions() -> [String; 6] {
+pub fn assumptions(node: &Hardware) -> [String; 7] {
     [
         format!(
             "CPU: {APPEND_SECONDS} s a GB written and {:.0} us a batch, {READ_SECONDS} s a GB read; half of each core is free for peaks",
@@ -65,13 +65,15 @@ pub fn assumptions() -> [String; 6] {
         ),
         format!(
             "disk writes: each byte twice (journal and segment), {:.0} MB/s for each disk",
-            DISK_WRITE_RATE / 1e6
+            node.disk_write_rate / 1e6
         ),
         format!(
             "network: the larger of received and sent bytes, with replication; used to {:.0} %",
             NETWORK_USED * 100.0
         ),
         format!("partitions: {PARTITIONS_MAX:.0} a node, copies included"),
+        "many cores: each adds as much as the first, which needs many partitions and connections"
+            .to_owned(),
         "measured on a virtual machine: `flowstone bench` measures yours".to_owned(),
     ]
 }
@@ -109,12 +111,20 @@ pub fn size(workload: &Workload, node: &Hardware) -> (u32, [Need; 5]) {
             appended * workload.retention / 1e12,
             disks * node.disk_bytes * DISK_USED / 1e12,
         ),
-        need("disk writes", "MB/s", appended * WRITES / 1e6, disks * DISK_WRITE_RATE / 1e6),
+        need("disk writes", "MB/s", appended * WRITES / 1e6, disks * node.disk_write_rate / 1e6),
         need("partitions", "", f64::from(workload.partitions) * copies, PARTITIONS_MAX),
         need("network", "Gbit/s", appended.max(read) * 8.0 / GB, node.network_gbit * NETWORK_USED),
     ];
     let nodes = needs.iter().map(|need| (need.total / need.of_a_node).ceil() as u32);
     (nodes.max().unwrap_or(1).max(workload.replicas).max(1), needs)
+}
+
+/// The bytes a second that one node should take from producers of such a workload, and the resource that limits them first.
+pub fn capacity(workload: &Workload, node: &Hardware) -> (f64, &'static str) {
+    // Each need grows in proportion to the rate, except that for partitions.
+    let (_, needs) = size(&Workload { write_rate: 1.0, partitions: 0, ..*workload }, node);
+    let rates = needs.into_iter().map(|need| (need.of_a_node / need.total, need.resource));
+    rates.min_by(|one, other| one.0.total_cmp(&other.0)).expect("there are needs")
 }
 
 #[cfg(test)]
@@ -129,8 +139,13 @@ mod tests {
         partitions: 100,
         batch_bytes: 16_384.0,
     };
-    const NODE: Hardware =
-        Hardware { cores: 16, disks: 4, disk_bytes: 7.68e12, network_gbit: 25.0 };
+    const NODE: Hardware = Hardware {
+        cores: 16,
+        disks: 4,
+        disk_bytes: 7.68e12,
+        disk_write_rate: 5e8,
+        network_gbit: 25.0,
+    };
 
     #[test]
     fn what_runs_out_first_decides() {
@@ -156,6 +171,23 @@ mod tests {
         assert!((writes.total - 200.0).abs() < 1e-9);
         assert!((network.total - 1.6).abs() < 1e-9);
         assert!((partitions.total - 100.0).abs() < 1e-9);
+    }
+
+    #[test]
+    fn a_large_server_carries_what_the_manual_says() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/install.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        let node =
+            Hardware { cores: 64, disks: 8, disk_write_rate: 3e9, network_gbit: 100.0, ..NODE };
+        for (kib, hours) in [(16, 1), (1, 1), (16, 24)] {
+            let (batch_bytes, retention) = (f64::from(kib << 10), f64::from(hours * 3600));
+            let workload =
+                Workload { readers: 1.0, replicas: 3, batch_bytes, retention, ..WORKLOAD };
+            let (rate, limit) = capacity(&workload, &node);
+            let rate = crate::output::bytes_text(rate);
+            let row = format!("| {kib}KiB | {hours}h | {rate}/s | {limit} |");
+            assert!(page.contains(&row), "{row}");
+        }
     }
 
     #[test]
