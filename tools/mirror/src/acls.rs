@@ -58,24 +58,17 @@ impl<N: Network + Clone> Flow<N> {
             while self.now() < due && settled(&self.state.borrow()) <= seen {
                 self.sleep(RETRY_AFTER).await;
             }
-            let mut routes: Vec<_> = self
-                .state
-                .borrow()
-                .partitions
-                .values()
-                .map(|it| it.borrow().route.clone())
-                .collect();
+            let copied = self.state.borrow().topics.clone();
             seen = settled(&self.state.borrow());
-            routes.dedup_by_key(|it| it.target_id);
-            let mut topics: Vec<_> = routes.iter().filter_map(|it| it.acls.clone()).collect();
+            let mut topics: Vec<_> = copied.values().filter_map(|it| it.copying()).collect();
             for topic in &mut topics {
                 if topic.scope == Scope::All && !self.state.borrow().follows(&topic.source) {
                     topic.scope = Scope::Narrowing;
                 }
             }
             let synced = Box::pin(self.change_acls(&mut clients, topics, true)).await;
-            let routed = routes.iter().map(|it| &it.target).collect();
-            let narrowed = Box::pin(self.narrow_acls(&mut clients, &routed)).await;
+            let names = copied.values().map(|it| &it.name).collect();
+            let narrowed = Box::pin(self.narrow_acls(&mut clients, &names)).await;
             if let Err(error) = synced.and(narrowed) {
                 self.warn(format_args!("ACLs are not copied: {error}"));
                 if error.may_pass() {
@@ -86,11 +79,11 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// Brings revocations and DENYs to the mirror topics that are not `routed`: their sources are deleted, or are refused.
+    /// Brings revocations and DENYs to the mirror topics that are not `copied`: their sources are deleted, or are refused.
     async fn narrow_acls(
         &self,
         clients: &mut Clients<N>,
-        routed: &BTreeSet<&String>,
+        copied: &BTreeSet<&String>,
     ) -> Result<(), Error> {
         if self.config.mode != Mode::Exact {
             return Ok(());
@@ -98,7 +91,7 @@ impl<N: Network + Clone> Flow<N> {
         let (source, target) = &mut *clients;
         source.refresh(Some(&[])).await?;
         let is_own =
-            |it: &String| !routed.contains(it) && self.own_share().has(&self.name_in_source(it), 0);
+            |it: &String| !copied.contains(it) && self.own_share().has(&self.name_in_source(it), 0);
         let mut topics = Vec::new();
         for (copy, state, mark) in self.marks_in(target, is_own).await? {
             let is_copy = state == MirrorState::Following && mark.stage.is_none();
@@ -145,7 +138,7 @@ impl<N: Network + Clone> Flow<N> {
                 || (is_exact && topic.copied != it.copied)
         });
         if is_exact && only_following && !all.is_empty() {
-            let names = following(target, all.iter().map(|it| &it.0.copy).collect()).await?;
+            let names = following(target, all.iter().map(|it| &it.0.copy)).await?;
             all.retain(|(topic, _)| names.contains(&topic.copy));
         }
         let (mut before, mut after) = (CopiedAcls::new(), CopiedAcls::new());

@@ -10,8 +10,6 @@ use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::Mark;
 use crate::progress::Changes;
-use crate::records::Progress;
-use crate::state::{Partition, Route};
 use crate::survey::{Step, Surveyed};
 
 impl<N: Network + Clone> Flow<N> {
@@ -51,24 +49,6 @@ impl<N: Network + Clone> Flow<N> {
         Ok(topics)
     }
 
-    /// `mode = copy`: lets the next commit store the fingerprint of a partition that resumes.
-    pub(crate) fn agree_with_progress(&self, partition: &mut Partition) -> Result<(), Error> {
-        let (state, topic) = (self.state.borrow(), &partition.route.source);
-        let all = &state.transaction.progress;
-        let of_topic = all.range((topic.clone(), 0)..=(topic.clone(), i32::MAX));
-        match self.rule_after(&partition.route, of_topic.map(|(_, it)| it)) {
-            Ok(rule) => partition.rule = rule,
-            Err(why) => {
-                partition.producing = None;
-                return Err(self.disagree(why));
-            }
-        }
-        if all.get(&partition.name()).is_some_and(|it| it.rule != partition.rule) {
-            partition.copied = None;
-        }
-        Ok(())
-    }
-
     /// Refuses the topics for which a process with this file would end, or which it would not copy.
     pub async fn refuse_other_rules(
         &self,
@@ -81,14 +61,9 @@ impl<N: Network + Clone> Flow<N> {
             progress = self.stored_progress(target).await?;
         }
         for topic in topics.iter_mut().filter(|it| it.step == Step::Copy) {
-            let Some(route) = topic.route() else { continue };
-            let of_topic =
-                progress.range((route.source.clone(), 0)..=(route.source.clone(), i32::MAX));
             let checked = match self.config.mode {
                 Mode::Exact => self.new_mark(topic).map(drop),
-                Mode::Copy => {
-                    self.rule_after(&route, of_topic.filter_map(|(_, it)| it.as_ref())).map(drop)
-                }
+                Mode::Copy => self.rule_after(topic, &progress).map(drop),
             };
             if let Err(why) = checked {
                 topic.step = Step::Refused(why);
@@ -107,21 +82,19 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// The fingerprint that follows the progress of a topic. All partitions count, because a new one has no progress.
-    fn rule_after<'a>(
-        &self,
-        route: &Route,
-        progress: impl Iterator<Item = &'a Progress>,
-    ) -> Result<String, String> {
-        let (own, ids) = (self.host.fingerprint(&route.source), Some(route.topic_ids()));
+    pub(crate) fn rule_after(&self, topic: &Surveyed, all: &Changes) -> Result<String, String> {
+        let name = &topic.source.name;
+        let (own, ids) = (self.host.fingerprint(name), Some(topic.topic_ids()));
+        let progress = all.range((name.clone(), 0)..=(name.clone(), i32::MAX)).flat_map(|it| it.1);
         let of_copy = progress.filter(|it| it.topic_ids == ids && !it.rule.is_empty());
         let mut stored: Vec<&str> = of_copy.map(|it| &*it.rule).collect();
         stored.dedup();
         let rule = stored.into_iter().try_fold(own.to_string(), |_, stored| own.after(stored));
-        rule.map_err(|why| format!("{} {why}", route.target))
+        rule.map_err(|why| format!("{} {why}", topic.name))
     }
 
     /// Ends the flow with this error.
-    fn disagree(&self, why: String) -> Error {
+    pub(crate) fn disagree(&self, why: String) -> Error {
         self.stop();
         self.disagreement.borrow_mut().insert(Error::Invalid(why)).clone()
     }

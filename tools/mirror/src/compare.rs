@@ -5,10 +5,11 @@
 use std::ops::Range;
 
 use flowstone_batch::{BatchError, Limits, records};
-use flowstone_client::{Error, Network};
+use flowstone_client::{Cluster, Error, Network};
 
 use crate::lane::resume::is_same_batch;
 use crate::reader::{Batch, Reader, end_of};
+use crate::survey::Surveyed;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Likeness {
@@ -20,6 +21,18 @@ enum Likeness {
 
 /// The same partition in two clusters.
 pub struct Pair<'a, N: Network>(pub Reader<'a, N>, pub Reader<'a, N>);
+
+impl Surveyed {
+    /// A partition in the source and in the target.
+    pub(crate) fn pair<'a, N: Network>(
+        &'a self,
+        source: &'a mut Cluster<N>,
+        target: &'a mut Cluster<N>,
+        index: i32,
+    ) -> Pair<'a, N> {
+        Pair(Reader::new(source, &self.source.name, index), Reader::new(target, &self.name, index))
+    }
+}
 
 impl<N: Network> Pair<'_, N> {
     /// If the partitions differ below `end`: the offset after their last equal batch.

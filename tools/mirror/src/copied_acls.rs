@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::{Cluster, Error, Network};
-use flowstone_wire::ErrorCode;
 use serde_json::json;
 
 use crate::flow::Flow;
+use crate::records::keyed;
 use crate::topics::{read_internal, write_internal};
 
 /// The digests of the copied ACLs, by the name of the mirror topic.
@@ -18,9 +18,7 @@ impl<N: Network + Clone> Flow<N> {
     /// What the target has stored. Without the permission for that topic, it is what this process has copied.
     pub(crate) async fn copied_acls(&self, target: &mut Cluster<N>) -> Result<CopiedAcls, Error> {
         let stored = match read_internal(target, &self.config.policy.copied_acls()).await {
-            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) || !error.may_pass() => {
-                BTreeMap::new()
-            }
+            Err(error) if !error.may_pass() => BTreeMap::new(),
             stored => stored?,
         };
         let stored = stored.into_iter().filter_map(|(topic, value)| {
@@ -37,13 +35,10 @@ impl<N: Network + Clone> Flow<N> {
         if changed.is_empty() {
             return Ok(());
         }
-        let topic = self.config.policy.copied_acls();
-        let records =
-            changed.iter().map(|(name, digests)| (name.clone(), json!(digests).to_string()));
+        let (topic, now) = (self.config.policy.copied_acls(), self.host.wall_clock());
+        let records = changed.iter().map(|(name, it)| keyed(&**name, json!(it).to_string(), now));
         let factor = self.config.replication.offsets;
-        match write_internal(target, (&topic, factor), records.collect(), self.host.wall_clock())
-            .await
-        {
+        match write_internal(target, (&topic, factor), &mut None, records.collect()).await {
             Ok(()) => self.unstored_acls.borrow_mut().retain(|name, _| !changed.contains_key(name)),
             Err(error) if error.may_pass() => return Err(error),
             Err(error) => {

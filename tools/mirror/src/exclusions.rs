@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::flow::Flow;
 use crate::names::Patterns;
+use crate::records::keyed;
 use crate::survey::{Step, Surveyed};
 use crate::topics::{read_internal, write_internal};
 
@@ -60,7 +61,6 @@ impl<N: Network + Clone> Flow<N> {
         let config = &self.config;
         let topic = config.policy.exclusions();
         let last = match read_internal(target, &topic).await {
-            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => None,
             // The ACLs for an earlier release lack this topic, and must keep working.
             Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
                 self.warn(format_args!(
@@ -92,9 +92,9 @@ impl<N: Network + Clone> Flow<N> {
             return Ok(all);
         }
         let topic = config.policy.exclusions();
-        let record = vec![(config.group.clone(), json!(all).to_string())];
+        let record = keyed(&*config.group, json!(all).to_string(), self.host.wall_clock());
         let factor = config.replication.offsets;
-        match write_internal(target, (&topic, factor), record, self.host.wall_clock()).await {
+        match write_internal(target, (&topic, factor), &mut None, vec![record]).await {
             Err(error) if !error.may_pass() => self.warn(format_args!(
                 "topics.exclude is not stored in {topic}, so a process with an older file could copy the excluded topics: {error}"
             )),

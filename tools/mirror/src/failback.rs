@@ -17,7 +17,7 @@ use crate::lane::resume::{EARLIEST, LATEST};
 use crate::mark::{Mark, Stage};
 use crate::names::{fork_topic, is_purged};
 use crate::promotion::open_transaction;
-use crate::reader::Reader;
+use crate::reader::{Reader, is_promotion};
 use crate::return_steps::ForkTopic;
 use crate::survey::{Step, Surveyed};
 use crate::topic_configs::is_compacted;
@@ -28,25 +28,17 @@ pub type Forks = BTreeMap<i32, (i64, i64)>;
 /// What a return would do with a topic.
 #[derive(Default, Debug)]
 pub struct ReturnPlan {
-    /// An earlier attempt has begun to move the records into the fork topic.
-    pub has_begun: bool,
+    /// The topic must be deleted and created again: it has a fork, or keys that no later tombstone would delete, or an earlier
+    /// attempt has begun to move its records.
+    pub recreates: bool,
     /// The records that the promoted topic lacks.
     pub forks: Forks,
-    /// The topic is filled again, because it has keys that no later tombstone would delete.
-    pub refills: bool,
     /// Why the mirror will stop partitions after the return.
     pub gaps: Vec<String>,
     /// What else the operator must know.
     pub notes: BTreeSet<String>,
     /// Why the topic cannot return now.
     pub obstacles: Vec<String>,
-}
-
-impl ReturnPlan {
-    /// Whether the topic must be deleted and created again.
-    pub fn recreates(&self) -> bool {
-        self.has_begun || self.refills || !self.forks.is_empty()
-    }
 }
 
 impl Surveyed {
@@ -88,16 +80,10 @@ impl Surveyed {
         }
     }
 
-    /// The offset of the promoted topic's first record after the `shared` ones.
-    fn next_record(&self, index: i32, shared: i64) -> i64 {
-        let recorded = self.source_mark.offsets.get(index as usize);
-        recorded.filter(|it| it.0 == shared).map_or(shared, |it| it.1)
-    }
-
     /// Names the offsets after the `shared` ones that a partition of the promoted topic with this start has deleted.
     fn gap(&self, (index, start): (i32, i64), shared: i64) -> Option<String> {
         let (promoted, name, next) =
-            (&self.source.name, &self.name, self.next_record(index, shared));
+            (&self.source.name, &self.name, self.source_mark.next_record(index, shared));
         (shared > 0 && next < start && !is_purged(promoted)).then(|| {
             format!(
                 "{promoted}-{index} has deleted offsets {next} to {}, which {name} lacks",
@@ -131,26 +117,26 @@ impl<N: Network + Clone> Flow<N> {
             let starts = clients.0.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
             let shared = |index| topic.source_mark.promoted_at(index).filter(|_| has_begun);
             let gaps = starts.into_iter().filter_map(|it| topic.gap(it, shared(it.0)?)).collect();
-            return Ok(ReturnPlan { has_begun, gaps, ..ReturnPlan::default() });
+            return Ok(ReturnPlan { recreates: has_begun, gaps, ..ReturnPlan::default() });
         };
         let mut plan = self.compare_records(clients, topic, original).await?;
         let target = &mut clients.1;
         if Mark::was_at(&topic.target_configs.own, Stage::Saving) {
             target.refresh(None).await?;
-            plan.has_begun = fork_state(target, &saved).await?.0 == ForkTopic::Receiving;
+            plan.recreates |= fork_state(target, &saved).await?.0 == ForkTopic::Receiving;
         }
         if topic.is_unrelated() && original.partitions.len() > topic.source.partitions.len() {
             plan.obstacles.push(format!(
                 "{name} has never had the promoted topic's records, and has more partitions. Save the records that you need from it, delete it, and run the command again"
             ));
         }
-        if !plan.recreates() {
+        if !plan.recreates {
             return Ok(plan);
         }
-        for group in groups_in(target, |it| it == name).await? {
-            let id = &group.listed.name;
-            plan.obstacles.extend(group.listed.has_members.then(|| has_members(id, name)));
-            for ((_, index), it) in &group.offsets {
+        for (group, offsets) in groups_in(target, name).await? {
+            let id = &group.name;
+            plan.obstacles.extend(group.has_members.then(|| has_members(id, name)));
+            for ((_, index), it) in &offsets {
                 let fork = plan.forks.get(index).map(|it| it.0).filter(|fork| *fork < it.offset);
                 plan.notes.extend(fork.map(|fork| {
                     format!("group {id} moves back from offset {} to the fork at {fork} in {name}-{index}", it.offset)
@@ -164,7 +150,7 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// The part of the plan that decides whether the original is created again.
-    pub(crate) async fn compare_records(
+    async fn compare_records(
         &self,
         clients: &mut Clients<N>,
         topic: &Surveyed,
@@ -172,18 +158,18 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<ReturnPlan, Error> {
         let (promoted, name) = (&topic.source.name, &topic.name);
         let forks = forks(clients, topic, original, topic.is_unrelated()).await?;
-        let ((source, target), mut plan) = (clients, ReturnPlan { forks, ..ReturnPlan::default() });
+        let mut plan = ReturnPlan { recreates: !forks.is_empty(), forks, ..ReturnPlan::default() };
+        let (source, target) = clients;
         let starts = source.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
         let ends = target.offsets(name, &original.indices(), LATEST).await?;
         for ((index, start), end) in starts.into_iter().zip(ends.into_values()) {
             let fork = plan.forks.get(&index).map(|it| it.0);
-            let mut pair =
-                Pair(Reader::new(source, promoted, index), Reader::new(target, name, index));
+            let mut pair = topic.pair(source, target, index);
             // Without numbers, only the control record tells which of two promoted topics is in use.
             if let Some(fork) = fork
                 && topic.source_mark.promotion == topic.target_mark.promotion
                 && !Mark::was_at(&topic.target_configs.own, Stage::Saving)
-                && is_promotion(pair.1.seek(fork)).await?
+                && is_at_promotion(pair.1.seek(fork)).await?
             {
                 return Err(Error::Invalid(format!(
                     "{name} in {} was promoted after {promoted}. Run `return --to {}` instead",
@@ -213,25 +199,25 @@ impl<N: Network + Clone> Flow<N> {
         plan: &mut ReturnPlan,
     ) -> Result<(), Error> {
         let (promoted, name) = (&topic.source.name, &topic.name);
-        let route = topic.route().expect("the target has the topic");
-        let next = topic.next_record(index, shared);
+        let mut next = topic.source_mark.next_record(index, shared);
         let clear_from =
             topic.target_mark.promoted_at(index).filter(|_| self.has_token_keys(topic));
         if let Some(from) = clear_from
-            && has_records(pair.1.seek(from), shared).await?
+            && pair.1.seek(from).has_records(shared).await?
         {
-            plan.refills = true;
+            plan.recreates = true;
             plan.notes.insert(format!(
                 "{name} has clear keys from the failover, which no tombstone of the mirror would delete. It is created again with their tokens"
             ));
         }
-        let stops = is_thinned(&mut pair.0, next).await?;
+        let thinned = pair.0.seek(next).find(i64::MAX, |it| lacks_offsets(it, &mut next));
+        let stops = thinned.await?.is_some();
         if (stops || clear_from.is_some())
             && let Some(offset) =
-                self.deleted_key(pair, &route, clear_from).await?.filter(|it| *it < shared)
+                self.deleted_key(pair, promoted, clear_from).await?.filter(|it| *it < shared)
         {
             if topic.can_refill(pair, shared).await? {
-                plan.refills = true;
+                plan.recreates = true;
                 plan.notes.insert(format!(
                     "{name} has keys that the promoted topic has deleted. It is created again without them"
                 ));
@@ -276,7 +262,7 @@ impl<N: Network + Clone> Flow<N> {
         self.prepare_acls(clients, &[topic]).await?;
         clients.1.refresh(None).await?;
         if topic.step != Step::Create {
-            return Box::pin(self.perform_return(clients, topic, plan.recreates(), progress)).await;
+            return Box::pin(self.perform_return(clients, topic, plan.recreates, progress)).await;
         }
         let (target, name) = (&mut clients.1, &topic.name);
         match self.create_copy(target, topic).await {
@@ -316,7 +302,7 @@ pub(crate) async fn forks(
         // Without a recorded promotion, other contents before its control record may come from a field rule.
         if fork < limit
             && topic.source_mark.promotion == 0
-            && !is_promotion(pair.0.seek(fork)).await?
+            && !is_at_promotion(pair.0.seek(fork)).await?
         {
             fork = pair.first_difference(limit, true).await?.unwrap_or(limit);
         }
@@ -329,35 +315,7 @@ pub(crate) async fn forks(
 }
 
 /// Whether the next batches are those of a promotion: abort markers, and a control batch outside of transactions.
-async fn is_promotion(reader: &mut Reader<'_, impl Network>) -> Result<bool, Error> {
-    while let Some((header, _)) = reader.next().await?.filter(|it| it.0.attributes.is_control()) {
-        if !header.attributes.is_transactional() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Whether a producer's record comes before offset `end`.
-pub(crate) async fn has_records(
-    reader: &mut Reader<'_, impl Network>,
-    end: i64,
-) -> Result<bool, Error> {
-    while let Some((header, _)) = reader.next().await?.filter(|it| it.0.base_offset.0 < end) {
-        if header.count > 0 && !header.attributes.is_control() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Whether records are missing from this offset on.
-async fn is_thinned(reader: &mut Reader<'_, impl Network>, mut next: i64) -> Result<bool, Error> {
-    reader.seek(next);
-    while let Some((header, _)) = reader.next().await? {
-        if lacks_offsets(&header, &mut next) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+async fn is_at_promotion(reader: &mut Reader<'_, impl Network>) -> Result<bool, Error> {
+    let found = reader.find(i64::MAX, |it| is_promotion(it) || !it.attributes.is_control()).await?;
+    Ok(found.is_some_and(|it| is_promotion(&it.0)))
 }

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -21,7 +20,7 @@ use crate::selection::LeftOut;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
 use crate::survey::RING;
-use crate::tasks::{Signal, Tasks, beside, race};
+use crate::tasks::{Signal, Tasks, race};
 
 /// The pause after a failure that may pass.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -114,8 +113,6 @@ pub struct Flow<N> {
     /// The most processes that have shared the flow since this process last fenced those that are gone.
     pub(crate) processes_before: Cell<u16>,
     pub(crate) is_stopping: Cell<bool>,
-    /// When the offsets of all groups were last copied.
-    pub(crate) groups_synced: Cell<Option<Timestamp>>,
     pub(crate) changed: Signal,
     warned: RefCell<BTreeMap<String, Instant>>,
 }
@@ -142,7 +139,6 @@ impl<N: Network + Clone> Flow<N> {
             share: Cell::new(None),
             processes_before: Cell::new(0),
             is_stopping: Cell::new(false),
-            groups_synced: Cell::new(None),
             changed: Signal::default(),
             warned: RefCell::default(),
         }
@@ -164,7 +160,7 @@ impl<N: Network + Clone> Flow<N> {
                 self.state.take();
             }
         };
-        beside(copying, Box::pin(self.follow_group(&member, &source_id))).await;
+        race(copying, Box::pin(self.follow_group(&member, &source_id))).await;
         race(self.leave(member.take()), self.sleep(ENDS_WITHIN)).await;
         self.disagreement.take().map_or(Ok(()), Err)
     }
@@ -242,8 +238,7 @@ impl<N: Network + Clone> Flow<N> {
         if let Some(every) = every.source_heartbeats.filter(|_| is_first) {
             tasks.push(self.emit_heartbeats(self.clients().0, (target, source), every));
         }
-        let never: Infallible = race(self.follow_topics(&tasks), tasks.run()).await;
-        match never {}
+        race(self.follow_topics(&tasks), tasks.run()).await;
     }
 
     /// New clients of the source and of the target.
@@ -318,7 +313,7 @@ impl<N: Network + Clone> Flow<N> {
         if partition.problem.as_ref() != Some(&why) {
             self.log(format_args!(
                 "error: {}-{} is stopped: {why}",
-                partition.route.source, partition.index
+                partition.topic.source.name, partition.index
             ));
         }
         partition.problem = Some(why);
@@ -328,7 +323,7 @@ impl<N: Network + Clone> Flow<N> {
     /// The partition has made progress, or has nothing to copy.
     pub(crate) fn recovered(&self, partition: &mut Partition) {
         if partition.resume_at.is_none() && partition.problem.take().is_some() {
-            self.log(format_args!("{}-{} continues", partition.route.source, partition.index));
+            self.log(format_args!("{}-{} continues", partition.topic.source.name, partition.index));
         }
     }
 }

@@ -10,7 +10,7 @@ use flowstone_plan::{Access, Rule};
 
 use crate::compare::Pair;
 use crate::deletion::{delete_topic, keep_starts, new_topic_soon};
-use crate::failback::{Forks, forks, has_records};
+use crate::failback::{Forks, forks};
 use crate::filling::Filling;
 use crate::flow::{Clients, Flow};
 use crate::groups::carry_offsets;
@@ -20,7 +20,7 @@ use crate::mark::{Mark, Stage, base_of};
 use crate::names::fork_topic;
 use crate::promotion::close;
 use crate::reader::{Reader, offset_of};
-use crate::return_steps::{Action, ForkTopic, Obstacle, Original, Steps, must_fill_again};
+use crate::return_steps::{Action, ForkTopic, Original, must_fill_again, new_fork, steps};
 use crate::survey::Surveyed;
 use crate::topic_configs::is_compacted;
 
@@ -41,7 +41,6 @@ struct Attempt<'a, N: Network> {
     name: &'a str,
     clients: &'a mut Clients<N>,
     fork_name: String,
-    may_recreate: bool,
     /// The mark of the closed original, and of the fork topic.
     saving: Mark,
     /// The configs of both topics while records move between them.
@@ -50,34 +49,53 @@ struct Attempt<'a, N: Network> {
     ends: BTreeMap<i32, i64>,
     /// The offsets that the fork topic keeps.
     kept: Forks,
-    /// The half-filled topic that a forced promotion has deleted.
-    discarded: Option<Topic>,
+    /// The topic of this name that this attempt has deleted. A broker may still list it.
+    deleted: Option<Topic>,
     progress: &'a dyn Fn(usize),
 }
 
 impl<'a, N: Network + Clone> Attempt<'a, N> {
-    /// Returns the offsets that the fork topic keeps.
-    async fn run(mut self, mut steps: Steps) -> Result<Forks, Error> {
-        self.configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    /// `saving` is the mark of the closed original, and `configs` are its own configs.
+    fn new(
+        flow: &'a Flow<N>,
+        clients: &'a mut Clients<N>,
+        name: &'a str,
+        (saving, mut configs): (Mark, Configs),
+    ) -> Self {
+        configs.extend(KEEPING.map(|(key, value)| (key.to_owned(), value.to_owned())));
         // Only a compacted topic may have an owner. The mark has this config until the release.
-        self.configs.remove(REGISTRY_OWNER);
-        while let Some(action) = next(&steps, self.name)? {
-            steps.assert_safe(action);
-            let found = Box::pin(self.perform(action, steps.is_recreating())).await?;
-            steps.done(action, found);
+        configs.remove(REGISTRY_OWNER);
+        Self {
+            flow,
+            topic: None,
+            name,
+            clients,
+            fork_name: fork_topic(name),
+            saving,
+            configs,
+            ends: BTreeMap::new(),
+            kept: Forks::new(),
+            deleted: None,
+            progress: &drop,
+        }
+    }
+
+    /// Returns the offsets that the fork topic keeps.
+    async fn run(mut self, steps: Vec<Action>) -> Result<Forks, Error> {
+        for action in steps {
+            Box::pin(self.perform(action)).await?;
         }
         Ok(self.kept)
     }
 
-    /// Returns the answer of a step that finds something.
-    async fn perform(&mut self, action: Action, is_recreating: bool) -> Result<bool, Error> {
+    async fn perform(&mut self, action: Action) -> Result<(), Error> {
         let name = self.name;
         match action {
             Action::Close => {
                 self.ends =
                     (0..).zip(close(&mut self.clients.1, name, &self.saving).await?).collect();
             }
-            Action::Compare => return self.needs_fork().await,
+            Action::Follow => self.follow().await?,
             Action::CreateFork => {
                 let new = like(self.original(), &self.fork_name, &self.configs, &self.saving);
                 self.clients.1.create_topic(&new).await?;
@@ -91,15 +109,10 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
             }
             Action::Fill => self.fill().await?,
             Action::PromoteFork => drop(self.clients.1.promote(&self.fork_name).await?),
-            Action::TrimFork => return self.trim_fork().await,
-            Action::DeleteFork => {
-                let saved = self.clients.1.topic(&self.fork_name).await?;
-                assert!(self.kept.is_empty(), "the fork topic keeps no records");
-                delete_topic(&mut self.clients.1, &saved).await?;
-            }
-            Action::Release => self.release(is_recreating).await?,
+            Action::TrimFork => self.trim_fork().await?,
+            Action::Release => self.release().await?,
         }
-        Ok(false)
+        Ok(())
     }
 
     fn surveyed(&self) -> &'a Surveyed {
@@ -110,17 +123,13 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         self.surveyed().target.as_ref().expect("these steps come before its deletion")
     }
 
-    /// A producer may have written since the plan.
-    async fn needs_fork(&mut self) -> Result<bool, Error> {
+    async fn follow(&mut self) -> Result<(), Error> {
         let (topic, original) = (self.surveyed(), self.clients.1.topic(self.name).await?);
-        if self.may_recreate {
-            return Ok(self
-                .flow
-                .compare_records(self.clients, topic, &original)
-                .await?
-                .recreates());
+        if !forks(self.clients, topic, &original, self.saving.is_unrelated).await?.is_empty() {
+            return Err(Error::Invalid(new_fork(self.name)));
         }
-        Ok(!forks(self.clients, topic, &original, self.saving.is_unrelated).await?.is_empty())
+        self.flow.sync_configs(&mut self.clients.1, topic, false).await?;
+        self.clients.1.mark_mirror(self.name, &self.saving.after_return().to_string()).await
     }
 
     async fn save(&mut self) -> Result<(), Error> {
@@ -155,37 +164,36 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
                 target.write_mirrored((fork_name, index), &mark, 0, &Bytes::new()).await?;
             let saved_start = offset_of(target, fork_name, index, EARLIEST).await?;
             let mut reader = Reader::new(target, name, index);
-            let lacks_first = reader.start().await? < saved_start
-                && has_records(&mut reader, saved_start).await?;
+            let lacks_first =
+                reader.start().await? < saved_start && reader.has_records(saved_start).await?;
             if saved_end < end || lacks_first {
                 return Err(Error::Invalid(format!(
                     "{fork_name} lacks records of {name}-{index}, so {name} is not deleted. If that happens again, delete {fork_name}"
                 )));
             }
         }
-        delete_topic(target, &original).await
+        delete_topic(target, self.deleted.insert(original)).await
     }
 
-    async fn end_offsets(&mut self, topic: &str) -> Result<BTreeMap<i32, i64>, Error> {
-        self.clients.1.forget(topic);
-        let indices = self.clients.1.topic_soon(topic).await?.indices();
-        self.clients.1.offsets(topic, &indices, LATEST).await
+    /// Takes the end offsets of the fork topic for those of the original.
+    async fn read_saved_ends(&mut self) -> Result<Topic, Error> {
+        self.clients.1.forget(&self.fork_name);
+        let saved = self.clients.1.topic_soon(&self.fork_name).await?;
+        self.ends = self.clients.1.offsets(&saved.name, &saved.indices(), LATEST).await?;
+        Ok(saved)
     }
 
     async fn fill(&mut self) -> Result<(), Error> {
-        self.ends = self.end_offsets(&self.fork_name.clone()).await?;
+        let saved = self.read_saved_ends().await?;
         let Self { flow, topic, name, clients, fork_name, saving, ends, progress, .. } = self;
         let (topic, name) = (*topic, *name);
-        let saved = clients.1.topic(fork_name).await?;
         let starts = clients.1.offsets(fork_name, &saved.indices(), EARLIEST).await?;
-        let (mut forked, mut deleted) = (Forks::new(), self.discarded.as_ref());
+        let mut forked = Forks::new();
         if let Some(topic) = topic {
             forked = forks(clients, topic, &saved, saving.is_unrelated).await?;
-            deleted =
-                topic.target.as_ref().filter(|_| topic.target_mark.stage != Some(Stage::Filling));
         }
         let ((source, target), mut reading) = (&mut **clients, flow.clients().1);
-        let created = new_topic_soon(target, name, deleted).await?;
+        let created = new_topic_soon(target, name, self.deleted.as_ref()).await?;
         let mark = saving.at(Stage::Filling).to_string();
         if saving.is_given_up {
             target.mark_mirror(name, &mark).await?;
@@ -194,7 +202,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let mut filled = BTreeMap::new();
         for (&index, &end) in &*ends {
             let until = forked.get(&index).map_or(end, |(fork, _)| *fork);
-            let tokens = |from| View::Tokens(&*flow.host, &promoted, from);
+            let tokens = |from| View::Tokens(&promoted, from);
             let start = starts.get(&index).copied().unwrap_or(0);
             let to = Filling::new(target, ((name, index), &mark), start, *progress).await?;
             let mut pair = Pair(
@@ -215,14 +223,12 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         carry_offsets(target, fork_name, &created, &filled).await
     }
 
-    /// Returns whether the fork topic keeps records.
-    async fn trim_fork(&mut self) -> Result<bool, Error> {
-        let name = self.name;
+    async fn trim_fork(&mut self) -> Result<(), Error> {
         let is_resumed = self.ends.is_empty();
         if is_resumed {
-            self.ends = self.end_offsets(&self.fork_name.clone()).await?;
+            self.read_saved_ends().await?;
         }
-        let Self { clients: (_, target), fork_name, ends, kept, .. } = self;
+        let Self { clients: (_, target), name, fork_name, ends, kept, .. } = self;
         let indices: Vec<i32> = ends.keys().copied().collect();
         // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
         let mut stable =
@@ -234,26 +240,24 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         {
             // The ends of a promoted fork topic include the control records of that promotion.
             let mut reader = Reader::new(target, fork_name, *index);
-            if from < end && (!is_resumed || has_records(reader.seek(*from), *end).await?) {
+            if from < end && (!is_resumed || reader.seek(*from).has_records(*end).await?) {
                 has_any = true;
                 kept.extend((fork < *end).then_some((*index, (fork, *end))));
             }
         }
+        if !has_any {
+            let saved = target.topic(fork_name).await?;
+            return delete_topic(target, &saved).await;
+        }
         target
             .retry(target.timeout, async |it| it.delete_records(fork_name, &mut stable).await)
-            .await?;
-        Ok(has_any)
+            .await
     }
 
-    async fn release(&mut self, is_recreated: bool) -> Result<(), Error> {
+    async fn release(&mut self) -> Result<(), Error> {
         let mut mark = self.saving.after_return();
         // The mirror must not continue a topic that has its records beyond the fork again.
         mark.stage = self.topic.is_none().then_some(Stage::Closing);
-        if !is_recreated {
-            let topic = self.surveyed();
-            self.flow.sync_configs(&mut self.clients.1, topic, false).await?;
-            return self.clients.1.mark_mirror(self.name, &mark.to_string()).await;
-        }
         let mut set = self.saving.configs.clone().unwrap_or_else(|| {
             // The mark is that of an earlier release. No retention is guessed.
             let of_source =
@@ -289,9 +293,8 @@ impl<N: Network + Clone> Flow<N> {
             None if fork == ForkTopic::Receiving && was_saved => Original::Closed,
             Some(Stage::Closing | Stage::Fenced) | None => Original::Open,
         };
-        let steps = Steps::new(original, fork, may_recreate);
-        next(&steps, &topic.name)?;
-        let (saving, configs) = if steps.is_recreating() {
+        let steps = steps(&topic.name, original, fork, may_recreate).map_err(Error::Invalid)?;
+        let begun = if original == Original::Filling || fork == ForkTopic::Receiving {
             // Each write must have the exact text of the mark, and an earlier release has written other fields.
             let both =
                 [(&topic.name, Some(&topic.target_configs.own)), (&fork_name, of_fork.as_ref())];
@@ -306,21 +309,8 @@ impl<N: Network + Clone> Flow<N> {
         } else {
             self.first_mark(&mut clients.1, topic).await?
         };
-        let attempt = Attempt {
-            flow: self,
-            topic: Some(topic),
-            name: &topic.name,
-            clients,
-            fork_name,
-            may_recreate,
-            saving,
-            configs,
-            ends: BTreeMap::new(),
-            kept: Forks::new(),
-            discarded: None,
-            progress,
-        };
-        attempt.run(steps).await
+        let attempt = Attempt::new(self, clients, &topic.name, begun);
+        Attempt { topic: Some(topic), progress, ..attempt }.run(steps).await
     }
 
     /// Before a promotion: if a return has not ended, gives the topic its records, configs and group offsets back, without the
@@ -349,28 +339,17 @@ impl<N: Network + Clone> Flow<N> {
             let saved = target.topic(&fork_name).await?;
             return delete_topic(target, &saved).await.map(|()| true);
         }
-        let mut discarded = None;
+        let mut deleted = None;
         if own.as_ref().is_some_and(|it| must_fill_again(&Mark::of(it).1, fork)) {
             let half_filled = target.topic(name).await?;
             delete_topic(target, &half_filled).await?;
-            (original, discarded) = (Original::Deleted, Some(half_filled));
+            (original, deleted) = (Original::Deleted, Some(half_filled));
         }
         let configs = of_fork.or(own).expect("one of the topics exists");
-        let attempt = Attempt {
-            flow: self,
-            topic: None,
-            name,
-            clients: &mut clients,
-            fork_name,
-            may_recreate: false,
-            saving: Mark { is_given_up: true, ..Mark::of(&configs).1.at(Stage::Saving) },
-            configs,
-            ends: BTreeMap::new(),
-            kept: Forks::new(),
-            discarded,
-            progress: &drop,
-        };
-        attempt.run(Steps::new(original, fork, false)).await.map(|_| true)
+        let saving = Mark { is_given_up: true, ..Mark::of(&configs).1.at(Stage::Saving) };
+        let steps = steps(name, original, fork, false).map_err(Error::Invalid)?;
+        let attempt = Attempt::new(self, &mut clients, name, (saving, configs));
+        Attempt { deleted, ..attempt }.run(steps).await.map(|_| true)
     }
 
     /// The mark with which an original is closed, and the own configs that it will have after the return.
@@ -434,25 +413,6 @@ pub(crate) async fn fork_state(
         MirrorState::Promoted | MirrorState::None => ForkTopic::Kept,
     };
     Ok((state, Some(configs)))
-}
-
-fn next(steps: &Steps, name: &str) -> Result<Option<Action>, Error> {
-    steps.next().map_err(|it| Error::Invalid(advice(it, name)))
-}
-
-fn advice(obstacle: Obstacle, name: &str) -> String {
-    let saved = fork_topic(name);
-    match obstacle {
-        Obstacle::CreatedByClient => format!(
-            "a client has created {name} while its records are in {saved}. Stop the clients, and save the records that you need from the new {name}. Then delete it, and run the command again"
-        ),
-        Obstacle::EarlierFork => {
-            format!("{saved} has the records of an earlier fork. Read them, and delete it")
-        }
-        Obstacle::NewFork => {
-            format!("a producer has written to {name} meanwhile, so it has a fork")
-        }
-    }
 }
 
 /// Those of these configs that a topic does not have while records move.

@@ -13,13 +13,14 @@ use flowstone_client::{Error, Network};
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::messages::describe_producers_response::ProducerState;
 
-use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::keys::View;
 use crate::lane::resume::LATEST;
 use crate::reader::{Reader, end_of, offset_of};
-use crate::state::{ADVICE, Route, Shared};
+use crate::state::{ADVICE, Shared};
+use crate::survey::Surveyed;
+use crate::topic_configs::is_compacted;
 use crate::unstable::Unstable;
 
 /// A comparison counts for at least this long, so that a partition with short-lived tombstones makes progress.
@@ -30,10 +31,6 @@ const EXPIRING_BATCHES_MAX: usize = 1 << 18;
 /// What is known about the tombstones of one partition. Times are in ms since 1970.
 #[derive(Default)]
 pub struct Tombstones {
-    /// `delete.retention.ms` of the source, if it is compacted.
-    pub retention_ms: Option<i64>,
-    /// Whether the copy is compacted.
-    pub is_copy_compacted: bool,
     /// When the copy last had all records of the source, or none.
     complete_ms: Option<i64>,
     compared: Option<Comparison>,
@@ -52,8 +49,14 @@ struct Comparison {
 
 impl Tombstones {
     /// Whether the batches that were fetched at offset `from` lack offsets that may have had a tombstone or a marker.
-    pub fn may_be_missing(&self, fetched: &[u8], from: i64, now_ms: i64) -> bool {
-        let Some(retention_ms) = self.retention_ms else { return false };
+    /// `retention_ms` is the source's `delete.retention.ms`.
+    pub fn may_be_missing(
+        &self,
+        fetched: &[u8],
+        from: i64,
+        retention_ms: i64,
+        now_ms: i64,
+    ) -> bool {
         if self.complete_ms.is_some_and(|at| now_ms - at < retention_ms) {
             return false;
         }
@@ -120,32 +123,30 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Which missing offsets the partition may pass, or why it must stop.
     async fn compare_at_gap(&self, shared: &Shared) -> Result<Result<Comparison, String>, Error> {
-        let (route, index) = (Rc::clone(&shared.borrow().route), shared.borrow().index);
+        let (topic, index) = (Rc::clone(&shared.borrow().topic), shared.borrow().index);
         let (mut source, mut target) = self.clients();
-        let end = offset_of(&mut source, &route.source, index, LATEST).await?;
+        let end = offset_of(&mut source, &topic.source.name, index, LATEST).await?;
         let from = shared.borrow().copied.unwrap_or_else(|| shared.borrow().read).offset;
         // Before the keys are compared: what expires meanwhile is then noticed by the comparison or by a fetch.
-        let (expiring, end) =
-            self.expiring(Reader::new(&mut source, &route.source, index).seek(from), end).await?;
+        let (expiring, end) = self
+            .expiring(Reader::new(&mut source, &topic.source.name, index).seek(from), end)
+            .await?;
         let open = match self.config.mode {
-            Mode::Exact => self.abort_at_gap(&route, index).await?,
+            Mode::Exact => self.abort_at_gap(&topic, index).await?,
             Mode::Copy => Vec::new(),
         };
-        if shared.borrow().tombstones.is_copy_compacted {
-            let mut pair = Pair(
-                Reader::new(&mut source, &route.source, index),
-                Reader::new(&mut target, &route.target, index),
-            );
+        if is_compacted(&topic.target_configs) {
+            let mut pair = topic.pair(&mut source, &mut target, index);
             if let Some(stable) = open.iter().map(|it| it.current_txn_start_offset).min() {
-                pair.1.unstable = Some(Unstable::read(&mut pair, &route, stable).await?);
+                pair.1.unstable = Some(Unstable::read(&mut pair, &topic.name, stable).await?);
             }
-            if let Some(offset) = self.deleted_key(&mut pair, &route, None).await? {
+            if let Some(offset) = self.deleted_key(&mut pair, &topic.source.name, None).await? {
                 let why = format!(
                     "the source has deleted the key at offset {offset} of {}-{index}, and delete.retention.ms has removed the tombstone before it was copied",
-                    route.target
+                    topic.name
                 );
-                if route.is_against_rule {
-                    self.warn(doubtful_key(&route.target, index, offset));
+                if topic.is_against_rule() {
+                    self.warn(doubtful_key(&topic.name, index, offset));
                 } else if self.accepts_gaps {
                     self.log(format_args!("warning: deleted keys stay in the copy: {why}"));
                 } else {
@@ -168,8 +169,7 @@ impl<N: Network + Clone> Flow<N> {
         while let Some(batch) = source.next().await?.filter(|it| it.0.base_offset.0 < end) {
             // A broker may leave an empty batch out of a response.
             let mut expires = batch.0.count > 0 && batch.0.attributes.has_delete_horizon();
-            self.each_key(source, &batch, View::Stored, |_, it| expires |= it.value.is_none())
-                .await?;
+            self.each_key(source, &batch, View::Stored, |_, it| expires |= it.is_tombstone).await?;
             if expires && all.len() == EXPIRING_BATCHES_MAX {
                 return Ok((all, batch.0.base_offset.0));
             }
@@ -182,15 +182,15 @@ impl<N: Network + Clone> Flow<N> {
     /// offsets that the source no longer has. Returns the transactions that stay open.
     pub(crate) async fn abort_at_gap(
         &self,
-        route: &Route,
+        topic: &Surveyed,
         index: i32,
     ) -> Result<Vec<ProducerState>, Error> {
         let (mut source, mut target) = self.clients();
-        let to = (&*route.target, index);
-        let end = target.write_mirrored(to, &route.mark, 0, &Bytes::new()).await?;
-        let mut source = Reader::new(&mut source, &route.source, index);
+        let to = (&*topic.name, index);
+        let end = target.write_mirrored(to, topic.mark_text(), 0, &Bytes::new()).await?;
+        let mut source = Reader::new(&mut source, &topic.source.name, index);
         let start = source.start().await?;
-        let copy = target.topic(&route.target).await?;
+        let copy = target.topic(&topic.name).await?;
         let all = target.producers_in_transactions(&copy, &[index]).await?;
         let (mut markers, mut kept) = (Vec::new(), Vec::new());
         for open in &all {
@@ -215,7 +215,7 @@ impl<N: Network + Clone> Flow<N> {
         if markers.is_empty() || (start > end && next <= end) {
             return Ok(all);
         }
-        let what = format!("{} open transactions of {}-{index}", markers.len(), route.target);
+        let what = format!("{} open transactions of {}-{index}", markers.len(), topic.name);
         if next - end < markers.len() as i64 {
             return Err(Error::Invalid(format!(
                 "the source may have removed the markers of {what}. {ADVICE}"
@@ -225,7 +225,7 @@ impl<N: Network + Clone> Flow<N> {
             "warning: aborting {what}: the source has removed the offsets after {}",
             end - 1
         ));
-        target.write_mirrored(to, &route.mark, end, &markers.concat().into()).await?;
+        target.write_mirrored(to, topic.mark_text(), end, &markers.concat().into()).await?;
         Ok(kept)
     }
 }
@@ -266,8 +266,8 @@ mod tests {
     fn a_tombstone_that_expires_after_the_comparison_is_noticed() {
         let may_be_missing = |count, offsets: &[i64], from| {
             let compared = Some(Comparison { at_ms: 0, end: 10, expiring: vec![(6, count)] });
-            let known = Tombstones { retention_ms: Some(1_000), compared, ..Tombstones::default() };
-            known.may_be_missing(&fetched(offsets), from, 1)
+            let known = Tombstones { compared, ..Tombstones::default() };
+            known.may_be_missing(&fetched(offsets), from, 1_000, 1)
         };
         assert!(!may_be_missing(1, &[3, 5, 9], 1), "only values are gone");
         assert!(may_be_missing(1, &[3, 9], 1), "its batch is gone");

@@ -1,17 +1,14 @@
 //! MirrorMaker 2's heartbeats.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
-use flowstone_batch::Codec;
-use flowstone_client::{Acks, Cluster, Error, Network, Producer};
+use flowstone_client::{Cluster, Network};
 
 use crate::config::ClusterConfig;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::names::HEARTBEATS;
 use crate::records::heartbeat;
-use crate::topics::internal_topic;
+use crate::topics::write_internal;
 
 impl<N: Network + Clone> Flow<N> {
     /// Writes the heartbeats of the flow `from->to` into the cluster `to`.
@@ -21,24 +18,17 @@ impl<N: Network + Clone> Flow<N> {
         (from, to): (&ClusterConfig, &ClusterConfig),
         every: Duration,
     ) {
+        let (topic, mut producer) = ((HEARTBEATS, self.config.replication.heartbeats), None);
         loop {
-            let emitting = async {
-                internal_topic(&mut cluster, HEARTBEATS, 1, self.config.replication.heartbeats)
-                    .await?;
-                let mut producer =
-                    Producer::new(&mut cluster, HEARTBEATS, Acks::All, Codec::None).await?;
-                loop {
-                    let record = heartbeat(&from.label, &to.label, self.host.wall_clock());
-                    producer.send(&mut cluster, &BTreeMap::from([(0, vec![record])])).await?;
-                    self.sleep(every).await;
-                }
-            };
-            let Err(error): Result<Infallible, Error> = emitting.await;
-            let (from, to) = (&from.alias, &to.alias);
-            self.warn(format_args!(
-                "no heartbeats in {to} ({from}->{to}.emit.heartbeats.enabled): {error}"
-            ));
-            self.sleep(STOPPED_FOR).await;
+            let record = heartbeat(&from.label, &to.label, self.host.wall_clock());
+            let written = write_internal(&mut cluster, topic, &mut producer, vec![record]).await;
+            if let Err(error) = &written {
+                let (from, to) = (&from.alias, &to.alias);
+                self.warn(format_args!(
+                    "no heartbeats in {to} ({from}->{to}.emit.heartbeats.enabled): {error}"
+                ));
+            }
+            self.sleep(if written.is_ok() { every } else { STOPPED_FOR }).await;
         }
     }
 }

@@ -7,14 +7,13 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_batch::{Limits, Record, records};
+use flowstone_batch::{Keyed, Limits, each_key};
 use flowstone_client::{Error, IsolationLevel, Network};
 
 use crate::compare::Pair;
 use crate::config::Mode;
-use crate::flow::{Flow, Host, RETRY_AFTER};
+use crate::flow::{Flow, RETRY_AFTER};
 use crate::reader::{Batch, Reader};
-use crate::state::Route;
 
 /// Keys that are compared in one pass over both partitions: about 32 MiB.
 pub(crate) const KEYS_AT_ONCE: usize = 1 << 20;
@@ -29,7 +28,7 @@ type Values = BTreeMap<u64, i64>;
 pub(crate) enum View<'a> {
     Stored,
     /// From this offset on, with the tokens that the rule of this topic makes of their keys.
-    Tokens(&'a dyn Host, &'a str, i64),
+    Tokens(&'a str, i64),
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -38,20 +37,21 @@ impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn deleted_key(
         &self,
         Pair(source, copy): &mut Pair<'_, N>,
-        route: &Route,
+        topic: &str,
         clear_from: Option<i64>,
     ) -> Result<Option<i64>, Error> {
-        let tokens_from = |offset| View::Tokens(&*self.host, &route.source, offset);
+        let tokens_from = |offset| View::Tokens(topic, offset);
         let view = clear_from.map_or(View::Stored, tokens_from);
         let is_exact = self.config.mode == Mode::Exact;
         if !is_exact && source.start().await? > 0 {
             return Ok(None);
         }
-        let tokens = self.host.tokenises_keys(&route.source).then(|| tokens_from(0));
+        let tokens = self.host.tokenises_keys(topic).then(|| tokens_from(0));
         let mut lowest = Some(0);
         while let Some(low) = lowest {
             let mut values;
-            (values, lowest) = self.values(copy.seek(source.start().await?), view, low).await?;
+            (values, lowest) =
+                self.values(copy.seek_committed(source.start().await?), view, low).await?;
             // A record at the same offset is the same record, also if a field rule has changed its key.
             let mut offsets: Vec<_> =
                 values.iter().filter(|_| is_exact).map(|(hash, at)| (*at, *hash)).collect();
@@ -73,7 +73,6 @@ impl<N: Network + Clone> Flow<N> {
                     .await?;
                 }
             }
-            source.isolation = IsolationLevel::ReadUncommitted;
             // The source removes nothing from its last stable offset on.
             let removable = source.start().await?..if is_exact { source.end() } else { i64::MAX };
             if let Some(offset) = values.into_values().filter(|it| removable.contains(it)).min() {
@@ -91,26 +90,20 @@ impl<N: Network + Clone> Flow<N> {
         low: u64,
     ) -> Result<(Values, Option<u64>), Error> {
         let (mut values, mut next) = (Values::new(), None::<u64>);
-        reader.isolation = IsolationLevel::ReadCommitted;
-        let read = async {
-            while let Some(batch) = reader.next().await? {
-                self.each_key(reader, &batch, view, |hash, record| {
-                    if record.value.is_none() {
-                        values.remove(&hash);
-                    } else if low <= hash && next.is_none_or(|next| hash < next) {
-                        values.insert(hash, record.offset.0);
-                    }
-                    if values.len() > KEYS_AT_ONCE {
-                        next = values.pop_last().map(|it| it.0);
-                    }
-                })
-                .await?;
-            }
-            Ok::<_, Error>(())
-        };
-        let read = read.await;
-        reader.isolation = IsolationLevel::ReadUncommitted;
-        read.map(|()| (values, next))
+        while let Some(batch) = reader.next().await? {
+            self.each_key(reader, &batch, view, |hash, record| {
+                if record.is_tombstone {
+                    values.remove(&hash);
+                } else if low <= hash && next.is_none_or(|next| hash < next) {
+                    values.insert(hash, record.offset.0);
+                }
+                if values.len() > KEYS_AT_ONCE {
+                    next = values.pop_last().map(|it| it.0);
+                }
+            })
+            .await?;
+        }
+        Ok((values, next))
     }
 
     /// Visits the records with a key in the batch that was read last, with the hash of that key.
@@ -119,16 +112,13 @@ impl<N: Network + Clone> Flow<N> {
         reader: &Reader<'_, N>,
         batch: &Batch,
         view: View<'_>,
-        mut visit: impl FnMut(u64, &Record),
+        mut visit: impl FnMut(u64, Keyed<'_>),
     ) -> Result<(), Error> {
         let batch = self.viewed(batch, view).await?;
-        for record in records(&batch, &Limits::default()).map_err(|it| reader.damaged(&it))? {
-            let record = record.map_err(|it| reader.damaged(&it))?;
-            if let Some(key) = &record.key {
-                visit(hash_of(key), &record);
-            }
-        }
-        Ok(())
+        let visited = each_key(&batch, &Limits::default(), |record| {
+            record.key.into_iter().for_each(|key| visit(hash_of(key), record));
+        });
+        visited.map_err(|it| reader.damaged(&it))
     }
 
     /// A batch in this view.
@@ -138,8 +128,8 @@ impl<N: Network + Clone> Flow<N> {
         view: View<'_>,
     ) -> Result<Bytes, Error> {
         match view {
-            View::Tokens(host, topic, from) if header.base_offset.0 >= from => {
-                self.with_schemas(topic, || host.protect_keys(topic, batch)).await
+            View::Tokens(topic, from) if header.base_offset.0 >= from => {
+                self.with_schemas(topic, || self.host.protect_keys(topic, batch)).await
             }
             View::Stored | View::Tokens(..) => Ok(batch.clone()),
         }

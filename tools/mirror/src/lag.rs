@@ -62,20 +62,9 @@ pub fn metrics<N: Network + Clone>(flows: &[Flow<N>]) -> String {
             quoted(&flow.config.source.alias),
             quoted(&flow.config.target.alias)
         );
-        let groups = flow
-            .groups_synced
-            .get()
-            .filter(|_| flow.share.get().is_some())
-            .map(|at| seconds(now - at.0));
-        add(
-            0,
-            &labels,
-            &[
-                Some(u8::from(flow.share.get().is_some()).into()),
-                Some(state.refused_topics.len() as f64),
-                groups,
-            ],
-        );
+        let active = u8::from(flow.share.get().is_some()).into();
+        let groups = state.groups_synced.map(|at| seconds(now - at.0));
+        add(0, &labels, &[Some(active), Some(state.refused_topics.len() as f64), groups]);
         for ((topic, index), partition) in &state.partitions {
             let labels = format!("{labels},topic={},partition=\"{index}\"", quoted(topic));
             add(OF_FLOW, &labels, &values(&partition.borrow(), now));
@@ -99,7 +88,7 @@ fn values(partition: &Partition, now_ms: i64) -> [Option<f64>; METRICS.len() - O
         records
             .map(|records| (records as f64 * lag.read.1 as f64 / lag.read.0.max(1) as f64).round()),
         Some(seconds(behind_ms)),
-        lag.retention_ms.map(|ms| seconds(ms - behind_ms)),
+        partition.topic.retention_ms().map(|ms| seconds(ms - behind_ms)),
         Some(u8::from(partition.problem.is_some()).into()),
         Some(lag.written.0 as f64),
         Some(lag.written.1 as f64),

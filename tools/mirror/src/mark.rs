@@ -82,6 +82,9 @@ pub struct Mark {
 }
 
 impl Mark {
+    /// The configs that have the state and the mark.
+    pub const KEYS: &[&str] = &[MirrorState::KEY, MirrorState::SOURCE_KEY];
+
     /// The state and the mark of a topic with these configs.
     pub fn of(configs: &Configs) -> (MirrorState, Self) {
         let (state, text) = state_of(configs);
@@ -126,6 +129,12 @@ impl Mark {
     /// The offset at which a partition was promoted. A partition that was added later shares no records.
     pub fn promoted_at(&self, index: i32) -> Option<i64> {
         (!self.offsets.is_empty()).then(|| self.offsets.get(index as usize).map_or(0, |it| it.0))
+    }
+
+    /// The offset of this topic's next record for a copy that ends at `end`. The control records of a promotion may have expired.
+    pub fn next_record(&self, index: i32, end: i64) -> i64 {
+        let control = self.offsets.get(index as usize).filter(|it| (it.0..it.1).contains(&end));
+        control.map_or(end, |it| it.1)
     }
 
     pub fn at(&self, stage: Stage) -> Self {

@@ -9,7 +9,6 @@ use flowstone_client::mirror::{MirrorState, SCHEMAS};
 use flowstone_client::{Cluster, Error, Network, TopicConfigs};
 use flowstone_wire::ErrorCode;
 
-use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::groups::divided;
@@ -18,7 +17,7 @@ use crate::mark::{Mark, Stage};
 use crate::names::original_of_fork;
 use crate::reader::{Reader, ranges};
 use crate::state::ADVICE;
-use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
+use crate::survey::{Step, Surveyed, configs_of};
 use crate::tasks::join_all;
 
 /// How long a status waits for the schemas of all field rules.
@@ -155,7 +154,7 @@ impl<N: Network + Clone> Flow<N> {
 
     /// The selected topics of the target that were promoted from this flow's source, or restored. The source is not asked.
     pub async fn promoted_topics(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
-        let mut all = self.marks_in(target, |name| original_of_fork(name).is_none()).await?;
+        let mut all = self.marks_in(target, |_| true).await?;
         all.retain(|(_, state, mark)| {
             *state == MirrorState::Promoted
                 && (mark.alias == self.config.source.alias || mark.cluster().is_none())
@@ -163,7 +162,7 @@ impl<N: Network + Clone> Flow<N> {
         Ok(all.into_iter().map(|it| it.0).collect())
     }
 
-    /// The name, the state and the mark of each wanted topic of [`Self::selected_in`].
+    /// The name, the state and the mark of each wanted topic of [`Self::selected_in`], except the fork topics.
     pub(crate) async fn marks_in(
         &self,
         target: &mut Cluster<N>,
@@ -171,12 +170,10 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<Vec<(String, MirrorState, Mark)>, Error> {
         target.refresh(None).await?;
         let (mut names, mut all) = (self.selected_in(target), Vec::new());
-        names.retain(is_wanted);
-        for names in names.chunks(TOPICS_AT_ONCE) {
-            for (name, configs) in target.topic_configs(names).await? {
-                let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
-                all.push((name, state, mark));
-            }
+        names.retain(|name| original_of_fork(name).is_none() && is_wanted(name));
+        for (name, configs) in configs_of(target, names, Some(Mark::KEYS)).await? {
+            let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
+            all.push((name, state, mark));
         }
         Ok(all)
     }
@@ -208,18 +205,17 @@ impl<N: Network + Clone> Flow<N> {
                 }
                 _ => BTreeMap::new(),
             };
-            let (ranges, route) = (ranges(source, name, &indices).await?, topic.route());
-            let partitions = ranges.into_iter().map(|(index, start, end)| {
-                let stored = progress.get(&(name.clone(), index)).and_then(Option::as_ref);
-                let own = route.as_ref().map_or(Ok(None), |it| it.own_progress(stored));
-                let (own, problem) = own.map_or_else(|why| (None, Some(why)), |it| (it, None));
-                let target_end = target_ends.get(&index).copied().filter(|end| *end > 0);
-                let promotion = route.as_ref().and_then(|it| it.promotion.get(index as usize));
-                let shared = promotion.filter(|_| self.config.mode == Mode::Copy).map(|it| it.1);
-                let copied = target_end.or(own.map(|it| it.next)).or(shared);
-                let differs_from = topic.fork_of(index, (start, end));
-                PartitionStatus { index, start, end, copied, problem, differs_from }
-            });
+            let partitions =
+                ranges(source, name, &indices).await?.into_iter().map(|(index, start, end)| {
+                    let own = topic.progress(&progress, index);
+                    let (own, problem) = own.map_or_else(|why| (None, Some(why)), |it| (it, None));
+                    let target_end = target_ends.get(&index).copied().filter(|end| *end > 0);
+                    let shared = topic.promotion(index).filter(|_| self.config.mode == Mode::Copy);
+                    let copied =
+                        target_end.or(own.map(|it| it.next.offset)).or(shared.map(|it| it.1));
+                    let differs_from = topic.fork_of(index, (start, end));
+                    PartitionStatus { index, start, end, copied, problem, differs_from }
+                });
             all.push(partitions.collect());
         }
         Ok(all)
@@ -244,14 +240,9 @@ impl<N: Network + Clone> Flow<N> {
         let shares = divided(&all).map(|share| async move {
             let ((mut source, mut target), mut found) = (self.clients(), Vec::new());
             for (topic, it) in share {
-                let mut pair = Pair(
-                    Reader::new(&mut source, &topic.source.name, it.index),
-                    Reader::new(&mut target, &topic.name, it.index),
-                );
-                found.push(
-                    pair.first_difference(it.end.min(it.copied.unwrap_or(0)), topic.is_protected())
-                        .await?,
-                );
+                let mut pair = topic.pair(&mut source, &mut target, it.index);
+                let end = it.end.min(it.copied.unwrap_or(0));
+                found.push(pair.first_difference(end, topic.is_protected()).await?);
             }
             Ok(found)
         });
@@ -353,8 +344,7 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         is_left_out: impl Fn(&String) -> bool,
     ) -> Result<(Vec<String>, bool), Error> {
-        let is_wanted = |name: &String| original_of_fork(name).is_none() && is_left_out(name);
-        let mut all = self.marks_in(target, is_wanted).await?;
+        let mut all = self.marks_in(target, is_left_out).await?;
         all.retain(|(_, _, mark)| mark.alias == self.config.source.alias);
         let clusters: BTreeSet<_> = all.iter().map(|(_, _, mark)| mark.cluster()).collect();
         let has_one_source = clusters.len() == 1;
@@ -375,7 +365,7 @@ impl<N: Network + Clone> Flow<N> {
         target.refresh(None).await?;
         let names = self.selected_in(target);
         let (mut topics, mut sources) = (Vec::new(), BTreeSet::new());
-        let mut all = target.topic_configs(&names).await?;
+        let mut all = configs_of(target, names.clone(), Some(Mark::KEYS)).await?;
         for (fork, original) in names.iter().filter_map(|it| Some((it, original_of_fork(it)?))) {
             let state = |configs: &Result<TopicConfigs, Error>| {
                 configs.as_ref().ok().map(|it| Mark::of(&it.own).0)

@@ -11,7 +11,8 @@ use crate::config::{FlowConfig, Mode};
 use crate::flow::Flow;
 use crate::lane::resume::{EARLIEST, LATEST};
 use crate::records::Progress;
-use crate::state::Name;
+use crate::state::{ADVICE, Name};
+use crate::survey::Surveyed;
 
 /// The latest record of each partition. `None` is a tombstone: the partition is copied from its start.
 pub(crate) type Changes = BTreeMap<Name, Option<Progress>>;
@@ -19,6 +20,26 @@ pub(crate) type Changes = BTreeMap<Name, Option<Progress>>;
 /// The next offset to read in each partition of the offsets topic.
 #[derive(Clone, Default)]
 pub(crate) struct ProgressReader(BTreeMap<i32, i64>);
+
+impl Surveyed {
+    /// The ids of both topics, as the progress has them.
+    pub(crate) fn topic_ids(&self) -> (String, String) {
+        (self.source.id.to_string(), self.target_id().to_string())
+    }
+
+    /// The progress of a partition, if it is of these topics. A new topic in the target is filled from the start.
+    pub(crate) fn progress(&self, all: &Changes, index: i32) -> Result<Option<Progress>, String> {
+        let stored = all.get(&(self.source.name.clone(), index)).cloned().flatten();
+        let (source_id, target_id) = self.topic_ids();
+        match stored.as_ref().and_then(|it| it.topic_ids.as_ref()) {
+            Some((_, id)) if *id != target_id => Ok(None),
+            Some((id, _)) if *id != source_id => {
+                Err(format!("the source's topic was deleted and created again. {ADVICE}"))
+            }
+            _ => Ok(stored.filter(|_| self.target.is_some())),
+        }
+    }
+}
 
 impl<N: Network + Clone> Flow<N> {
     /// All committed progress of the flow. `mode = exact` has none.
@@ -73,12 +94,11 @@ impl ProgressReader {
     ) -> Result<Changes, Error> {
         let topic = &config.offsets_topic;
         let mut fetcher = Fetcher::new(topic.clone(), self.0.clone(), isolation);
-        let (mut changes, mut reached) = (Changes::new(), self.0.clone());
-        let mut moved = target.network().now();
+        let (mut changes, mut moved) = (Changes::new(), target.network().now());
         loop {
             fetcher.positions.retain(|index, next| ends.get(index).is_some_and(|end| *next < *end));
             if fetcher.positions.is_empty() {
-                self.0 = reached;
+                self.0.extend(ends);
                 return Ok(changes);
             }
             let before = fetcher.positions.clone();
@@ -93,9 +113,6 @@ impl ProgressReader {
                     changes.insert(name, record.value.and_then(|value| Progress::parse(&value)));
                 }
             }
-            reached.extend(
-                fetcher.positions.iter().map(|(index, next)| (*index, ends[index].min(*next))),
-            );
             let now = target.network().now();
             if fetcher.positions != before {
                 moved = now;

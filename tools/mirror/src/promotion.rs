@@ -25,7 +25,6 @@ use crate::mark::{Mark, Stage, base_of};
 use crate::names::fork_topic;
 use crate::operations::PartitionStatus;
 use crate::reader::{Reader, offset_of};
-use crate::state::Name;
 use crate::survey::{Step, Surveyed};
 
 /// The promotion of some topics of one flow.
@@ -273,28 +272,15 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         }
     }
 
-    /// The offsets from which the source's partitions have other records than their copies.
-    async fn forks(&self) -> Result<BTreeMap<Name, i64>, Error> {
-        let ((mut source, mut target), mut forks) = (self.flow.clients(), BTreeMap::new());
-        if !self.is_compared {
-            let mut all = self.flow.status(&mut source, &mut target, &self.topics).await?;
-            self.flow.find_differences(&self.topics, &mut all, true).await?;
-            for (topic, partitions) in self.topics.iter().zip(all) {
-                for it in partitions {
-                    forks.extend(
-                        it.differs_from.map(|at| ((topic.source.name.clone(), it.index), at)),
-                    );
-                }
-            }
-        }
-        Ok(forks)
-    }
-
     /// Copies the groups, the configs and the ACLs once more. Names the groups and the configs that stay different.
     pub async fn hand_over(&self) -> Result<(), Error> {
         let (flow, mut clients) = (self.flow, self.flow.clients());
-        let forks = Box::pin(self.forks()).await?;
-        flow.hand_over_groups(&self.topics, &forks, false, self.note).await?;
+        let mut compared = Vec::new();
+        if !self.is_compared {
+            compared = flow.status(&mut clients.0, &mut clients.1, &self.topics).await?;
+            flow.find_differences(&self.topics, &mut compared, true).await?;
+        }
+        flow.hand_over_groups(&self.topics, &compared, false, self.note).await?;
         for topic in &self.topics {
             let differences = match flow.sync_configs(&mut clients.1, topic, false).await {
                 Err(error) if !error.may_pass() => vec![error.to_string()],
@@ -314,7 +300,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
     /// Names what [`Self::hand_over`] would change, and what would stay different.
     pub async fn rehearse(&self) -> Result<(), Error> {
         let (flow, mut clients) = (self.flow, self.flow.clients());
-        flow.hand_over_groups(&self.topics, &BTreeMap::new(), true, self.note).await?;
+        flow.hand_over_groups(&self.topics, &[], true, self.note).await?;
         for topic in &self.topics {
             let decision = flow.plan_configs(&mut clients.1, topic, false).await?;
             for line in [decision.changes, decision.differences].concat() {

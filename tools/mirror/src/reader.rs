@@ -6,8 +6,10 @@ use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader, batches};
 use flowstone_client::{AbortedTransactions, Cluster, Error, IsolationLevel, Network, check};
 use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::fetch_request::FetchPartition;
 
-use crate::lane::resume::{EARLIEST, LATEST, fetch_of};
+use crate::lane::resume::{EARLIEST, LATEST};
+use crate::lane::{Key, fetch_request};
 use crate::unstable::Unstable;
 
 /// The first fetch at an offset gets one batch. Further fetches grow between these sizes.
@@ -49,9 +51,17 @@ impl<'a, N: Network> Reader<'a, N> {
         }
     }
 
+    /// It reads all batches from this offset on.
     pub fn seek(&mut self, offset: i64) -> &mut Self {
+        self.isolation = IsolationLevel::ReadUncommitted;
         (self.offset, self.end, self.fetch_bytes, self.fetched) =
             (offset, i64::MAX, 1, Bytes::new());
+        self
+    }
+
+    /// The same with `read_committed`.
+    pub fn seek_committed(&mut self, offset: i64) -> &mut Self {
+        self.seek(offset).isolation = IsolationLevel::ReadCommitted;
         self
     }
 
@@ -88,16 +98,30 @@ impl<'a, N: Network> Reader<'a, N> {
         }
     }
 
+    /// The next wanted batch that begins below `end`.
+    pub async fn find(
+        &mut self,
+        end: i64,
+        mut is_wanted: impl FnMut(&BatchHeader) -> bool,
+    ) -> Result<Option<Batch>, Error> {
+        loop {
+            match self.next().await?.filter(|it| it.0.base_offset.0 < end) {
+                Some(batch) if !is_wanted(&batch.0) => {}
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Whether a producer's record comes before offset `end`.
+    pub async fn has_records(&mut self, end: i64) -> Result<bool, Error> {
+        Ok(self.find(end, |it| it.count > 0 && !it.attributes.is_control()).await?.is_some())
+    }
+
     /// The offsets of the control records of promotions, from here to `end`.
     pub async fn promotions(&mut self, end: i64) -> Result<Vec<i64>, Error> {
         let mut all = Vec::new();
-        while let Some((header, _)) = self.next().await?.filter(|it| it.0.base_offset.0 < end) {
-            if header.count > 0
-                && header.attributes.is_control()
-                && !header.attributes.is_transactional()
-            {
-                all.push(header.base_offset.0);
-            }
+        while let Some(found) = self.find(end, |it| it.count > 0 && is_promotion(it)).await? {
+            all.push(found.0.base_offset.0);
         }
         Ok(all)
     }
@@ -121,8 +145,13 @@ impl<'a, N: Network> Reader<'a, N> {
         let attempt = async |cluster: &mut Cluster<N>| {
             let layout = cluster.topic(topic).await?;
             let leader = layout.by_leader(&[index])?.into_keys().next().expect("it has a leader");
+            let wanted = FetchPartition::default()
+                .with_fetch_offset(offset)
+                .with_partition_max_bytes(fetch_bytes);
             let request = |version| {
-                fetch_of(version, (topic, layout.id, index), offset, fetch_bytes, isolation)
+                fetch_request([(Key::new(version, topic, layout.id, index), wanted)])
+                    .with_max_bytes(fetch_bytes)
+                    .with_isolation_level(isolation as i8)
             };
             let response = cluster.call(leader, request).await?;
             check(what, response.error_code, None)?;
@@ -137,11 +166,8 @@ impl<'a, N: Network> Reader<'a, N> {
             if offset < end
                 && !batches(&records).map_while(Result::ok).any(|it| end_of(&it.1) > offset)
             {
-                check(
-                    what,
-                    ErrorCode::RequestTimedOut as i16,
-                    Some("the broker sends no records"),
-                )?;
+                let code = ErrorCode::RequestTimedOut as i16;
+                check(what, code, Some("the broker sends no records"))?;
             }
             let aborted = data.aborted_transactions.unwrap_or_default();
             Ok::<_, Error>(Some((records, end, AbortedTransactions::new(&aborted))))
@@ -160,6 +186,11 @@ impl<'a, N: Network> Reader<'a, N> {
         }
         Ok(())
     }
+}
+
+/// A promotion writes the only control batches outside of transactions.
+pub fn is_promotion(header: &BatchHeader) -> bool {
+    header.attributes.is_control() && !header.attributes.is_transactional()
 }
 
 /// The offset after a batch.

@@ -13,12 +13,8 @@ const VERSION: i16 = 0;
 /// How far a partition is copied. MirrorMaker 2 writes and reads only the source's offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The next offset to read from the source.
-    pub next: i64,
-    /// The source's leader epoch of the batch before `next`, or -1.
-    pub epoch: i32,
-    /// The identity of that batch, if it is known.
-    pub batch: Option<u32>,
+    /// Where the copy continues in the source.
+    pub next: Position,
     /// The target's offset after the last record, or -1.
     pub target_end: i64,
     /// The ids of the topics in the source and in the target.
@@ -43,18 +39,13 @@ impl Progress {
         Some((fields["topic"].as_str()?.to_owned(), fields["partition"].as_i64()?.try_into().ok()?))
     }
 
-    /// Where the copy continues.
-    pub const fn position(&self) -> Position {
-        Position { offset: self.next, epoch: self.epoch, batch: self.batch }
-    }
-
     /// Its value.
     pub fn value(&self) -> Vec<u8> {
-        let mut value = json!({ "offset": self.next - 1, "leader_epoch": self.epoch, "target_end": self.target_end });
+        let mut value = json!({ "offset": self.next.offset - 1, "leader_epoch": self.next.epoch, "target_end": self.target_end });
         if let Some((source, target)) = &self.topic_ids {
             (value["source_id"], value["target_id"]) = (json!(source), json!(target));
         }
-        if let Some(batch) = self.batch {
+        if let Some(batch) = self.next.batch {
             value["batch"] = json!(batch);
         }
         if !self.rule.is_empty() {
@@ -67,10 +58,13 @@ impl Progress {
     pub fn parse(value: &[u8]) -> Option<Self> {
         let value: Value = serde_json::from_slice(value).ok()?;
         let text = |name: &str| value[name].as_str().map(str::to_owned);
-        Some(Self {
-            next: value["offset"].as_i64()?.checked_add(1)?.max(0),
+        let next = Position {
+            offset: value["offset"].as_i64()?.checked_add(1)?.max(0),
             epoch: value["leader_epoch"].as_i64().and_then(|it| it.try_into().ok()).unwrap_or(-1),
             batch: value["batch"].as_u64().and_then(|it| it.try_into().ok()),
+        };
+        Some(Self {
+            next,
             target_end: value["target_end"].as_i64().unwrap_or(-1),
             topic_ids: text("source_id").zip(text("target_id")),
             rule: text("rule").unwrap_or_default(),
@@ -84,7 +78,7 @@ pub fn heartbeat(source: &str, target: &str, now: Timestamp) -> Outgoing {
     put_text(&mut key, target);
     value.put_i16(VERSION);
     value.put_i64(now.0);
-    Outgoing { key: Some(key), value: Some(value), headers: Vec::new(), timestamp: now.0 }
+    keyed(key, value, now)
 }
 
 /// `topic` is the name in the target.
@@ -103,7 +97,12 @@ pub fn checkpoint(
     value.put_i64(upstream);
     value.put_i64(downstream);
     put_text(&mut value, metadata);
-    Outgoing { key: Some(key), value: Some(value), headers: Vec::new(), timestamp: now.0 }
+    keyed(key, value, now)
+}
+
+pub fn keyed(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, now: Timestamp) -> Outgoing {
+    let (key, value) = (Some(key.into()), Some(value.into()));
+    Outgoing { key, value, headers: Vec::new(), timestamp: now.0 }
 }
 
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
@@ -126,21 +125,17 @@ mod tests {
         assert_eq!(
             theirs,
             Progress {
-                next: 42,
-                epoch: -1,
-                batch: None,
+                next: Position::at(42),
                 target_end: -1,
                 topic_ids: None,
                 rule: String::new()
             }
         );
         let ours = Progress {
-            epoch: 2,
-            batch: Some(7),
+            next: Position { offset: 42, epoch: 2, batch: Some(7) },
             target_end: 50,
             topic_ids: Some(("a".into(), "b".into())),
             rule: "r".into(),
-            ..theirs
         };
         assert_eq!(Progress::parse(&ours.value()), Some(ours));
         for other in [&b"null"[..], b"7", b"[1,2]", b"{", br#"{"offset":9223372036854775807}"#] {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flowstone_batch::{
     BatchError, Keyed, Limits, Malformed, Rewriter, Selection, each_key, records,
 };
-use flowstone_client::{Error, IsolationLevel, Network};
+use flowstone_client::{Error, Network};
 
 use crate::compare::Pair;
 use crate::filling::Filling;
@@ -98,14 +98,13 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         // An aborted record does not keep a key.
-        promoted.seek(0).isolation = IsolationLevel::ReadCommitted;
+        promoted.seek_committed(0);
         while !hashes.is_empty()
             && let Some(batch) = promoted.next().await?
         {
             self.each_key(promoted, &batch, View::Stored, |hash, _| _ = hashes.remove(&hash))
                 .await?;
         }
-        promoted.isolation = IsolationLevel::ReadUncommitted;
         deleted.start = promoted.start().await?;
         Ok(deleted)
     }
@@ -122,12 +121,8 @@ async fn next_with_records(
     reader: &mut Reader<'_, impl Network>,
     end: i64,
 ) -> Result<Option<Batch>, Error> {
-    loop {
-        match next_before(reader, end).await? {
-            Some(batch) if batch.0.count == 0 => {}
-            next => return Ok(next),
-        }
-    }
+    let found = reader.find(end, |it| it.count > 0).await?;
+    Ok(found.filter(|it| end_of(&it.0) <= end))
 }
 
 /// Whether a batch begins after the end of `other`.

@@ -40,7 +40,7 @@ impl<N: Network + Clone> Flow<N> {
         let stops = state.partitions.iter().filter_map(|(name, partition)| {
             let partition = partition.borrow();
             let why = partition.problem.as_ref()?;
-            Some((name, if partition.route.is_protected { String::new() } else { why.clone() }))
+            Some((name, if partition.topic.rule.is_some() { String::new() } else { why.clone() }))
         });
         let refused = state.refused_topics.iter();
         let refused: Vec<(Name, &String)> =

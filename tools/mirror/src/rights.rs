@@ -14,6 +14,12 @@ use crate::flow::Flow;
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
 
+/// The request for one topic. It does not create the topic.
+pub(crate) fn metadata_of(topic: &str) -> MetadataRequest {
+    let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+    MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(false)
+}
+
 /// The first of these operations that the client may not use on a topic, which need not exist. `None` also if the cluster
 /// does not tell. It is an error if the client may not describe the topic.
 pub(crate) async fn missing_operation(
@@ -24,11 +30,7 @@ pub(crate) async fn missing_operation(
     if cluster.any().await?.version::<MetadataRequest>()? < OPERATIONS_SINCE {
         return Ok(None);
     }
-    let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-    let request = MetadataRequest::default()
-        .with_topics(Some(vec![wanted]))
-        .with_allow_auto_topic_creation(false)
-        .with_include_topic_authorized_operations(true);
+    let request = metadata_of(name).with_include_topic_authorized_operations(true);
     let Some(topic) = cluster.call_any(|_| request).await?.topics.pop() else { return Ok(None) };
     if topic.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
         check(|| format!("topic {name}"), topic.error_code, None)?;

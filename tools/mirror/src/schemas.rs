@@ -3,7 +3,7 @@
 //! Invariant: the mirror never writes to a `_schemas` that has other schemas than the source's.
 
 use flowstone_client::mirror::{MirrorState, REGISTRY_OWNER, SCHEMAS};
-use flowstone_client::{Cluster, Configs, Error, IsolationLevel, Network, Topic};
+use flowstone_client::{Cluster, Configs, Error, Network, Topic};
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
@@ -141,9 +141,7 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Topic,
     ) -> Result<InTarget, Error> {
         if self.judged_schemas.get().is_none_or(|(id, _)| id != topic.id) {
-            let mut reader = Reader::new(target, SCHEMAS, 0);
-            reader.isolation = IsolationLevel::ReadCommitted;
-            match reader.next().await {
+            match Reader::new(target, SCHEMAS, 0).seek_committed(0).next().await {
                 Ok(None) => return Ok(InTarget::Free),
                 Err(error) if error.may_pass() => return Err(error),
                 Ok(Some(_)) | Err(_) => {}

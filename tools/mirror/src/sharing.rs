@@ -7,7 +7,6 @@
 //! when it finds the progress of another (`transaction.rs`).
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -81,11 +80,7 @@ impl<N: Network + Clone> Flow<N> {
         self.changed.notify();
     }
 
-    pub(crate) async fn follow_group(
-        &self,
-        member: &RefCell<Member>,
-        source_id: &str,
-    ) -> Infallible {
+    pub(crate) async fn follow_group(&self, member: &RefCell<Member>, source_id: &str) {
         let mut target = self.clients().1;
         loop {
             let Err(error) = self.be_member(&mut target, member, source_id).await else { continue };

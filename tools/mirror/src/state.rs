@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_types::{Instant, ProducerId};
-use flowstone_wire::Uuid;
+use flowstone_types::{Instant, ProducerId, Timestamp};
 
-use crate::acl_steps::Copying;
 use crate::gaps::Tombstones;
 use crate::progress::Changes;
 use crate::records::Progress;
+use crate::survey::Surveyed;
 use crate::topic_configs::Refused;
 use crate::translation::Translation;
 
@@ -26,6 +25,8 @@ pub const ADVICE: &str = "Keep the target's topic if you need its records, becau
 
 #[derive(Default)]
 pub struct State {
+    /// The topics of which this process has partitions, by their names in the source.
+    pub topics: BTreeMap<String, Rc<Surveyed>>,
     /// By their names in the source.
     pub partitions: BTreeMap<Name, Shared>,
     /// The partitions that have both leaders.
@@ -38,6 +39,8 @@ pub struct State {
     pub differences: BTreeMap<String, Vec<String>>,
     /// The partitions that wait for a comparison before they pass missing offsets.
     pub at_gaps: BTreeSet<Name>,
+    /// When the offsets of all groups were last copied.
+    pub groups_synced: Option<Timestamp>,
     /// A request has failed, so the metadata must be read again.
     pub is_stale: bool,
     /// Batches that are queued or sent, and not answered.
@@ -54,8 +57,7 @@ impl State {
     /// Whether it has some, and all follow the source. Otherwise the source may be restored or created again, so the copy gets
     /// no config that deletes records, and no new reader.
     pub fn follows(&self, topic: &str) -> bool {
-        self.of_topic(topic).next().is_some()
-            && self.of_topic(topic).all(|it| it.borrow().follows())
+        self.topics.contains_key(topic) && self.of_topic(topic).all(|it| it.borrow().follows())
     }
 }
 
@@ -65,7 +67,7 @@ pub struct Transaction {
     /// `None` until older producers are fenced and their progress is read.
     pub producer: Option<(ProducerId, i16)>,
     /// The committed progress, by names in the source.
-    pub progress: BTreeMap<Name, Progress>,
+    pub progress: Changes,
     /// Partitions of the target that the coordinator has added.
     pub added: BTreeSet<Name>,
     /// Partitions of the target for which lanes wait.
@@ -84,64 +86,6 @@ impl Transaction {
     /// Whether lanes may write.
     pub const fn is_open(&self) -> bool {
         self.producer.is_some() && !self.is_ending && !self.must_abort
-    }
-
-    /// Notes records of the offsets topic.
-    pub fn update(&mut self, changes: Changes) {
-        for (name, progress) in changes {
-            match progress {
-                Some(progress) => self.progress.insert(name, progress),
-                None => self.progress.remove(&name),
-            };
-        }
-    }
-}
-
-/// A topic of the source, and its copy.
-#[derive(PartialEq, Eq, Debug)]
-pub struct Route {
-    pub source: String,
-    pub target: String,
-    pub source_id: Uuid,
-    pub target_id: Uuid,
-    /// `flowstone.mirror.source` of the target.
-    pub mark: String,
-    /// The source was promoted in place of the target.
-    pub is_back: bool,
-    /// The target has the clear records, and the source was written with a field rule.
-    pub is_against_rule: bool,
-    /// `None` if the target gets no ACLs.
-    pub acls: Option<Copying>,
-    /// If the source was promoted in place of the target: the offsets of the promotion's control records in each partition.
-    pub promotion: Vec<(i64, i64)>,
-    pub is_protected: bool,
-    /// A field rule, also an earlier one or that of the opposite flow, may have changed records that both topics have.
-    pub may_differ: bool,
-}
-
-impl Route {
-    /// The ids of both topics, as the progress has them.
-    pub fn topic_ids(&self) -> (String, String) {
-        (self.source_id.to_string(), self.target_id.to_string())
-    }
-
-    /// The offset of the next record for a target that ends at `end`. The control records of a promotion may have expired.
-    pub fn next_record(&self, index: i32, end: i64) -> i64 {
-        let control =
-            self.promotion.get(index as usize).filter(|(at, next)| (*at..*next).contains(&end));
-        control.map_or(end, |(_, next)| *next)
-    }
-
-    /// The stored progress, if it is of these topics. A new topic in the target is filled from the start.
-    pub fn own_progress(&self, stored: Option<&Progress>) -> Result<Option<Progress>, String> {
-        let (source_id, target_id) = self.topic_ids();
-        match stored.and_then(|it| it.topic_ids.as_ref()) {
-            Some((_, id)) if *id != target_id => Ok(None),
-            Some((id, _)) if *id != source_id => {
-                Err(format!("the source's topic was deleted and created again. {ADVICE}"))
-            }
-            _ => Ok(stored.cloned()),
-        }
     }
 }
 
@@ -164,7 +108,8 @@ impl Position {
 }
 
 pub struct Partition {
-    pub route: Rc<Route>,
+    /// As the last survey has found it.
+    pub topic: Rc<Surveyed>,
     pub index: i32,
     pub leaders: Leaders,
     /// The leader epoch in the source.
@@ -175,8 +120,6 @@ pub struct Partition {
     pub generation: u64,
     /// Why it is stopped.
     pub problem: Option<String>,
-    /// `mode = copy`: the fingerprint that is stored with its progress.
-    pub rule: String,
     /// The next fetch.
     pub read: Position,
     /// The end of the last write. It is below `read` if the source has deleted the offsets between.
@@ -190,8 +133,6 @@ pub struct Partition {
     /// `None` until the partition is written in the producer's current epoch.
     pub producing: Option<Producing>,
     pub translation: Translation,
-    /// `max.message.bytes` of the target.
-    pub batch_bytes_max: usize,
     /// `mode = copy`: the target has refused a batch as too large, so no batch is sent as it was read.
     pub splits_batches: bool,
     pub refused: Refused,
@@ -203,11 +144,9 @@ pub struct Partition {
 pub struct Producing {
     /// The next sequence number.
     pub sequence: i32,
-    /// The end of the acknowledged records in the source.
-    pub acked: Position,
+    /// The progress of the acknowledged records, which the next commit stores.
+    pub acked: Progress,
     pub acked_sequence: i32,
-    /// Their end in the target, or -1.
-    pub target_end: i64,
     /// The target has refused a batch. It must refuse the later batches too.
     pub is_refused: bool,
     /// The acknowledged records that are not committed.
@@ -222,8 +161,6 @@ pub struct Lag {
     pub complete_ms: Option<i64>,
     /// When this process began to copy the partition.
     pub since_ms: i64,
-    /// `retention.ms` of the source, if records expire.
-    pub retention_ms: Option<i64>,
     /// The offsets and bytes that were read. Their ratio estimates the lag in bytes.
     pub read: (u64, u64),
     /// The records and bytes that the target has acknowledged.
@@ -233,16 +170,15 @@ pub struct Lag {
 }
 
 impl Partition {
-    pub fn new(route: Rc<Route>, index: i32, now_ms: i64) -> Self {
+    pub fn new(topic: Rc<Surveyed>, index: i32, now_ms: i64) -> Self {
         Self {
-            route,
+            topic,
             index,
             leaders: (-1, -1),
             leader_epoch: -1,
             resume_at: Some(Instant(0)),
             generation: 0,
             problem: None,
-            rule: String::new(),
             read: Position::at(0),
             sent_end: 0,
             copied: None,
@@ -250,7 +186,6 @@ impl Partition {
             writes: 0,
             producing: None,
             translation: Translation::default(),
-            batch_bytes_max: 0,
             splits_batches: false,
             refused: Refused::default(),
             tombstones: Tombstones::default(),
@@ -276,11 +211,11 @@ impl Partition {
 
     /// Its name in the source.
     pub fn name(&self) -> Name {
-        (self.route.source.clone(), self.index)
+        (self.topic.source.name.clone(), self.index)
     }
 
     pub fn target_name(&self) -> Name {
-        (self.route.target.clone(), self.index)
+        (self.topic.name.clone(), self.index)
     }
 
     /// Notes the source's end offset.
@@ -297,8 +232,8 @@ impl Partition {
     pub fn settle(&mut self) -> bool {
         let Some(producing) = &mut self.producing else { return false };
         if self.writes == 0 && !producing.is_refused {
-            producing.acked = self.read;
+            producing.acked.next = self.read;
         }
-        self.copied != Some(producing.acked)
+        self.copied != Some(producing.acked.next)
     }
 }

@@ -1,23 +1,24 @@
 //! The selected topics in both clusters, and what each needs before it is copied. Nothing is changed here.
 
-use std::rc::Rc;
+use std::collections::BTreeMap;
 
 use flowstone_client::mirror::{MirrorState, SCHEMAS, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
+use flowstone_wire::Uuid;
 
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::{Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic};
-use crate::state::{ADVICE, Route};
-use crate::topic_configs::{has_policy, is_compacted, number};
+use crate::state::ADVICE;
+use crate::topic_configs::{BATCH_LIMIT, has_policy, is_compacted, number};
 
 pub const RING: &str = "the flows of this file would copy it back under the same name or a longer one, without end. \
     Exclude it from one flow, or use DefaultReplicationPolicy with one separator, and one alias for each cluster";
 const MUTUAL: &str = "each cluster has it as a mirror topic of the other, as after the restore of a snapshot. \
     Run `flowstone mirror promote --force` for the one with more records";
 /// Topics in one DescribeConfigs request. Each has about 3 KB in the response.
-pub const TOPICS_AT_ONCE: usize = 1000;
+const TOPICS_AT_ONCE: usize = 1000;
 
 /// A selected topic.
 #[derive(Debug)]
@@ -82,31 +83,29 @@ impl Surveyed {
         number(&configs.effective, key).filter(|it| *it >= 0 && has_policy(configs, "delete"))
     }
 
-    /// `None` if the target lacks the topic.
-    pub(crate) fn route(&self) -> Option<Rc<Route>> {
-        Some(Rc::new(Route {
-            source: self.source.name.clone(),
-            target: self.name.clone(),
-            source_id: self.source.id,
-            target_id: self.target.as_ref()?.id,
-            mark: state_of(&self.target_configs.own).1.to_owned(),
-            is_back: self.is_back,
-            is_against_rule: self.is_against_rule(),
-            acls: self.copying(),
-            promotion: if self.returns
-                && (self.shares_records() || self.target_mark.origin == self.identity)
-            {
-                self.source_mark.offsets.clone()
-            } else {
-                Vec::new()
-            },
-            is_protected: self.rule.is_some(),
-            may_differ: self.may_differ(),
-        }))
+    /// `max.message.bytes` of the target.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        number(&self.target_configs.effective, BATCH_LIMIT).map_or(usize::MAX, |it| it as usize)
     }
 
-    /// Only a recorded promotion tells whether there was a rule.
-    const fn may_differ(&self) -> bool {
+    /// It is zero if the target lacks the topic.
+    pub(crate) fn target_id(&self) -> Uuid {
+        self.target.as_ref().map_or(Uuid::ZERO, |it| it.id)
+    }
+
+    /// `flowstone.mirror.source` of the target, which each write must have.
+    pub(crate) fn mark_text(&self) -> &str {
+        state_of(&self.target_configs.own).1
+    }
+
+    /// If the source was promoted in place of the target: the offsets of the promotion's control records in a partition.
+    pub(crate) fn promotion(&self, index: i32) -> Option<(i64, i64)> {
+        let recorded = self.source_mark.offsets.get(index as usize).copied();
+        recorded.filter(|_| self.returns && self.shares_records())
+    }
+
+    /// Whether a field rule may have changed records that both topics have. Only a recorded promotion tells that there was none.
+    pub(crate) const fn may_differ(&self) -> bool {
         self.is_protected() || (self.returns && self.source_mark.promotion == 0)
     }
 
@@ -207,6 +206,22 @@ impl Surveyed {
     }
 }
 
+/// The configs of any number of topics: those with these `keys`, or all.
+pub(crate) async fn configs_of(
+    cluster: &mut Cluster<impl Network>,
+    topics: Vec<String>,
+    keys: Option<&[&str]>,
+) -> Result<BTreeMap<String, Result<TopicConfigs, Error>>, Error> {
+    let mut all = BTreeMap::new();
+    for topics in topics.chunks(TOPICS_AT_ONCE) {
+        all.extend(match keys {
+            Some(keys) => cluster.some_topic_configs(topics, keys).await?,
+            None => cluster.topic_configs(topics).await?,
+        });
+    }
+    Ok(all)
+}
+
 /// A topic that is created in a site which only stands in for the target belongs to that drill or failover.
 fn place_new_topics(all: &mut [Surveyed], source: &str) {
     let is_drill = all.iter().any(Surveyed::returns_after_drill);
@@ -250,69 +265,66 @@ impl<N: Network + Clone> Flow<N> {
         let selected: Vec<_> =
             selected.filter_map(|it| Some((it.clone(), name_in_target(&it.name)?))).collect();
         self.note_used_rules(selected.iter().map(|(topic, _)| &*topic.name));
+        let names = selected.iter().map(|(topic, _)| &topic.name);
+        let source_configs = configs_of(source, names.cloned().collect(), None).await?;
+        let names = selected.iter().map(|(_, (name, _))| name);
+        let names = names.filter(|name| target.topics().contains_key(*name)).cloned().collect();
+        let target_configs = configs_of(target, names, None).await?;
         let (mut all, mut awaited) = (Vec::new(), Vec::new());
-        for topics in selected.chunks(TOPICS_AT_ONCE) {
-            let names: Vec<String> = topics.iter().map(|(topic, _)| topic.name.clone()).collect();
-            let remote = topics.iter().map(|(_, (name, _))| name.clone());
-            let remote: Vec<String> =
-                remote.filter(|name| target.topics().contains_key(name)).collect();
-            let source_configs = source.topic_configs(&names).await?;
-            let target_configs = target.topic_configs(&remote).await?;
-            for (topic, (name, only_returns)) in topics {
-                let found = [source_configs.get(&topic.name), target_configs.get(name)];
-                let failure =
-                    found.iter().flatten().find_map(|configs| configs.as_ref().err()).cloned();
-                let [source_configs, target_configs] =
-                    found.map(|it| it.and_then(|it| it.clone().ok()).unwrap_or_default());
-                let ((state, source_mark), (_, target_mark)) =
-                    (Mark::of(&source_configs.own), Mark::of(&target_configs.own));
-                let is_of_target = source_mark.cluster() == Some(&target_id);
-                // A site that was rebuilt has another cluster id.
-                let names_target = source_mark.alias == config.target.alias
-                    || (*only_returns && source_mark.cluster().is_some());
-                let returns = state == MirrorState::Promoted && (is_of_target || names_target);
-                let is_fenced = is_of_target && source_mark.stage == Some(Stage::Fenced);
-                // An operator may have made a read-only source writable again, without any promotion.
-                let was_promoted =
-                    source_mark.promotion > 0 || !Mark::was_at(&source_configs.own, Stage::Fenced);
-                let follows = Mark::follows(&target_configs.own);
-                awaited.extend((!follows && config.mode == Mode::Exact).then(|| name.clone()));
-                let is_mutual = is_of_target
-                    && Mark::follows(&source_configs.own)
-                    && follows
-                    && target_mark.names(topic);
-                let is_from_target = (is_of_target && !state.is_writable())
-                    || (*only_returns && !returns && failure.is_none());
-                if is_from_target && !is_fenced && !is_mutual {
-                    continue;
-                }
-                let mut surveyed = Surveyed {
-                    identity: format!("{source_id}/{}", topic.id),
-                    source: topic.clone(),
-                    source_configs,
-                    target: target.topics().get(name).cloned(),
-                    target_configs,
-                    name: name.clone(),
-                    rule: None,
-                    step: Step::Create,
-                    is_back: (returns || is_fenced) && was_promoted,
-                    source_mark,
-                    target_mark,
-                    returns,
-                    is_rebuilt: returns && (!is_of_target || config.mode == Mode::Copy),
-                };
-                let has_fork_topic = target.topics().contains_key(&fork_topic(name));
-                match (failure, self.rule_for(&surveyed)) {
-                    (Some(error), _) => surveyed.step = Step::Unknown(error),
-                    _ if is_mutual => surveyed.step = Step::Refused(MUTUAL.to_owned()),
-                    (None, Err(why)) => surveyed.step = Step::Refused(why),
-                    (None, Ok(rule)) => {
-                        surveyed.rule = rule;
-                        surveyed.step = self.step(&surveyed, has_fork_topic, is_fenced);
-                    }
-                }
-                all.push(surveyed);
+        for (topic, (name, only_returns)) in &selected {
+            let found = [source_configs.get(&topic.name), target_configs.get(name)];
+            let failure =
+                found.iter().flatten().find_map(|configs| configs.as_ref().err()).cloned();
+            let [source_configs, target_configs] =
+                found.map(|it| it.and_then(|it| it.clone().ok()).unwrap_or_default());
+            let ((state, source_mark), (_, target_mark)) =
+                (Mark::of(&source_configs.own), Mark::of(&target_configs.own));
+            let is_of_target = source_mark.cluster() == Some(&target_id);
+            // A site that was rebuilt has another cluster id.
+            let names_target = source_mark.alias == config.target.alias
+                || (*only_returns && source_mark.cluster().is_some());
+            let returns = state == MirrorState::Promoted && (is_of_target || names_target);
+            let is_fenced = is_of_target && source_mark.stage == Some(Stage::Fenced);
+            // An operator may have made a read-only source writable again, without any promotion.
+            let was_promoted =
+                source_mark.promotion > 0 || !Mark::was_at(&source_configs.own, Stage::Fenced);
+            let follows = Mark::follows(&target_configs.own);
+            awaited.extend((!follows && config.mode == Mode::Exact).then(|| name.clone()));
+            let is_mutual = is_of_target
+                && Mark::follows(&source_configs.own)
+                && follows
+                && target_mark.names(topic);
+            let is_from_target = (is_of_target && !state.is_writable())
+                || (*only_returns && !returns && failure.is_none());
+            if is_from_target && !is_fenced && !is_mutual {
+                continue;
             }
+            let mut surveyed = Surveyed {
+                identity: format!("{source_id}/{}", topic.id),
+                source: topic.clone(),
+                source_configs,
+                target: target.topics().get(name).cloned(),
+                target_configs,
+                name: name.clone(),
+                rule: None,
+                step: Step::Create,
+                is_back: (returns || is_fenced) && was_promoted,
+                source_mark,
+                target_mark,
+                returns,
+                is_rebuilt: returns && (!is_of_target || config.mode == Mode::Copy),
+            };
+            let has_fork_topic = target.topics().contains_key(&fork_topic(name));
+            match (failure, self.rule_for(&surveyed)) {
+                (Some(error), _) => surveyed.step = Step::Unknown(error),
+                _ if is_mutual => surveyed.step = Step::Refused(MUTUAL.to_owned()),
+                (None, Err(why)) => surveyed.step = Step::Refused(why),
+                (None, Ok(rule)) => {
+                    surveyed.rule = rule;
+                    surveyed.step = self.step(&surveyed, has_fork_topic, is_fenced);
+                }
+            }
+            all.push(surveyed);
         }
         place_new_topics(&mut all, &config.source.alias);
         self.awaited.replace(awaited);
@@ -407,6 +419,9 @@ impl<N: Network + Clone> Flow<N> {
         let is_abandoned = is_fenced
             && mark.cluster().is_some_and(|id| topic.identity.starts_with(id))
             && !mark.names(&topic.source);
+        let is_own = mark.origin == topic.identity;
+        let is_promoted = matches!(state, MirrorState::Promoting | MirrorState::Promoted)
+            || matches!(mark.stage, Some(Stage::Closing | Stage::Fenced));
         let refused = |why: &str| Step::Refused(format!("{name} in {target} {why}"));
         match (self.config.mode, state) {
             // It begins at the offsets of the promotion.
@@ -433,20 +448,15 @@ impl<N: Network + Clone> Flow<N> {
             (Mode::Exact, _) if is_abandoned => {
                 Step::Refused(Self::abandoned(name, (target, source)))
             }
-            (Mode::Exact, _) if mark.stage == Some(Stage::Closing) || is_fenced => Step::Promoted,
-            (Mode::Exact, MirrorState::Following) if mark.origin == topic.identity => Step::Copy,
+            (Mode::Exact, _) if is_own && is_promoted => Step::Promoted,
+            (Mode::Exact, _) if is_promoted => refused(&format!(
+                "was restored from a backup, or promoted as the copy of another topic, so it may have the only copy of its records. If it is in use in place of the topic in {source}, run `flowstone mirror return`. Otherwise exclude the topic, or delete it in {target} if nobody needs its records"
+            )),
+            (Mode::Exact, MirrorState::Following) if is_own => Step::Copy,
             (Mode::Exact, MirrorState::Following) => refused(&format!(
                 "is a mirror of another topic. Perhaps the source's topic was deleted and created again. {ADVICE}"
             )),
-            (Mode::Exact, MirrorState::Promoting | MirrorState::Promoted) => {
-                if mark.origin == topic.identity {
-                    return Step::Promoted;
-                }
-                refused(&format!(
-                    "was restored from a backup, or promoted as the copy of another topic, so it may have the only copy of its records. If it is in use in place of the topic in {source}, run `flowstone mirror return`. Otherwise exclude the topic, or delete it in {target} if nobody needs its records"
-                ))
-            }
-            (Mode::Exact, MirrorState::None) => refused(
+            (Mode::Exact, _) => refused(
                 "exists and is not a mirror topic, so it may have the only copy of its records. Exclude the topic, or delete it if nobody needs them",
             ),
         }
@@ -462,7 +472,7 @@ mod tests {
     }
 
     fn topic(step: Step, returns: bool, source_mark: Mark, target_mark: Mark) -> Surveyed {
-        let id = flowstone_wire::Uuid::default();
+        let id = Uuid::default();
         let layout = Topic { name: String::new(), id, internal: false, partitions: Vec::new() };
         Surveyed {
             source: layout.clone(),

@@ -2,28 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Poll, Waker};
 
-/// The result of the future that ends first. The other future is dropped.
-pub async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
-    let (mut first, mut second) = (pin!(first), pin!(second));
-    poll_fn(|context| match first.as_mut().poll(context) {
-        Poll::Pending => second.as_mut().poll(context),
-        ready @ Poll::Ready(_) => ready,
-    })
-    .await
-}
-
-/// Runs `main` to its end, and `background` meanwhile.
-pub(crate) async fn beside<T>(
-    main: impl Future<Output = T>,
-    background: impl Future<Output = Infallible>,
-) -> T {
-    race(main, async { match background.await {} }).await
-}
+pub use futures_lite::future::or as race;
 
 /// Runs the futures, at most `at_once` at a time. The results have the same order.
 pub async fn join_all<T>(
@@ -102,8 +85,8 @@ impl<'a> Tasks<'a> {
         self.futures.borrow().len() >= self.at_once
     }
 
-    /// Runs all futures, also those that are added later.
-    pub async fn run(&self) -> Infallible {
+    /// Runs all futures, also those that are added later. It never returns.
+    pub async fn run<T>(&self) -> T {
         poll_fn(|context| {
             self.added.0.set(Some(context.waker().clone()));
             let (mut futures, mut at) = (self.futures.borrow_mut(), 0);

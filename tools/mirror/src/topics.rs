@@ -2,29 +2,26 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
+use std::mem::take;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::{Codec, Limits, records};
-use flowstone_client::mirror::{MirrorState, marking};
+use flowstone_client::mirror::marking;
 use flowstone_client::{
     Acks, Cluster, Configs, Error, Network, NewTopic, Outgoing, Producer, Topic, TopicConfigs,
 };
-use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
 use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::mark::Mark;
 use crate::reader::Reader;
-use crate::state::{Leaders, Name, Partition, Route, Shared};
-use crate::survey::{Step, Surveyed, TOPICS_AT_ONCE};
+use crate::state::{Leaders, Partition, State};
+use crate::survey::{Step, Surveyed, configs_of};
 use crate::tasks::{Tasks, race};
-use crate::topic_configs::{
-    BATCH_LIMIT, Decision, Following, Refused, decide, is_compacted, number,
-};
+use crate::topic_configs::{Decision, Following, Refused, decide};
 
 /// Another process has created the topic, or its new partitions.
 const DONE_BY_ANOTHER: [ErrorCode; 2] =
@@ -36,7 +33,7 @@ const RECORDS_AT_ONCE: usize = 50;
 
 impl<N: Network + Clone> Flow<N> {
     /// Starts a task in `lanes` for each pair of leaders.
-    pub(crate) async fn follow_topics<'a>(&'a self, lanes: &Tasks<'a>) -> Infallible {
+    pub(crate) async fn follow_topics<'a>(&'a self, lanes: &Tasks<'a>) {
         let mut clients = self.clients();
         let running: Rc<RefCell<BTreeSet<Leaders>>> = Rc::default();
         let mut first_topics: Option<BTreeSet<String>> = None;
@@ -50,7 +47,8 @@ impl<N: Network + Clone> Flow<N> {
                         });
                         topics.retain(|topic| first.contains(&topic.source.name));
                     }
-                    self.assign(&topics, [&clients.0, &clients.1]);
+                    let topics: Vec<_> = topics.into_iter().map(Rc::new).collect();
+                    self.change(|state| self.assign(state, &topics, [&clients.0, &clients.1]));
                     let wanted: Vec<Leaders> = self.state.borrow().lanes.keys().copied().collect();
                     for leaders in wanted.into_iter().filter(|it| running.borrow_mut().insert(*it))
                     {
@@ -89,19 +87,13 @@ impl<N: Network + Clone> Flow<N> {
     /// Whether a topic of the target has become a mirror topic since the last survey.
     async fn has_return(&self, target: &mut Cluster<N>) -> bool {
         let awaited = self.awaited.borrow().clone();
-        let keys = [MirrorState::KEY, MirrorState::SOURCE_KEY];
-        for names in awaited.chunks(TOPICS_AT_ONCE) {
-            let Ok(all) = target.some_topic_configs(names, &keys).await else { return false };
-            if all.values().flatten().any(|it| Mark::follows(&it.own)) {
-                return true;
-            }
-        }
-        false
+        let all = configs_of(target, awaited, Some(Mark::KEYS)).await.unwrap_or_default();
+        all.values().flatten().any(|it| Mark::follows(&it.own))
     }
 
-    async fn prepare_all(&self, clients: &mut Clients<N>, topics: &[Surveyed]) {
-        let new: Vec<_> =
-            topics.iter().filter(|it| it.step == Step::Create && !it.revives()).collect();
+    async fn prepare_all(&self, clients: &mut Clients<N>, topics: &[Rc<Surveyed>]) {
+        let new = topics.iter().filter(|it| it.step == Step::Create && !it.revives());
+        let new: Vec<_> = new.map(Rc::as_ref).collect();
         if let Err(error) = self.prepare_acls(clients, &new).await {
             self.warn(error);
             return self.change(|state| state.is_stale = true);
@@ -161,7 +153,7 @@ impl<N: Network + Clone> Flow<N> {
                 Ok(())
             }
             Step::Copy => {
-                if topic.target.as_ref().is_some_and(|it| it.partitions.len() < partitions) {
+                if topic.lacks_partitions() {
                     target.create_partitions(name, partitions as i32).await?;
                     self.change(|state| state.is_stale = true);
                 }
@@ -169,9 +161,8 @@ impl<N: Network + Clone> Flow<N> {
                 let differences = self.sync_configs(target, topic, may_shorten).await?;
                 let logged =
                     self.change(|it| it.differences.insert(name.clone(), differences.clone()));
-                for new in
-                    differences.iter().filter(|it| !logged.iter().flatten().any(|old| old == *it))
-                {
+                let logged = logged.unwrap_or_default();
+                for new in differences.iter().filter(|it| !logged.contains(it)) {
                     self.log(format_args!("warning: {name}: {new}"));
                 }
                 Ok(())
@@ -291,100 +282,55 @@ impl<N: Network + Clone> Flow<N> {
         Ok((new, decision))
     }
 
-    /// Replaces the partitions of the state. One that stays keeps its position.
-    fn assign(&self, topics: &[Surveyed], clusters: [&Cluster<N>; 2]) {
-        let mut old = self.change(|state| std::mem::take(&mut state.partitions));
-        let (mut partitions, mut lanes) =
-            (BTreeMap::new(), BTreeMap::<Leaders, Vec<Shared>>::new());
-        let mut lacks_leader = false;
-        for topic in topics {
-            let (Step::Copy, Some(target)) = (&topic.step, &topic.target) else { continue };
-            let route = topic.route().expect("the target has the topic");
-            let is_new = any_of(&old, &route.source).is_none();
-            let own = self.partitions_of(topic, target, &route, &mut old);
-            if is_new && !own.is_empty() {
-                let rule = topic.rule.as_ref().map(|rule| format!(", with the field rule {rule}"));
-                self.log(format_args!(
-                    "copying {} to {}{}",
-                    route.source,
-                    route.target,
-                    rule.unwrap_or_default()
-                ));
-            }
-            for (shared, name) in own {
-                let leaders = shared.borrow().leaders;
-                if leaders.0 >= 0 && leaders.1 >= 0 {
-                    lanes.entry(leaders).or_default().push(Rc::clone(&shared));
-                } else {
-                    lacks_leader = true;
+    /// Replaces the topics and the partitions of the state. A partition that stays keeps its position.
+    fn assign(&self, state: &mut State, topics: &[Rc<Surveyed>], clusters: [&Cluster<N>; 2]) {
+        let (before, mut old) = (take(&mut state.topics), take(&mut state.partitions));
+        state.lanes.clear();
+        for topic in topics.iter().filter(|it| it.step == Step::Copy) {
+            let name = &topic.source.name;
+            let stays = before.get(name).is_some_and(|it| {
+                (&it.identity, it.target_id(), it.mark_text())
+                    == (&topic.identity, topic.target_id(), topic.mark_text())
+            });
+            let targets = topic.target.iter().flat_map(|it| &it.partitions);
+            let pairs = topic.source.partitions.iter().zip(targets);
+            for (source, target) in pairs.filter(|it| self.own_share().has(name, it.0.index)) {
+                let key = (name.clone(), source.index);
+                let shared = stays.then(|| old.remove(&key)).flatten().unwrap_or_else(|| {
+                    let now_ms = self.host.wall_clock().0;
+                    Rc::new(RefCell::new(Partition::new(Rc::clone(topic), source.index, now_ms)))
+                });
+                let (mut partition, leaders) =
+                    (shared.borrow_mut(), (source.leader, target.leader));
+                (partition.topic, partition.leader_epoch) = (Rc::clone(topic), source.epoch);
+                if std::mem::replace(&mut partition.leaders, leaders) != leaders {
+                    partition.pause(self.now(), Duration::ZERO);
                 }
-                partitions.insert(name, shared);
+                if leaders.0 >= 0 && leaders.1 >= 0 {
+                    state.lanes.entry(leaders).or_default().push(Rc::clone(&shared));
+                } else {
+                    state.is_stale = true;
+                }
+                state.partitions.insert(key, Rc::clone(&shared));
+                state.topics.insert(name.clone(), Rc::clone(topic));
             }
         }
-        let ended: BTreeSet<&String> = old.keys().map(|(topic, _)| topic).collect();
-        for topic in ended {
-            self.log(format_args!("{topic} is no longer copied"));
+        for (name, topic) in state.topics.iter().filter(|it| !before.contains_key(it.0)) {
+            let rule = topic.rule.as_ref().map(|rule| format!(", with the field rule {rule}"));
+            self.log(format_args!("copying {name} to {}{}", topic.name, rule.unwrap_or_default()));
+        }
+        for name in before.keys().filter(|it| !state.topics.contains_key(*it)) {
+            self.log(format_args!("{name} is no longer copied"));
         }
         for removed in old.values() {
             let mut removed = removed.borrow_mut();
             removed.pause(self.now(), Duration::ZERO);
             // Its records in the open transaction would be committed without their progress.
-            self.change(|state| state.transaction.must_abort |= removed.producing.is_some());
+            state.transaction.must_abort |= removed.producing.is_some();
         }
-        self.change(|state| {
-            (state.partitions, state.lanes) = (partitions, lanes);
-            state.is_stale |= lacks_leader;
-            state.addresses = clusters
-                .map(|it| it.brokers.values().map(|it| (it.id, it.address.clone())).collect());
-        });
+        state.addresses =
+            clusters.map(|it| it.brokers.values().map(|it| (it.id, it.address.clone())).collect());
     }
-
-    /// The partitions of this process that both topics have. Those that exist already are taken out of `old`.
-    fn partitions_of(
-        &self,
-        topic: &Surveyed,
-        target: &Topic,
-        route: &Rc<Route>,
-        old: &mut BTreeMap<Name, Shared>,
-    ) -> Vec<(Shared, Name)> {
-        let limit = number(&topic.target_configs.effective, BATCH_LIMIT)
-            .map_or(usize::MAX, |it| it as usize);
-        let pairs = topic.source.partitions.iter().zip(&target.partitions);
-        let pairs = pairs.filter(|(it, _)| self.own_share().has(&route.source, it.index));
-        let pairs = pairs.map(|(source, target)| {
-            let name = (route.source.clone(), source.index);
-            let is_same = old.get(&name).is_some_and(|it| it.borrow().route == *route);
-            let new = || {
-                Rc::new(RefCell::new(Partition::new(
-                    Rc::clone(route),
-                    source.index,
-                    self.host.wall_clock().0,
-                )))
-            };
-            let shared = is_same.then(|| old.remove(&name)).flatten().unwrap_or_else(new);
-            let mut partition = shared.borrow_mut();
-            if partition.leaders != (source.leader, target.leader) {
-                partition.leaders = (source.leader, target.leader);
-                partition.pause(self.now(), Duration::ZERO);
-            }
-            partition.leader_epoch = source.epoch;
-            partition.lag.retention_ms = topic.retention_ms();
-            partition.batch_bytes_max = limit;
-            let tombstones_ms = number(&topic.source_configs.effective, "delete.retention.ms");
-            partition.tombstones.retention_ms =
-                tombstones_ms.filter(|_| is_compacted(&topic.source_configs));
-            partition.tombstones.is_copy_compacted = is_compacted(&topic.target_configs);
-            drop(partition);
-            (shared, name)
-        });
-        pairs.collect()
-    }
-}
-
-/// One of a topic's partitions.
-fn any_of<'a>(partitions: &'a BTreeMap<Name, Shared>, topic: &str) -> Option<&'a Shared> {
-    let (name, partition) = partitions.range((topic.to_owned(), 0)..).next()?;
-    (name.0 == topic).then_some(partition)
 }
 
 /// Gives a new topic the factor that the file has `set`. Otherwise it lowers the topic's factor until the controller takes it:
@@ -430,13 +376,16 @@ pub(crate) async fn internal_topic(
     }
 }
 
-/// The latest value of each key in a compacted topic of the mirror, which has one partition.
+/// The latest value of each key in a compacted topic of the mirror, which has one partition. A missing topic has none.
 pub(crate) async fn read_internal(
     cluster: &mut Cluster<impl Network>,
     topic: &str,
 ) -> Result<BTreeMap<Bytes, Bytes>, Error> {
     cluster.forget(topic);
-    cluster.topic(topic).await?;
+    match cluster.topic(topic).await {
+        Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => return Ok(BTreeMap::new()),
+        found => found?,
+    };
     let mut reader = Reader::new(cluster, topic, 0);
     let mut latest = BTreeMap::new();
     while let Some((_, batch)) = reader.next().await? {
@@ -448,23 +397,22 @@ pub(crate) async fn read_internal(
     Ok(latest.into_iter().filter_map(|(key, value)| key.zip(value)).collect())
 }
 
-/// Writes keys and values to such a topic, and creates it if it is missing.
+/// Writes to such a topic, and creates it if it is missing. The `producer` serves the next call too, unless this one fails.
 pub(crate) async fn write_internal(
     cluster: &mut Cluster<impl Network>,
     (topic, factor): (&str, Option<i16>),
-    values: Vec<(String, String)>,
-    now: Timestamp,
+    producer: &mut Option<Producer>,
+    records: Vec<Outgoing>,
 ) -> Result<(), Error> {
-    internal_topic(cluster, topic, 1, factor).await?;
-    let mut producer = Producer::new(cluster, topic, Acks::All, Codec::None).await?;
-    for values in values.chunks(RECORDS_AT_ONCE) {
-        let records = values.iter().cloned().map(|(key, value)| Outgoing {
-            key: Some(key.into()),
-            value: Some(value.into()),
-            headers: Vec::new(),
-            timestamp: now.0,
-        });
-        producer.send(cluster, &BTreeMap::from([(0, records.collect())])).await?;
+    let mut sending = if let Some(earlier) = producer.take() {
+        earlier
+    } else {
+        internal_topic(cluster, topic, 1, factor).await?;
+        Producer::new(cluster, topic, Acks::All, Codec::None).await?
+    };
+    for records in records.chunks(RECORDS_AT_ONCE) {
+        sending.send(cluster, &BTreeMap::from([(0, records.to_vec())])).await?;
     }
+    *producer = Some(sending);
     Ok(())
 }

@@ -9,19 +9,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::{BatchBuilder, sequence_plus};
 use flowstone_client::{Cluster, Error, Network, check, partition_of};
 use flowstone_types::{Offset, ProducerId};
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::produce_request::PartitionProduceData;
 use flowstone_wire::messages::{
-    self, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest,
-    TransactionalId,
+    self, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, TransactionalId,
 };
-use flowstone_wire::{ErrorCode, by_topic, string, topic_name};
+use flowstone_wire::{ErrorCode, Uuid, by_topic, string, topic_name};
 
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::progress::ProgressReader;
@@ -30,8 +28,6 @@ use crate::state::{Name, Shared, State};
 use crate::tasks::race;
 use crate::topics::internal_topic;
 
-/// The last version of Produce whose partitions the producer adds to its transaction.
-pub(crate) const PRODUCE_VERSION_MAX: i16 = 11;
 /// After a kill without a successor, `read_committed` consumers of the target wait so long.
 const TIMEOUT_MS: i32 = 60_000;
 /// No lane writes during a commit. So a transaction stays open for some times as long as the last commit took.
@@ -84,6 +80,16 @@ impl<N: Network + Clone> Flow<N> {
         .await
     }
 
+    /// Stops the partitions of a topic to which the mirror may not write, so that the next transaction does not need them.
+    fn stop_if_denied(&self, target: &str, error: &Error) {
+        for partition in self.state.borrow().partitions.values() {
+            let mut partition = partition.borrow_mut();
+            if partition.topic.name == target && error.is(ErrorCode::TopicAuthorizationFailed) {
+                self.stop_partition(&mut partition, error.to_string());
+            }
+        }
+    }
+
     pub(crate) async fn commit_transactions(&self) {
         let (mut target, mut reader) = (self.clients().1, ProgressReader::default());
         loop {
@@ -128,7 +134,7 @@ impl<N: Network + Clone> Flow<N> {
                 partition.producing = None;
             }
             let transaction = &mut state.transaction;
-            transaction.update(changes);
+            transaction.progress.extend(changes);
             (transaction.producer, transaction.must_abort) = (Some(producer), false);
             transaction.wanted.clear();
             reopen(state);
@@ -210,29 +216,23 @@ impl<N: Network + Clone> Session<'_, N> {
             .with_v3_and_below_producer_epoch(self.producer.1)
             .with_v3_and_below_topics(topics);
         let (flow, coordinator) = (self.flow, self.coordinator);
-        let added = while_concurrent(self.target, async |target| {
+        while_concurrent(self.target, async |target| {
             let connection = target.node(coordinator).await?;
             let version = connection.version_in::<AddPartitionsToTxnRequest>(0..=3)?;
             let response = target.call_in(coordinator, version, &request).await?;
             let mut result = Ok(());
             for topic in &response.results_by_topic_v3_and_below {
-                for it in &topic.results_by_partition {
-                    let what = || format!("transaction in {}", topic.name.0);
-                    match check(what, it.partition_error_code, None) {
-                        Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
-                            flow.stop_topic(&topic.name, &error);
-                            result = Err(error);
-                        }
-                        Err(error) if !error.is(ErrorCode::OperationNotAttempted) => {
-                            result = Err(error);
-                        }
-                        _ => {}
-                    }
+                let codes = topic.results_by_partition.iter().map(|it| it.partition_error_code);
+                for code in codes.filter(|it| *it != ErrorCode::OperationNotAttempted as i16) {
+                    let added = check(|| format!("transaction in {}", topic.name.0), code, None);
+                    result =
+                        added.inspect_err(|it| flow.stop_if_denied(&topic.name, it)).and(result);
                 }
             }
             result
-        });
-        added.await.inspect_err(|_| flow.change(|state| state.is_stale = true))?;
+        })
+        .await
+        .inspect_err(|_| flow.change(|state| state.is_stale = true))?;
         flow.change(|state| {
             state.transaction.added.extend(partitions);
             state.transaction.has_work = true;
@@ -248,7 +248,8 @@ impl<N: Network + Clone> Session<'_, N> {
         self.check_not_aborted()?;
         let progress: Vec<(Shared, Progress)> =
             flow.state.borrow().partitions.values().filter_map(progress_of).collect();
-        self.check_topic_ids(&progress).await?;
+        let checked = self.check_topic_ids(&progress).await;
+        checked.inspect_err(|_| flow.change(|state| state.is_stale = true))?;
         self.write_progress(&progress).await?;
         if !flow.state.borrow().transaction.added.is_empty() {
             let request = EndTxnRequest::default()
@@ -266,9 +267,9 @@ impl<N: Network + Clone> Session<'_, N> {
                 let partition = &mut *partition.borrow_mut();
                 let producing =
                     partition.producing.as_mut().expect("only a new session removes it");
-                partition.copied = Some(producing.acked);
+                partition.copied = Some(progress.next);
                 partition.translation.append(&mut producing.runs);
-                state.transaction.progress.insert(partition.name(), progress);
+                state.transaction.progress.insert(partition.name(), Some(progress));
             }
             reopen(state);
         });
@@ -277,22 +278,18 @@ impl<N: Network + Clone> Session<'_, N> {
 
     /// The writes name their topics. A topic that was created again has taken them, and is then filled from the start.
     async fn check_topic_ids(&mut self, progress: &[(Shared, Progress)]) -> Result<(), Error> {
-        let routes = progress.iter().map(|(partition, _)| Rc::clone(&partition.borrow().route));
-        let ids: BTreeMap<_, _> = routes.map(|it| (it.target.clone(), it.target_id)).collect();
-        if ids.is_empty() {
-            return Ok(());
+        let topics = progress.iter().map(|(partition, _)| partition.borrow().topic.clone());
+        let ids: BTreeMap<_, _> = topics.map(|it| (it.name.clone(), it.target_id())).collect();
+        if !ids.is_empty() {
+            self.target.refresh(Some(&ids.keys().cloned().collect::<Vec<_>>())).await?;
         }
-        let names: Vec<String> = ids.keys().cloned().collect();
-        let refreshed = self.target.refresh(Some(&names)).await;
         let topics = self.target.topics();
-        let is_other = |(name, id): &(&String, _)| topics.get(*name).map(|it| &it.id) != Some(*id);
-        let checked = refreshed.and_then(|()| match ids.iter().find(is_other) {
+        match ids.iter().find(|(name, id)| topics.get(*name).is_none_or(|it| it.id != **id)) {
             Some((name, _)) => Err(Error::Invalid(format!(
                 "{name} was deleted and created again. The transaction is aborted"
             ))),
             None => Ok(()),
-        });
-        checked.inspect_err(|_| self.flow.change(|state| state.is_stale = true))
+        }
     }
 
     async fn write_progress(&mut self, all: &[(Shared, Progress)]) -> Result<(), Error> {
@@ -304,48 +301,29 @@ impl<N: Network + Clone> Session<'_, N> {
                 let (name, index) = partition.borrow().name();
                 let key = Progress::key(&config.source.label, &name, index);
                 let batch = batches.entry(partition_of(&key, self.offsets_partitions));
-                batch.or_insert_with(|| BatchBuilder::new(Offset::ZERO)).push(
-                    now,
-                    Some(&key),
-                    Some(&progress.value()),
-                    &[],
-                );
+                let batch = batch.or_insert_with(|| BatchBuilder::new(Offset::ZERO));
+                batch.push(now, Some(&key), Some(&progress.value()), &[]);
             }
             let indices: Vec<i32> = batches.keys().copied().collect();
             self.add(indices.iter().map(|index| (topic.clone(), *index)).collect()).await?;
-            let counts: BTreeMap<i32, i32> =
-                batches.iter().map(|(index, batch)| (*index, batch.count())).collect();
             let mut written = BTreeMap::new();
             for (leader, indices) in self.target.topic(topic).await?.by_leader(&indices)? {
-                let data = indices.into_iter().map(|index| {
+                let (mut all, mut counts) = (Vec::new(), Vec::new());
+                for index in indices {
                     let batch = batches.remove(&index).expect("each partition has one leader");
                     let sequence = self.sequences.entry(index).or_default();
                     let first =
                         std::mem::replace(sequence, sequence_plus(*sequence, batch.count()));
+                    counts.push((index, i64::from(batch.count())));
                     let batch =
                         batch.producer(self.producer.0, self.producer.1, first).transactional();
-                    PartitionProduceData::default()
-                        .with_index(index)
-                        .with_records(Some(batch.build()))
-                });
-                let data = TopicProduceData::default()
-                    .with_name(topic_name(topic))
-                    .with_partition_data(data.collect());
-                let request = self.flow.produce_request(vec![data]);
-                let version = self
-                    .target
-                    .node(leader)
-                    .await?
-                    .version_in::<ProduceRequest>(3..=PRODUCE_VERSION_MAX)?;
-                let response = self.target.call_in(leader, version, &request).await?;
-                for answer in response.responses.iter().flat_map(|it| &it.partition_responses) {
-                    check(
-                        || format!("produce to {topic}"),
-                        answer.error_code,
-                        answer.error_message.as_deref(),
-                    )?;
-                    let (base, count) = (answer.base_offset, counts.get(&answer.index));
-                    written.extend(count.map(|it| (answer.index, base..base + i64::from(*it))));
+                    let data = PartitionProduceData::default().with_index(index);
+                    all.push((topic.clone(), Uuid::ZERO, data.with_records(Some(batch.build()))));
+                }
+                // If this connection fails, the next session replaces it when it reads the topic.
+                let bases = self.flow.produce(self.target.node(leader).await?, all).await?;
+                for ((index, count), base) in counts.into_iter().zip(bases) {
+                    written.insert(index, base.map(|base| base..base + count)?);
                 }
             }
             let (share, others) =
@@ -361,31 +339,11 @@ impl<N: Network + Clone> Session<'_, N> {
     }
 }
 
-impl<N: Network + Clone> Flow<N> {
-    /// Stops the partitions of a topic of the target, so that the next transaction does not need them.
-    fn stop_topic(&self, target: &str, error: &Error) {
-        for partition in self.state.borrow().partitions.values() {
-            let mut partition = partition.borrow_mut();
-            if partition.route.target == target {
-                self.stop_partition(&mut partition, error.to_string());
-            }
-        }
-    }
-}
-
 /// The progress of a partition that has some in this transaction.
 fn progress_of(shared: &Shared) -> Option<(Shared, Progress)> {
     let partition = shared.borrow();
-    let producing = partition.producing.as_ref().filter(|it| Some(it.acked) != partition.copied)?;
-    let progress = Progress {
-        next: producing.acked.offset,
-        epoch: producing.acked.epoch,
-        batch: producing.acked.batch,
-        target_end: producing.target_end,
-        topic_ids: Some(partition.route.topic_ids()),
-        rule: partition.rule.clone(),
-    };
-    Some((shared.clone(), progress))
+    let acked = &partition.producing.as_ref()?.acked;
+    (Some(acked.next) != partition.copied).then(|| (shared.clone(), acked.clone()))
 }
 
 /// Repeats a request that the coordinator has refused without any effect.

@@ -8,7 +8,7 @@ use flowstone_client::{Error, Network};
 
 use crate::compare::Pair;
 use crate::reader::{Batch, end_of};
-use crate::state::{ADVICE, Route};
+use crate::state::ADVICE;
 
 /// The aborted and open transactions that are remembered: about 50 MiB.
 const HIDDEN_MAX: usize = 1 << 20;
@@ -28,7 +28,7 @@ impl Unstable {
     /// Reads the copy from its last stable offset, and the source from the copy's end until it has decided all transactions.
     pub async fn read(
         Pair(source, copy): &mut Pair<'_, impl Network>,
-        route: &Route,
+        topic: &str,
         from: i64,
     ) -> Result<Self, Error> {
         let (mut unstable, mut end) = (Self { from, ..Self::default() }, from);
@@ -38,8 +38,7 @@ impl Unstable {
             unstable.decide(&batch).map_err(|it| copy.damaged(&it))?;
             if unstable.hidden.len() > HIDDEN_MAX {
                 return Err(Error::Invalid(format!(
-                    "the keys of {} cannot be compared: more than {HIDDEN_MAX} aborted transactions follow the open one at offset {from}. {ADVICE}",
-                    route.target
+                    "the keys of {topic} cannot be compared: more than {HIDDEN_MAX} aborted transactions follow the open one at offset {from}. {ADVICE}"
                 )));
             }
             end = end_of(&batch.0);

@@ -87,9 +87,7 @@ pub struct FlowConfig {
     /// `topics.exclude.version`.
     pub(crate) exclude_version: i64,
     /// All flows of the file. In them, this list is empty.
-    all: Rc<[FlowConfig]>,
-    /// How many flows share the memory of the process.
-    pub(crate) flows: usize,
+    pub(crate) all: Rc<[FlowConfig]>,
 }
 
 /// The replication factors that the file sets.
@@ -186,7 +184,7 @@ impl Config {
         without_effect.extend(deciding.filter(|key| !in_force.contains(*key)).cloned());
         let all: Rc<[FlowConfig]> = flows.clone().into();
         for flow in &mut flows {
-            (flow.all, flow.flows) = (Rc::clone(&all), all.len());
+            flow.all = Rc::clone(&all);
         }
         Ok(Self { flows, without_effect })
     }
@@ -219,6 +217,10 @@ struct File(BTreeMap<String, String>);
 type Found<'a> = (&'a String, &'a String);
 
 impl File {
+    fn first(&self, keys: impl IntoIterator<Item = String>) -> Option<Found<'_>> {
+        keys.into_iter().find_map(|key| self.0.get_key_value(&key))
+    }
+
     fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, Found<'a>)> {
         self.0.iter().filter_map(move |found| Some((found.0.strip_prefix(prefix)?, found)))
     }
@@ -248,11 +250,9 @@ impl File {
         let bootstrap = bootstrap.split(',').map(|it| it.rsplit("://").next().unwrap_or(it).trim());
         let bootstrap = bootstrap.filter(|it| !it.is_empty()).collect::<Vec<_>>().join(",");
         addresses(&bootstrap).map_err(|why| format!("{alias}.bootstrap.servers: {why}"))?;
-        let timeout = number(
-            self.0.get_key_value(&format!("{alias}.request.timeout.ms")),
-            1_000..=3_600_000,
-        )?;
-        let timeout = Duration::from_millis(timeout.unwrap_or(30_000) as u64);
+        let timeout = self.first([format!("{alias}.request.timeout.ms")]);
+        let timeout = number(timeout, 1_000..=3_600_000)?.unwrap_or(30_000);
+        let timeout = Duration::from_millis(timeout as u64);
         Ok(ClusterConfig { alias: alias.to_owned(), label, security: all, bootstrap, timeout })
     }
 }
@@ -322,6 +322,8 @@ impl FlowKeys<'_> {
                 "auto.offset.reset: mode = exact begins at the start of each partition".to_owned()
             );
         }
+        let defaults = self.find("use.defaults.from");
+        let defaults = defaults.map(|it| choice(Some(it), &[("target", false), ("source", true)]));
         let rules = format!("{source}->{target}.protect.");
         let partitions = number(self.find("offset.storage.partitions"), -1..=i32::MAX.into())?;
         // With LogAppendTime, a copy would get new timestamps. A mirror topic keeps those of its batches.
@@ -346,11 +348,7 @@ impl FlowKeys<'_> {
                 "config.properties",
                 &[CONFIGS_EXCLUDED, timestamps].concat(),
             )?,
-            copies_default_configs: choice(
-                self.find("use.defaults.from"),
-                &[("target", Some(false)), ("source", Some(true))],
-            )?
-            .filter(|_| self.find("use.defaults.from").is_some()),
+            copies_default_configs: defaults.transpose()?,
             copies_heartbeats: self.flag("heartbeats.replication.enabled", is_copy)?,
             syncs_configs: self.flag("sync.topic.configs.enabled", true)?,
             finds_new_topics: self.flag("refresh.topics.enabled", true)?
@@ -372,7 +370,6 @@ impl FlowKeys<'_> {
             exclude_version: number(self.find("topics.exclude.version"), 0..=i32::MAX.into())?
                 .unwrap_or(0),
             all: Rc::from([]),
-            flows: 1,
         })
     }
 
@@ -381,11 +378,8 @@ impl FlowKeys<'_> {
         let is_of_worker = keys::OF_WORKER.contains(&key);
         assert!(is_of_worker || keys::OF_FLOW.contains(&key), "{key} is in the table");
         let of_target = is_of_worker.then(|| format!("{target}.{key}"));
-        let mut names =
-            [Some(format!("{source}->{target}.{key}")), of_target, Some(key.to_owned())]
-                .into_iter()
-                .flatten();
-        names.find_map(|name| file.0.get_key_value(&name))
+        let of_flow = format!("{source}->{target}.{key}");
+        file.first([of_flow].into_iter().chain(of_target).chain([key.to_owned()]))
     }
 
     /// `auto.offset.reset`, only where MirrorMaker 2 reads it. Elsewhere, `latest` would skip records that MirrorMaker 2 copies.
@@ -396,9 +390,7 @@ impl FlowKeys<'_> {
             (*source).to_owned(),
             format!("{source}->{target}"),
         ];
-        scopes
-            .iter()
-            .find_map(|scope| file.0.get_key_value(&format!("{scope}.consumer.auto.offset.reset")))
+        file.first(scopes.map(|scope| format!("{scope}.consumer.auto.offset.reset")))
     }
 
     fn exclusion(&self, what: &str) -> Option<Found<'_>> {
@@ -417,9 +409,7 @@ impl FlowKeys<'_> {
             "",
         ];
         let scopes = [format!("{source}->{target}."), format!("{source}."), String::new()];
-        let mut names =
-            scopes.iter().flat_map(|scope| middles.map(|middle| format!("{scope}{middle}{key}")));
-        names.find_map(|name| file.0.get_key_value(&name))
+        file.first(scopes.iter().flat_map(|scope| middles.map(|it| format!("{scope}{it}{key}"))))
     }
 
     fn text(&self, key: &str, default: &str) -> String {

@@ -11,8 +11,7 @@ const LAPS_MAX: usize = 3;
 impl FlowConfig {
     /// Whether other flows of the file would copy this topic back into the source, without end.
     pub(crate) fn is_in_ring(&self, topic: &str) -> bool {
-        self.flows > 1
-            && (0..LAPS_MAX).try_fold(topic.to_owned(), |name, _| self.lap(&name)).is_some()
+        (0..LAPS_MAX).try_fold(topic.to_owned(), |name, _| self.lap(&name)).is_some()
     }
 
     /// What another file needs to tell whether it forms a ring with this flow.
@@ -48,7 +47,7 @@ impl FlowConfig {
             topics: Filter { include: patterns("topics")?, exclude: patterns("exclude")? },
             ..self.clone()
         };
-        Some(Self { all: [opposite].into(), flows: 2, ..self.clone() })
+        Some(Self { all: [opposite].into(), ..self.clone() })
     }
 
     /// Whether a flow out of the target selects this topic.

@@ -13,23 +13,19 @@ pub(crate) use requests::following;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flowstone_batch::Codec;
-use flowstone_client::{
-    Acks, Cluster, Committed, Configs, Error, GroupOffsets, ListedGroup, Network, Producer,
-};
+use flowstone_client::{Cluster, Committed, Configs, Error, GroupOffsets, Network, Producer};
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::lane::resume::LATEST;
+use crate::operations::PartitionStatus;
 use crate::records::checkpoint;
 use crate::state::Name;
 use crate::survey::Surveyed;
 use crate::tasks::join_all;
-use crate::topics::internal_topic;
+use crate::topics::write_internal;
 
-/// Checkpoints in one batch. With the longest metadata that Kafka takes by default, they are below 1 MiB.
-const CHECKPOINTS_AT_ONCE: usize = 200;
 /// Quiet groups that one round copies all the same. The target may have lost their offsets: these expire in a group
 /// without members, and are deleted with their topic.
 const QUIET_GROUPS_AT_ONCE: usize = 10;
@@ -47,11 +43,14 @@ struct Translated {
 }
 
 impl Translated {
-    /// Whether the source has another offset than `before` in one of the partitions of both.
-    fn has_moved(&self, before: &Self) -> bool {
-        self.offsets
-            .iter()
-            .any(|(name, (now, _))| before.offsets.get(name).is_some_and(|it| it.0 != *now))
+    /// Whether the group may go back in the target. One that rests in the source may have moved to the target, so only a
+    /// change since `before` takes it back. In a topic that has `returned`, it may have stayed in the target all along.
+    fn rewinds(&self, before: Option<&Self>, returned: &BTreeSet<String>) -> bool {
+        if !self.offsets.keys().any(|(topic, _)| returned.contains(topic)) {
+            return before != Some(self);
+        }
+        let earlier = |name| before?.offsets.get(name);
+        self.offsets.iter().any(|(name, now)| earlier(name).is_some_and(|it| it.0 != now.0))
     }
 }
 
@@ -59,86 +58,58 @@ impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn copy_groups(&self, every: Duration) {
         let mut source = self.clients().0;
         let mut targets: Vec<_> = (0..CLIENTS_MAX).map(|_| (self.clients().1, None)).collect();
-        // What the last round has copied, so that most quiet groups cost no request to the target.
-        let mut copied: BTreeMap<String, Translated> = BTreeMap::new();
-        // The groups that had members in the target.
-        let mut active: BTreeMap<String, Translated> = BTreeMap::new();
+        // The groups of the last round, and whether the target has their offsets. So most quiet groups cost no request there.
+        let mut last: BTreeMap<String, (Translated, bool)> = BTreeMap::new();
         let mut turn = 0;
-        self.groups_synced.set(Some(self.host.wall_clock()));
+        self.change(|state| state.groups_synced = Some(self.host.wall_clock()));
         loop {
-            self.sleep(if copied.is_empty() { every.min(STOPPED_FOR) } else { every }).await;
+            let has_copied = last.values().any(|(_, is_copied)| *is_copied);
+            self.sleep(if has_copied { every } else { every.min(STOPPED_FOR) }).await;
             let translate = |name: &_, offset| self.translate(name, offset);
             let (groups, mut failure) =
-                self.read_groups(&mut source, |it| self.config.groups.selects(it), translate).await;
-            // A group that rests in the source may have moved to the target, so only a change takes it back there.
-            // In a topic that has returned, it may have stayed in the target all along.
+                read_groups(&mut source, |it| self.config.groups.selects(it), translate).await;
+            let (before, mut due) = (std::mem::take(&mut last), Vec::new());
             let returned = self.returned_topics();
-            let rests = |(name, group): &(&String, &Translated)| {
-                let before = copied.get(*name).or(active.get(*name));
-                let may_have_stayed =
-                    group.offsets.keys().any(|(topic, _)| returned.contains(topic));
-                before == Some(*group)
-                    || (may_have_stayed && !before.is_some_and(|it| group.has_moved(it)))
-            };
-            let resting: BTreeSet<String> =
-                groups.iter().filter(rests).map(|it| it.0.clone()).collect();
-            active.clear();
-            let mut before = std::mem::take(&mut copied);
-            turn = if turn < before.len() { turn } else { 0 };
-            let due: Vec<_> =
-                before.keys().skip(turn).take(QUIET_GROUPS_AT_ONCE).cloned().collect();
-            before.retain(|group, _| !due.contains(group));
-            turn += QUIET_GROUPS_AT_ONCE;
-            let (quiet, changed): (Vec<_>, Vec<_>) =
-                groups.into_iter().partition(|(group, offsets)| before.get(group) == Some(offsets));
-            copied.extend(quiet);
-            let shares = targets.iter_mut().zip(divided(&changed));
-            let shares =
-                shares.map(|(target, groups)| self.copy_some_groups(target, groups, &resting));
-            for (groups, error) in join_all(shares, usize::MAX).await {
-                for ((name, group), is_copied) in groups {
-                    let list = if is_copied { &mut copied } else { &mut active };
-                    list.insert(name.clone(), group.clone());
+            turn = if turn < groups.len() { turn } else { 0 };
+            for (at, (name, group)) in groups.into_iter().enumerate() {
+                let (old, has_turn) =
+                    (before.get(&name), (turn..turn + QUIET_GROUPS_AT_ONCE).contains(&at));
+                if matches!(old, Some((old, true)) if *old == group) && !has_turn {
+                    last.insert(name, (group, true));
+                } else {
+                    due.push((group.rewinds(old.map(|it| &it.0), &returned), (name, group)));
                 }
-                failure = error.or(failure);
+            }
+            turn += QUIET_GROUPS_AT_ONCE;
+            let shares = targets.iter_mut().zip(divided(&due)).map(async |(target, groups)| {
+                let mut results = Vec::new();
+                for (rewinds, group) in groups {
+                    results.push((group, self.copy_group(target, group, *rewinds).await));
+                    if matches!(results.last(), Some((_, Err(error))) if error.ends_connection()) {
+                        break;
+                    }
+                }
+                results
+            });
+            for ((name, group), result) in join_all(shares, usize::MAX).await.concat() {
+                match result {
+                    Ok(is_copied) => _ = last.insert(name.clone(), (group.clone(), is_copied)),
+                    Err(error) => failure = Some(error),
+                }
             }
             match failure {
                 Some(error) => {
                     self.warn(format_args!("the offsets of some groups are not copied: {error}"));
                 }
-                None => self.groups_synced.set(Some(self.host.wall_clock())),
+                None => self.change(|state| state.groups_synced = Some(self.host.wall_clock())),
             }
         }
-    }
-
-    /// Copies one group after the other. Returns whether the target has the offsets of each now, and the last error.
-    async fn copy_some_groups<'a>(
-        &self,
-        (target, producer): &mut (Cluster<N>, Option<Producer>),
-        groups: &'a [(String, Translated)],
-        resting: &BTreeSet<String>,
-    ) -> (Vec<(&'a (String, Translated), bool)>, Option<Error>) {
-        let (mut copied, mut failure) = (Vec::new(), None);
-        for group in groups {
-            let rewinds = self.config.mode == Mode::Exact && !resting.contains(&group.0);
-            match self.copy_group(target, producer, group, rewinds).await {
-                Ok(is_copied) => copied.push((group, is_copied)),
-                Err(error) => {
-                    *producer = None;
-                    if failure.insert(error).ends_connection() {
-                        break;
-                    }
-                }
-            }
-        }
-        (copied, failure)
     }
 
     /// The target's topics that were in use before their sources were promoted.
     fn returned_topics(&self) -> BTreeSet<String> {
         let state = self.state.borrow();
-        let routes = state.partitions.values().map(|it| it.borrow().route.clone());
-        routes.filter(|it| it.is_back).map(|it| it.target.clone()).collect()
+        state.topics.values().filter(|it| it.is_back).map(|it| it.name.clone()).collect()
     }
 
     fn translate(&self, name: &Name, offset: i64) -> Option<(Name, i64)> {
@@ -153,60 +124,23 @@ impl<N: Network + Clone> Flow<N> {
         Some((partition.target_name(), offset))
     }
 
-    /// The wanted groups that have offsets in copied partitions, and the last error if some are missing.
-    async fn read_groups(
-        &self,
-        source: &mut Cluster<N>,
-        is_wanted: impl Fn(&str) -> bool,
-        translate: impl Fn(&Name, i64) -> Option<(Name, i64)>,
-    ) -> (BTreeMap<String, Translated>, Option<Error>) {
-        let (mut all, mut failure) = (BTreeMap::new(), source.refresh(Some(&[])).await.err());
-        for broker in source.brokers.keys().copied().collect::<Vec<_>>() {
-            let groups = source.groups_of(broker).await.map_err(|error| failure = Some(error));
-            let wanted = groups.into_iter().flatten().filter(|it| is_wanted(&it.name));
-            for ListedGroup { name: group, is_share, .. } in wanted {
-                let offsets = match requests::offsets(source, broker, &group, is_share).await {
-                    Ok(offsets) => offsets,
-                    Err(error) => {
-                        if failure.insert(error).ends_connection() {
-                            break;
-                        }
-                        continue;
-                    }
-                };
-                let offsets =
-                    offsets.into_iter().filter_map(|(name, Committed { offset, metadata })| {
-                        let (name, translated) = translate(&name, offset)?;
-                        Some((name, (offset, Committed { offset: translated, metadata })))
-                    });
-                let offsets: BTreeMap<_, _> = offsets.collect();
-                if !offsets.is_empty() {
-                    let share_configs =
-                        if is_share { Some(source.group_configs(&group).await) } else { None };
-                    all.insert(group, Translated { offsets, share_configs });
-                }
-            }
-        }
-        (all, failure)
-    }
-
     /// Gives each group the source's offsets in these mirror topics, and names the groups that keep others. If some
     /// groups cannot be read, the others are copied before the error is returned. A run that `is_dry` only names them.
-    /// No offset passes the `forks` of the source's partitions.
+    /// No offset passes a fork of the `compared` partitions.
     pub(crate) async fn hand_over_groups(
         &self,
         topics: &[Surveyed],
-        forks: &BTreeMap<Name, i64>,
+        compared: &[Vec<PartitionStatus>],
         is_dry: bool,
         note: &dyn Fn(String),
     ) -> Result<(), Error> {
         let ((mut source, mut target), mut ends) = (self.clients(), BTreeMap::new());
-        for (topic, copy) in topics.iter().filter_map(|topic| Some((topic, topic.target.as_ref()?)))
-        {
+        for (at, topic) in topics.iter().enumerate() {
+            let Some(copy) = &topic.target else { continue };
             for (index, end) in target.offsets(&copy.name, &copy.indices(), LATEST).await? {
-                let name = (topic.source.name.clone(), index);
-                let shared = forks.get(&name).map_or(end, |fork| end.min(*fork));
-                ends.insert(name, (&copy.name, shared));
+                let fork = compared.get(at).and_then(|all| all.get(index as usize)?.differs_from);
+                let shared = fork.map_or(end, |fork| end.min(fork));
+                ends.insert((topic.source.name.clone(), index), (&copy.name, shared));
             }
         }
         let translate = |name: &Name, offset: i64| {
@@ -219,10 +153,10 @@ impl<N: Network + Clone> Flow<N> {
         } else {
             "sync.group.offsets.enabled is false"
         };
-        for group in self.read_groups(&mut source, |it| !is_copied(it), translate).await.0.keys() {
+        for group in read_groups(&mut source, |it| !is_copied(it), translate).await.0.keys() {
             note(format!("the offsets of group {group} are not copied: {why}"));
         }
-        let (groups, failure) = self.read_groups(&mut source, is_copied, translate).await;
+        let (groups, failure) = read_groups(&mut source, is_copied, translate).await;
         let groups = Vec::from_iter(groups);
         let shares = divided(&groups).map(|groups| async move {
             let mut target = self.clients().1;
@@ -246,37 +180,51 @@ impl<N: Network + Clone> Flow<N> {
     /// Returns false if the group has members in the target.
     async fn copy_group(
         &self,
-        target: &mut Cluster<N>,
-        producer: &mut Option<Producer>,
+        (target, producer): &mut (Cluster<N>, Option<Producer>),
         translated: &(String, Translated),
         rewinds: bool,
     ) -> Result<bool, Error> {
         let (config, (group, Translated { offsets, share_configs })) = (&self.config, translated);
         if config.every.checkpoints.is_some() && share_configs.is_none() {
-            if producer.is_none() {
-                let topic = config.policy.checkpoints(&config.source.label);
-                internal_topic(target, &topic, 1, config.replication.checkpoints).await?;
-                *producer = Some(Producer::new(target, &topic, Acks::All, Codec::None).await?);
-            }
-            let (producer, now) =
-                (producer.as_mut().expect("it was just made"), self.host.wall_clock());
+            let (topic, now) =
+                (config.policy.checkpoints(&config.source.label), self.host.wall_clock());
             let records = offsets.iter().map(|(name, (from, to))| {
                 checkpoint(group, name, (*from, to.offset), &to.metadata, now)
             });
-            for records in records.collect::<Vec<_>>().chunks(CHECKPOINTS_AT_ONCE) {
-                producer.send(target, &BTreeMap::from([(0, records.to_vec())])).await?;
-            }
+            let topic = (&*topic, config.replication.checkpoints);
+            write_internal(target, topic, producer, records.collect()).await?;
         }
         if config.every.group_offsets.is_some() {
-            let kind = if config.mode == Mode::Exact {
-                Commit::UntilPromotion { rewinds }
-            } else {
-                Commit::Forward
+            let kind = match config.mode {
+                Mode::Exact => Commit::UntilPromotion { rewinds },
+                Mode::Copy => Commit::Forward,
             };
             return commit(target, translated, kind, &|why| self.warn(why)).await;
         }
         Ok(true)
     }
+}
+
+/// The wanted groups that have offsets in copied partitions, and the last error if some are missing.
+async fn read_groups(
+    source: &mut Cluster<impl Network>,
+    is_wanted: impl Fn(&str) -> bool,
+    translate: impl Fn(&Name, i64) -> Option<(Name, i64)>,
+) -> (BTreeMap<String, Translated>, Option<Error>) {
+    let ((groups, failure), mut all) = (requests::groups(source, is_wanted).await, BTreeMap::new());
+    for (group, offsets) in groups {
+        let offsets = offsets.into_iter().filter_map(|(name, Committed { offset, metadata })| {
+            let (name, translated) = translate(&name, offset)?;
+            Some((name, (offset, Committed { offset: translated, metadata })))
+        });
+        let offsets: BTreeMap<_, _> = offsets.collect();
+        if !offsets.is_empty() {
+            let share_configs =
+                if group.is_share { Some(source.group_configs(&group.name).await) } else { None };
+            all.insert(group.name, Translated { offsets, share_configs });
+        }
+    }
+    (all, failure)
 }
 
 /// The groups of each client of the target.
@@ -317,7 +265,7 @@ async fn commit(
     let mut wanted: GroupOffsets =
         offsets.iter().map(|(name, (_, new))| (name.clone(), new.clone())).collect();
     if matches!(kind, Commit::UntilPromotion { .. }) {
-        let topics = following(target, wanted.keys().map(|name| &name.0).collect()).await?;
+        let topics = following(target, wanted.keys().map(|name| &name.0)).await?;
         wanted.retain(|name, _| topics.contains(&name.0));
     }
     if let Commit::Final { is_dry } = kind {

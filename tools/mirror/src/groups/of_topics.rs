@@ -1,4 +1,4 @@
-//! The offsets that all groups of one cluster have in some topics, whether the mirror copies these groups or not.
+//! The offsets that all groups of one cluster have in a topic, whether the mirror copies these groups or not.
 //!
 //! A broker deletes them with their topic. So a return keeps them in the fork topic meanwhile.
 
@@ -8,39 +8,28 @@ use flowstone_client::{
     Cluster, Committed, Error, GroupOffsets, ListedGroup, Network, Topic, check,
 };
 use flowstone_types::CONSUMER_OFFSETS;
-use flowstone_wire::messages::MetadataRequest;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
 
 use super::requests;
+use crate::rights::metadata_of;
 
-/// A group, and its offsets in the wanted topics.
-pub struct Group {
-    pub listed: ListedGroup,
-    pub offsets: GroupOffsets,
-}
-
-/// The groups that have offsets in the wanted topics.
+/// The groups that have offsets in a topic, with these offsets.
 pub async fn groups_in(
     cluster: &mut Cluster<impl Network>,
-    is_wanted: impl Fn(&str) -> bool,
-) -> Result<Vec<Group>, Error> {
+    topic: &str,
+) -> Result<Vec<(ListedGroup, GroupOffsets)>, Error> {
     let read = async |cluster: &mut Cluster<_>| {
         cluster.refresh(None).await?;
         // No broker lists the groups of a partition that has no leader.
         if let Some(offsets) = cluster.topics().get(CONSUMER_OFFSETS) {
             offsets.by_leader(&offsets.indices())?;
         }
-        let mut groups = Vec::new();
-        for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-            for listed in cluster.groups_of(broker).await? {
-                let mut offsets =
-                    requests::offsets(cluster, broker, &listed.name, listed.is_share).await?;
-                offsets.retain(|(topic, _), _| is_wanted(topic));
-                groups.extend((!offsets.is_empty()).then_some(Group { listed, offsets }));
-            }
-        }
-        Ok(groups)
+        let (mut groups, failure) = requests::groups(cluster, |_| true).await;
+        groups.retain_mut(|(_, offsets)| {
+            offsets.retain(|name, _| name.0 == topic);
+            !offsets.is_empty()
+        });
+        failure.map_or(Ok(groups), Err)
     };
     cluster.retry(cluster.timeout, read).await
 }
@@ -59,7 +48,7 @@ pub async fn carry_offsets(
     to: &Topic,
     ends: &BTreeMap<i32, i64>,
 ) -> Result<(), Error> {
-    for Group { listed, offsets } in groups_in(cluster, |it| it == from).await? {
+    for (listed, offsets) in groups_in(cluster, from).await? {
         let offsets = offsets.into_iter().filter_map(|((_, index), it)| {
             let offset = it.offset.min(*ends.get(&index)?);
             Some(((to.name.clone(), index), Committed { offset, ..it }))
@@ -84,11 +73,7 @@ async fn check_knows(
     broker: i32,
     topic: &Topic,
 ) -> Result<(), Error> {
-    let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(&topic.name)));
-    let request = MetadataRequest::default()
-        .with_topics(Some(vec![wanted]))
-        .with_allow_auto_topic_creation(false);
-    let known = cluster.call(broker, |_| request).await?.topics;
+    let known = cluster.call(broker, |_| metadata_of(&topic.name)).await?.topics;
     let is_known = known.iter().any(|it| it.topic_id == topic.id);
     let code = if is_known { ErrorCode::None } else { ErrorCode::UnknownTopicOrPartition };
     check(|| format!("topic {} on broker {broker}", topic.name), code as i16, None)

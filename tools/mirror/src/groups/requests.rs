@@ -2,11 +2,30 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_client::mirror::MirrorState;
-use flowstone_client::{Cluster, Committed, Configs, Error, GroupOffsets, Network};
+use flowstone_client::{Cluster, Committed, Configs, Error, GroupOffsets, ListedGroup, Network};
 use flowstone_wire::ErrorCode;
 
 use crate::mark::Mark;
+use crate::survey::configs_of;
+
+/// The wanted groups with their offsets, and the last error if some are missing.
+pub async fn groups(
+    cluster: &mut Cluster<impl Network>,
+    is_wanted: impl Fn(&str) -> bool,
+) -> (Vec<(ListedGroup, GroupOffsets)>, Option<Error>) {
+    let (mut all, mut failure) = (Vec::new(), cluster.refresh(Some(&[])).await.err());
+    for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
+        let groups = cluster.groups_of(broker).await.map_err(|error| failure = Some(error));
+        for group in groups.into_iter().flatten().filter(|it| is_wanted(&it.name)) {
+            match offsets(cluster, broker, &group.name, group.is_share).await {
+                Ok(offsets) => all.push((group, offsets)),
+                Err(error) if failure.insert(error.clone()).ends_connection() => break,
+                Err(_) => {}
+            }
+        }
+    }
+    (all, failure)
+}
 
 /// The committed offsets of a group, or the start offsets of a share group. A group that does not exist has none.
 pub async fn offsets(
@@ -71,11 +90,11 @@ pub async fn set_configs(
 /// Those of these mirror topics whose promotion has not begun.
 pub async fn following(
     cluster: &mut Cluster<impl Network>,
-    topics: BTreeSet<&String>,
+    topics: impl IntoIterator<Item = &String>,
 ) -> Result<BTreeSet<String>, Error> {
-    let (topics, mut all) = (topics.into_iter().cloned().collect::<Vec<_>>(), BTreeSet::new());
-    let keys = [MirrorState::KEY, MirrorState::SOURCE_KEY];
-    for (name, configs) in cluster.some_topic_configs(&topics, &keys).await? {
+    let (topics, mut all) = (BTreeSet::from_iter(topics), BTreeSet::new());
+    let topics = topics.into_iter().cloned().collect();
+    for (name, configs) in configs_of(cluster, topics, Some(Mark::KEYS)).await? {
         if Mark::follows(&configs?.own) {
             all.insert(name);
         }

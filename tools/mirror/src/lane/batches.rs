@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use flowstone_batch::{
     BatchBuilder, BatchError, BatchHeader, Codec, Limits, Record, Selection, TimestampType,
-    batches, crc_ok, gap_batch, records,
+    batches, crc_ok, records,
 };
 use flowstone_client::{AbortedTransactions, batch_identity};
 use flowstone_types::{Offset, Timestamp};
@@ -20,8 +20,6 @@ const UNMERGED_BATCHES_MAX: usize = 4;
 const UNMERGED_BYTES_MIN: usize = 64 << 10;
 /// Batches are merged up to this size, before compression.
 const MERGED_BYTES_MAX: usize = 256 << 10;
-/// A batch with more decoded bytes is decoded twice instead of being held. A batch of 1 MB may inflate to 400 MB.
-const DECODED_BYTES_MAX: usize = 4 << 20;
 /// The most that a record takes besides its key, value and headers, and that a header takes besides its name and value.
 const RECORD_OVERHEAD: usize = 36;
 const HEADER_OVERHEAD: usize = 10;
@@ -56,15 +54,9 @@ pub struct Fetched<'a> {
 }
 
 impl Chunk {
-    /// Moves the end of a mirror topic's partition to that of a source without records.
-    pub(super) fn gap(end: Position, now: Timestamp) -> Self {
-        Self {
-            bytes: gap_batch(Offset(end.offset), now),
-            records: 0,
-            end,
-            timestamp: now,
-            runs: Vec::new(),
-        }
+    /// It counts no records yet.
+    pub(super) const fn new(bytes: Bytes, end: Position, timestamp: Timestamp) -> Self {
+        Self { bytes, records: 0, end, timestamp, runs: Vec::new() }
     }
 }
 
@@ -100,20 +92,12 @@ impl Fetched<'_> {
     }
 
     /// The records that a consumer gets, in batches that a producer may send.
+    /// If it `splits`, no batch stays as it is: the target may have another codec, so a compressed size says nothing.
     pub fn copy(
         &self,
-        aborted: AbortedTransactions,
-        batch_bytes_max: usize,
-    ) -> Result<Chunks, String> {
-        self.copy_opening_above(batch_bytes_max, aborted, batch_bytes_max)
-    }
-
-    /// The same, but only batches of at most `unopened_bytes_max` may stay as they are.
-    pub(super) fn copy_opening_above(
-        &self,
-        unopened_bytes_max: usize,
         mut aborted: AbortedTransactions,
         batch_bytes_max: usize,
+        splits: bool,
     ) -> Result<Chunks, String> {
         let has_many = batches(self.records).nth(UNMERGED_BATCHES_MAX).is_some();
         let bytes_max = MERGED_BYTES_MAX.min(batch_bytes_max / 2);
@@ -129,22 +113,25 @@ impl Fetched<'_> {
                 && header.delete_horizon().is_none()
                 && header.attributes.timestamp_type() == TimestampType::CreateTime;
             let bytes_min = if has_many { UNMERGED_BYTES_MIN } else { 0 };
-            if is_as_produced && (bytes_min..=unopened_bytes_max).contains(&batch.len()) {
+            if is_as_produced && !splits && (bytes_min..=batch_bytes_max).contains(&batch.len()) {
                 let (records, timestamp) = (header.count.into(), header.max_timestamp);
                 let runs = vec![Run { source: header.base_offset.0, target: 0, count: records }];
                 merger.close();
                 merger.chunks.push(Chunk { bytes: batch, records, end, timestamp, runs });
                 return Ok(());
             }
-            decode_whole(&batch, |record| {
+            for record in records(&batch, &Limits::default()).map_err(unreadable(&header))? {
+                let record = record.map_err(unreadable(&header))?;
                 if record.offset.0 >= self.from.offset {
-                    merger.push(&header, record, end);
+                    merger.push(&header, &record, end);
                 }
-            })
-            .map_err(unreadable(&header))
+            }
+            Ok(())
         })?;
         merger.close();
-        Ok((merger.chunks, end))
+        // The chunks end within a batch if one of its records cannot be read.
+        let within = merger.chunks.last().map(|it| it.end).filter(|it| it.offset > end.offset);
+        Ok((merger.chunks, within.unwrap_or(end)))
     }
 
     /// Visits the whole batches from the position on, until one fails. Returns the position after the last one.
@@ -196,25 +183,6 @@ fn unreadable(header: &BatchHeader) -> impl Fn(BatchError) -> String {
     move |error| format!("the batch at offset {} cannot be read: {error}", header.base_offset)
 }
 
-/// Visits all records of a batch, or none if one cannot be read.
-fn decode_whole(batch: &Bytes, mut visit: impl FnMut(&Record)) -> Result<(), BatchError> {
-    let (mut held, mut bytes) = (Vec::new(), 0);
-    for record in records(batch, &Limits::default())? {
-        let record = record?;
-        bytes += size_of::<Record>() + bytes_max_of(&record);
-        if bytes <= DECODED_BYTES_MAX {
-            held.push(record);
-        }
-    }
-    if bytes <= DECODED_BYTES_MAX {
-        held.iter().for_each(visit);
-    } else {
-        drop(held);
-        records(batch, &Limits::default())?.flatten().for_each(|record| visit(&record));
-    }
-    Ok(())
-}
-
 /// The most that a record takes in a batch.
 fn bytes_max_of(record: &Record) -> usize {
     let length = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
@@ -252,7 +220,7 @@ impl Merger {
         // A batch stores differences of timestamps, which must not overflow.
         let timestamp = record.timestamp.clamp(Timestamp::NONE, Timestamp(i64::MAX - 1));
         let (batch, _, chunk) = self.open.get_or_insert_with(|| {
-            let chunk = Chunk { bytes: Bytes::new(), records: 0, end, timestamp, runs: Vec::new() };
+            let chunk = Chunk::new(Bytes::new(), end, timestamp);
             (BatchBuilder::new(Offset::ZERO).compressed(codec, None), codec, chunk)
         });
         batch.push_bytes(timestamp, key, value, &headers);
@@ -321,7 +289,7 @@ mod tests {
         };
         let both = |records, offset| {
             let fetched = fetched(records, offset, Some(&protect));
-            [fetched.exact(), fetched.copy(AbortedTransactions::default(), 1000)]
+            [fetched.exact(), fetched.copy(AbortedTransactions::default(), 1000, false)]
         };
         for read in both(&bytes, 0) {
             let (chunks, end) = read.unwrap();
@@ -334,9 +302,29 @@ mod tests {
     }
 
     #[test]
+    fn copy_sends_each_record_before_an_unreadable_one_once() {
+        let mut torn = batch(1, &["b", "c"]).to_vec();
+        *torn.last_mut().unwrap() = 2; // The last record claims a header.
+        let header = BatchHeader::parse(&torn).unwrap();
+        let mut torn =
+            flowstone_batch::with_producer(&header, &torn, (ProducerId(7), 0), 0).to_vec();
+        torn[7] = 1; // Its base offset, which the new CRC does not cover.
+        let bytes = Bytes::from([&batch(0, &["a"])[..], &torn].concat());
+        let copy =
+            |from| fetched(&bytes, from, None).copy(AbortedTransactions::default(), 1000, true);
+        let (chunks, end) = copy(0).unwrap();
+        assert_eq!(
+            (chunks.iter().map(values).collect::<String>(), end.offset),
+            ("ab".to_owned(), 2)
+        );
+        assert!(copy(2).unwrap_err().contains("cannot be read"));
+    }
+
+    #[test]
     fn copy_splits_a_batch_that_is_too_large_for_the_target() {
         let bytes = batch(0, &["a"; 100]);
-        let copy = |limit| fetched(&bytes, 0, None).copy(AbortedTransactions::default(), limit);
+        let copy =
+            |limit| fetched(&bytes, 0, None).copy(AbortedTransactions::default(), limit, false);
         assert_eq!(copy(bytes.len()).unwrap().0[0].bytes, bytes);
         let (chunks, end) = copy(bytes.len() - 1).unwrap();
         assert!(chunks.iter().all(|chunk| chunk.bytes.len() < bytes.len()));
@@ -364,7 +352,9 @@ mod tests {
             .with_producer_id(messages::ProducerId(7))
             .with_first_offset(2)];
         let copy = |bytes_max| {
-            fetched(&bytes, 1, None).copy(AbortedTransactions::new(&aborted), bytes_max).unwrap()
+            fetched(&bytes, 1, None)
+                .copy(AbortedTransactions::new(&aborted), bytes_max, false)
+                .unwrap()
         };
         let (chunks, end) = copy(1000);
         assert_eq!((chunks.len(), values(&chunks[0]), end.offset), (1, "bcd".to_owned(), 6));

@@ -4,19 +4,21 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, Limits, Selection};
+use flowstone_batch::{BatchHeader, Limits, Selection, gap_batch};
 use flowstone_client::{AbortedTransactions, Connection, Error, Network, check};
+use flowstone_types::Offset;
+use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::FetchRequest;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::fetch_request::FetchPartition;
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::{ErrorCode, by_topic};
 
-use super::Key;
 use super::batches::{Chunk, Chunks, Fetched};
 use super::resume::lost;
+use super::{Key, fetch_request};
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Position, Shared};
+use crate::topic_configs::{is_compacted, number};
 
 /// How long the source may wait for records. A partition that resumes meanwhile waits as long.
 const WAIT_MS: i32 = 500;
@@ -46,22 +48,13 @@ impl<N: Network + Clone> Flow<N> {
         let mut asked = BTreeMap::new();
         let wanted = partitions.iter().map(|shared| {
             let partition = shared.borrow();
-            let key = Key::new(
-                version,
-                &partition.route.source,
-                partition.route.source_id,
-                partition.index,
-            );
+            let (topic, read) = (&partition.topic.source, partition.read);
+            let key = Key::new(version, &topic.name, topic.id, partition.index);
             asked.insert(key.clone(), (shared, partition.generation));
             let wanted = FetchPartition::default()
-                .with_partition(partition.index)
                 .with_current_leader_epoch(partition.leader_epoch)
-                .with_fetch_offset(partition.read.offset)
-                .with_last_fetched_epoch(if version >= LAST_EPOCH_SINCE {
-                    partition.read.epoch
-                } else {
-                    -1
-                })
+                .with_fetch_offset(read.offset)
+                .with_last_fetched_epoch(if version >= LAST_EPOCH_SINCE { read.epoch } else { -1 })
                 .with_partition_max_bytes(PARTITION_BYTES_MIN.max(bytes / partitions.len()) as i32);
             (key, wanted)
         });
@@ -104,8 +97,9 @@ impl<N: Network + Clone> Flow<N> {
         partition: &mut Partition,
         data: PartitionData,
     ) -> Result<Option<Chunks>, Error> {
-        let (route, from) = (partition.route.clone(), partition.read);
-        check(|| format!("fetch of {}-{}", route.source, partition.index), data.error_code, None)?;
+        let (topic, from) = (partition.topic.clone(), partition.read);
+        let (name, configs) = (&topic.source.name, &topic.source_configs);
+        check(|| format!("fetch of {name}-{}", partition.index), data.error_code, None)?;
         if data.diverging_epoch.end_offset >= 0 {
             return Err(Error::Invalid(lost(data.diverging_epoch.end_offset, from.offset)));
         }
@@ -117,7 +111,9 @@ impl<N: Network + Clone> Flow<N> {
                 return Ok(None);
             }
             if self.config.mode == Mode::Exact && partition.sent_end < from.offset {
-                return Ok(Some((vec![Chunk::gap(from, now)], from)));
+                // It moves the end of the mirror topic to that of a source without records.
+                let gap = gap_batch(Offset(from.offset), now);
+                return Ok(Some((vec![Chunk::new(gap, from, now)], from)));
             }
             if partition.writes == 0 {
                 self.recovered(partition);
@@ -129,75 +125,46 @@ impl<N: Network + Clone> Flow<N> {
         }
         if from.offset == 0 {
             partition.tombstones.complete_at(now.0);
-        } else if partition.tombstones.may_be_missing(&records, from.offset, now.0) {
+        } else if is_compacted(configs)
+            && let Some(retention_ms) = number(&configs.effective, "delete.retention.ms")
+            && partition.tombstones.may_be_missing(&records, from.offset, retention_ms, now.0)
+        {
             partition.pause(self.now(), std::time::Duration::ZERO);
             self.change(|state| state.at_gaps.insert(partition.name()));
             return Ok(None);
         }
         let (dropped, written, waits) = (Cell::new(0), Cell::new(0), Cell::new(false));
-        let protect = |clear: &Bytes| {
-            let count = |batch: &Bytes| {
-                BatchHeader::parse(batch).map_or(0, |header| header.count.max(0) as u64)
-            };
-            let note = |batch: &Bytes| {
-                dropped.update(|all| all + count(clear).saturating_sub(count(batch)));
-                if count(batch) < count(clear) {
-                    self.log_drops(&route.source, partition.index, clear);
-                }
-                written.update(|all: usize| all + batch.len());
-            };
+        let protect = |batch: &Bytes| {
+            let clear = self.without_skipped(name, partition.index, batch)?;
+            if topic.rule.is_none() {
+                return Ok(clear);
+            }
             // Encrypted fields do not compress. The batches before this one are written, and the rest is fetched again.
             if written.get() > 4 * records.len() {
                 return Err("the protected batches are too large for one write".to_owned());
             }
-            let protected = self.host.protect(&route.source, clear)?;
+            let protected = self.host.protect(name, &clear)?;
             waits.set(protected.is_none());
-            protected.inspect(note).ok_or_else(String::new)
-        };
-        let skipped = self.skipped.iter().filter(|(topic, index, offsets)| {
-            (topic, *index) == (&route.source, partition.index) && from.offset <= *offsets.end()
-        });
-        let skipped: Vec<_> = skipped.map(|it| &it.2).collect();
-        let skip = |batch: &Bytes| {
-            let limits = Limits::default();
-            let kept = Selection::new(batch, &limits, |it| {
-                !skipped.iter().any(|offsets| offsets.contains(&it.offset.0))
-            });
-            let kept =
-                kept.and_then(|it| it.rewrite(None, &limits)).map_err(|it| it.to_string())?;
-            if kept.is_some() {
-                self.warn(format_args!("--skip leaves out records of {}", route.source));
+            let protected = protected.ok_or_else(String::new)?;
+            let count = |batch| BatchHeader::parse(batch).map_or(0, |it| it.count.max(0) as u64);
+            if count(&protected) < count(&clear) {
+                dropped.update(|all| all + count(&clear) - count(&protected));
+                self.log_drops(name, partition.index, &clear);
             }
-            let kept = kept.unwrap_or_else(|| batch.clone());
-            if route.is_protected { protect(&kept) } else { Ok(kept) }
+            written.update(|all: usize| all + protected.len());
+            Ok(protected)
         };
-        let fetched = Fetched {
-            records: &records,
-            from,
-            protect: if !skipped.is_empty() {
-                Some(&skip)
-            } else if route.is_protected {
-                Some(&protect)
-            } else {
-                None
-            },
-        };
+        let fetched = Fetched { records: &records, from, protect: Some(&protect) };
         let read = match self.config.mode {
             Mode::Exact => fetched.exact(),
             Mode::Copy => {
-                let aborted = AbortedTransactions::new(
-                    data.aborted_transactions.as_deref().unwrap_or_default(),
-                );
-                if partition.splits_batches {
-                    // The target may have another codec, so the size of a compressed batch says nothing.
-                    fetched.copy_opening_above(0, aborted, partition.batch_bytes_max)
-                } else {
-                    fetched.copy(aborted, partition.batch_bytes_max)
-                }
+                let aborted = data.aborted_transactions.unwrap_or_default();
+                let aborted = AbortedTransactions::new(&aborted);
+                fetched.copy(aborted, topic.batch_bytes_max(), partition.splits_batches)
             }
         };
         if read.is_err() && waits.get() {
-            self.warn(format_args!("{} waits for a schema of the registry", route.source));
+            self.warn(format_args!("{name} waits for a schema of the registry"));
             partition.pause(self.now(), RETRY_AFTER);
             return Ok(None);
         }
@@ -207,14 +174,22 @@ impl<N: Network + Clone> Flow<N> {
         partition.lag.read.1 += records.len() as u64;
         Ok((end != from).then_some((chunks, end)))
     }
-}
 
-pub(super) fn fetch_request(
-    partitions: impl IntoIterator<Item = (Key, FetchPartition)>,
-) -> FetchRequest {
-    let partitions = partitions.into_iter().map(|(key, partition)| (key.0, partition));
-    let topics = by_topic(partitions, |(name, id), partitions| {
-        FetchTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
-    });
-    FetchRequest::default().with_topics(topics)
+    /// A batch without the records that `--skip` names.
+    fn without_skipped(&self, topic: &str, index: i32, batch: &Bytes) -> Result<Bytes, String> {
+        let skipped = || self.skipped.iter().filter(|it| (&*it.0, it.1) == (topic, index));
+        let limits = Limits::default();
+        let base = || BatchHeader::parse(batch).map_or(0, |it| it.base_offset.0);
+        if skipped().all(|it| *it.2.end() < base()) {
+            return Ok(batch.clone());
+        }
+        let kept = Selection::new(batch, &limits, |record| {
+            !skipped().any(|it| it.2.contains(&record.offset.0))
+        });
+        let kept = kept.and_then(|it| it.rewrite(None, &limits)).map_err(|it| it.to_string())?;
+        if kept.is_some() {
+            self.warn(format_args!("--skip leaves out records of {topic}"));
+        }
+        Ok(kept.unwrap_or_else(|| batch.clone()))
+    }
 }

@@ -13,11 +13,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_client::{Connection, Error, Network};
-use flowstone_wire::{TopicName, Uuid};
+use flowstone_wire::messages::FetchRequest;
+use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::{TopicName, Uuid, by_topic};
 
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Leaders, Shared};
-use crate::tasks::{Tasks, beside};
+use crate::tasks::{Tasks, race};
 
 /// Bytes of unanswered writes in all lanes of a process. Each is in memory twice until it is sent, and each lane has a
 /// fetch of a quarter of its window: 144 MiB in all.
@@ -87,7 +89,7 @@ impl<N: Network + Clone> Flow<N> {
                 }
             }
         };
-        beside(reading, writes.run()).await;
+        race(reading, writes.run()).await;
     }
 
     async fn read_and_write<'a>(
@@ -107,7 +109,7 @@ impl<N: Network + Clone> Flow<N> {
             self.source.connect(&address(0, leaders.0)?, self.config.source.timeout).await?;
         let mut turn = 0;
         loop {
-            let lanes = self.config.flows * self.state.borrow().lanes.len().max(1);
+            let lanes = self.config.all.len() * self.state.borrow().lanes.len().max(1);
             let window = (WINDOWS_BYTES / lanes).min(outlet.window.get());
             let window = window.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             let has_room = || unanswered.get() < window && !writes.is_full();
@@ -133,7 +135,7 @@ impl<N: Network + Clone> Flow<N> {
             let admitted = self.admit(reads).await;
             let (began, mut total) = (self.now(), 0);
             for write in admitted {
-                let (outlet, bytes) = (Rc::clone(&outlet), write.bytes());
+                let (outlet, bytes) = (Rc::clone(&outlet), write.bytes);
                 let queued = unanswered.get() + bytes;
                 unanswered.set(queued);
                 total += bytes;
@@ -159,16 +161,23 @@ impl<N: Network + Clone> Flow<N> {
 
 /// A partition as a response names it: by its topic's name, or by its topic's id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Key((TopicName, Uuid), i32);
+pub(crate) struct Key((TopicName, Uuid), i32);
 
 impl Key {
-    fn new(version: i16, name: &str, id: Uuid, index: i32) -> Self {
+    pub fn new(version: i16, name: &str, id: Uuid, index: i32) -> Self {
         if version >= TOPIC_IDS_SINCE {
             Self((TopicName::default(), id), index)
         } else {
             Self((flowstone_wire::topic_name(name), Uuid::ZERO), index)
         }
     }
+}
+
+pub(crate) fn fetch_request(all: impl IntoIterator<Item = (Key, FetchPartition)>) -> FetchRequest {
+    let all = all.into_iter().map(|(Key(topic, index), it)| (topic, it.with_partition(index)));
+    FetchRequest::default().with_topics(by_topic(all, |(name, id), partitions| {
+        FetchTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
+    }))
 }
 
 #[cfg(test)]

@@ -4,20 +4,14 @@
 
 use flowstone_batch::BatchHeader;
 use flowstone_client::{Connection, Error, IsolationLevel, Network, batch_identity};
-use flowstone_wire::Uuid;
-use flowstone_wire::messages::FetchRequest;
-use flowstone_wire::messages::fetch_request::FetchPartition;
 
-use super::Key;
-use super::fetch::fetch_request;
-use crate::compare::Pair;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::groups::following;
 use crate::names::is_purged;
-use crate::reader::Reader;
 use crate::records::Progress;
 use crate::state::{ADVICE, Name, Partition, Position, Producing, Shared};
+use crate::survey::Surveyed;
 use crate::tasks::join_all;
 use crate::translation::{Run, Translation};
 
@@ -60,29 +54,15 @@ impl<N: Network + Clone> Flow<N> {
         let ends = source.offsets(&names(Partition::name), LATEST, all).await?;
         let (copied, starts, ends) = (&copied, &starts, &ends);
         let found = due.iter().enumerate().map(|(at, (shared, _))| async move {
-            let range = (starts[at].clone()?, ends[at].clone()?);
-            let end = Position::at(copied[at].clone()?);
+            let (range, end) = ((starts[at].clone()?, ends[at].clone()?), copied[at].clone()?);
             if is_exact {
-                let (route, index) = (shared.borrow().route.clone(), shared.borrow().index);
-                let passes = self.accepts_gaps
-                    || is_purged(&route.source)
-                    || route.next_record(index, end.offset) >= range.0;
-                if passes && (1..range.0).contains(&end.offset) {
-                    Box::pin(self.abort_at_gap(&route, index)).await?;
-                }
-                let found = target_position(self, shared, end.offset, range, source, target).await;
-                // The control records of a promotion are not in the source either.
-                if end.offset > range.1 || matches!(found, Err(Error::Invalid(_))) {
-                    let (mut target, name) = (self.clients().1, &route.target);
-                    if Box::pin(following(&mut target, [name].into())).await?.is_empty() {
-                        return Err(Error::Invalid(format!("{name} is promoted in the target")));
-                    }
-                }
-                Ok((range, found?))
-            } else {
-                Box::pin(self.check_last_batch(shared, range, source)).await?;
-                Ok::<_, Error>((range, end))
+                return Ok((
+                    range,
+                    self.target_position(shared, end, range, [source, target]).await?,
+                ));
             }
+            Box::pin(self.check_last_batch(shared, range, source)).await?;
+            Ok::<_, Error>((range, Position::at(end)))
         });
         for ((shared, generation), found) in due.iter().zip(join_all(found, COMPARED_AT_ONCE).await)
         {
@@ -107,6 +87,50 @@ impl<N: Network + Clone> Flow<N> {
         Ok(())
     }
 
+    /// The position of a mirror topic's partition that ends at `end`, after a comparison of its last batch with the source's.
+    async fn target_position(
+        &self,
+        shared: &Shared,
+        end: i64,
+        (start, source_end): Range,
+        [source, target]: [&Connection<N::Socket>; 2],
+    ) -> Result<Position, Error> {
+        let (topic, index) = (shared.borrow().topic.clone(), shared.borrow().index);
+        let copied = shared.borrow().copied.filter(|it| it.offset == end);
+        let (name, mut position) = (&topic.name, copied.unwrap_or(Position::at(end)));
+        if (1..start).contains(&end) && (self.accepts_gaps || is_no_gap(&topic, index, end, start))
+        {
+            Box::pin(self.abort_at_gap(&topic, index)).await?;
+        }
+        let mut differs_from = (end > source_end).then_some(source_end);
+        if start < end && end <= source_end {
+            let original =
+                source.batch_at((&topic.source.name, topic.source.id, index), end - 1).await?;
+            let copy = target.batch_at((name, topic.target_id(), index), end - 1).await?;
+            let is_same = |(a, b): (BatchHeader, BatchHeader)| {
+                is_same_batch(&a, &b) && (topic.may_differ() || a.crc == b.crc)
+            };
+            if !original.zip(copy).is_some_and(is_same) {
+                let (mut source, mut target) = self.clients();
+                let mut pair = topic.pair(&mut source, &mut target, index);
+                differs_from = Box::pin(pair.first_difference(end, topic.may_differ())).await?;
+            }
+            if let Some(original) = original.filter(|_| position.epoch < 0) {
+                position.epoch = original.leader_epoch.0;
+            }
+        }
+        // The control records of a promotion are not in the source either.
+        if differs_from.is_some()
+            && Box::pin(following(&mut self.clients().1, [name])).await?.is_empty()
+        {
+            return Err(Error::Invalid(format!("{name} is promoted in the target")));
+        }
+        match differs_from.filter(|_| end <= source_end) {
+            Some(from) => Err(Error::Invalid(lost(from, end))),
+            None => Ok(position),
+        }
+    }
+
     /// `mode = copy`: fails if the source has another batch than the one that was copied last.
     async fn check_last_batch(
         &self,
@@ -114,14 +138,14 @@ impl<N: Network + Clone> Flow<N> {
         (start, end): Range,
         source: &Connection<N::Socket>,
     ) -> Result<(), Error> {
-        let (route, name) = (shared.borrow().route.clone(), shared.borrow().name());
-        let stored = route.own_progress(self.state.borrow().transaction.progress.get(&name));
-        let acked = shared.borrow().producing.as_ref().map(|it| it.acked);
+        let (topic, index) = (shared.borrow().topic.clone(), shared.borrow().index);
+        let stored = topic.progress(&self.state.borrow().transaction.progress, index);
+        let acked = shared.borrow().producing.as_ref().map(|it| it.acked.next);
         if let Some(Position { offset, batch: Some(copied), .. }) =
-            acked.or(stored.ok().flatten().map(|it| it.position()))
+            acked.or(stored.ok().flatten().map(|it| it.next))
             && (start + 1..=end).contains(&offset)
             && let Some(found) =
-                source.batch_at((&name.0, route.source_id, name.1), offset - 1).await?
+                source.batch_at((&topic.source.name, topic.source.id, index), offset - 1).await?
             && batch_identity(&found).is_some_and(|it| it != copied)
         {
             return Err(Error::Invalid(format!(
@@ -150,58 +174,64 @@ impl<N: Network + Clone> Flow<N> {
         end_of_copy: i64,
         range: Range,
     ) -> Result<(), Error> {
-        if partition.producing.is_none() {
-            let stored = self.state.borrow().transaction.progress.get(&partition.name()).cloned();
-            let progress = partition.route.own_progress(stored.as_ref()).map_err(Error::Invalid)?;
-            if stored.is_some() && progress.is_none() && end_of_copy > 0 {
-                self.log(format_args!(
-                    "warning: {}-{} in the target was created again or restored, and has records. It gets all records of the source again, which may double them",
-                    partition.route.target, partition.index
-                ));
-            }
-            // An original has the records from before the promotion.
-            let promotion = partition.route.promotion.get(partition.index as usize).copied();
-            let start = Position::at(promotion.map_or(range.0, |it| it.1));
-            let copied = progress.as_ref().map_or(start, Progress::position);
-            // MirrorMaker 2's progress names neither the topics' ids nor the target's offset. The first commit adds them.
-            let is_own = progress.as_ref().is_some_and(|it| it.topic_ids.is_some());
-            let target_end =
-                progress.as_ref().map_or(-1, |it| if is_own { it.target_end } else { end_of_copy });
-            let mut runs = Translation::default();
-            if target_end >= 0 {
-                let translation = if is_own { &mut partition.translation } else { &mut runs };
-                translation.push(Run { source: copied.offset, target: target_end, count: 0 });
-            } else {
-                // Nothing is copied yet, so a group before the first record begins with that record.
-                let shared = promotion.map_or(0, |it| it.0);
-                runs.push(Run { source: 0, target: 0, count: shared.min(end_of_copy) });
-                runs.push(Run { source: shared, target: end_of_copy, count: 0 });
-            }
-            let acked = if progress.is_none() && self.config.starts_at_end {
-                let (topic, index, end) = (&partition.route.source, partition.index, range.1);
-                self.log(format_args!("{topic}-{index} begins at its end, offset {end}, because auto.offset.reset = latest"));
-                Position::at(range.1)
-            } else {
-                copied
-            };
-            // Without stored progress, the first commit stores the starting position.
-            partition.copied = is_own.then_some(copied);
-            partition.producing = Some(Producing {
-                sequence: 0,
-                acked,
-                acked_sequence: 0,
-                target_end,
-                is_refused: false,
-                runs,
-            });
-            self.agree_with_progress(partition)?;
-        }
-        partition.read =
-            self.first_read(partition, partition.producing.as_ref().map(|it| it.acked), range)?;
-        let producing = partition.producing.as_mut().expect("it was just made");
+        let mut producing = match partition.producing.take() {
+            Some(producing) => producing,
+            None => self.begin_to_produce(partition, end_of_copy, range)?,
+        };
         (producing.sequence, producing.is_refused) = (producing.acked_sequence, false);
+        let acked = partition.producing.insert(producing).acked.next;
+        partition.read = self.first_read(partition, Some(acked), range)?;
         self.change(|state| state.transaction.has_work |= partition.settle());
         Ok(())
+    }
+
+    /// A partition's first state in an epoch of the producer, from the stored progress.
+    fn begin_to_produce(
+        &self,
+        partition: &mut Partition,
+        end_of_copy: i64,
+        (start, end): Range,
+    ) -> Result<Producing, Error> {
+        let (topic, index) = (&partition.topic, partition.index);
+        let all = &self.state.borrow().transaction.progress;
+        let progress = topic.progress(all, index).map_err(Error::Invalid)?;
+        let rule = self.rule_after(topic, all).map_err(|why| self.disagree(why))?;
+        if matches!(all.get(&partition.name()), Some(Some(_)))
+            && progress.is_none()
+            && end_of_copy > 0
+        {
+            self.log(format_args!(
+                "warning: {}-{index} in the target was created again or restored, and has records. It gets all records of the source again, which may double them",
+                topic.name
+            ));
+        }
+        // An original has the records from before the promotion.
+        let (shared, first) = topic.promotion(index).unwrap_or((0, start));
+        let mut next = progress.as_ref().map_or(Position::at(first), |it| it.next);
+        // MirrorMaker 2's progress names neither the topics' ids nor the target's offset. The first commit adds them.
+        let own = progress.as_ref().filter(|it| it.topic_ids.is_some());
+        let target_end =
+            own.map_or(if progress.is_some() { end_of_copy } else { -1 }, |it| it.target_end);
+        let mut runs = Translation::default();
+        if target_end >= 0 {
+            let translation = if own.is_some() { &mut partition.translation } else { &mut runs };
+            translation.push(Run { source: next.offset, target: target_end, count: 0 });
+        } else {
+            // Nothing is copied yet, so a group before the first record begins with that record.
+            runs.push(Run { source: 0, target: 0, count: shared.min(end_of_copy) });
+            runs.push(Run { source: shared, target: end_of_copy, count: 0 });
+        }
+        if progress.is_none() && self.config.starts_at_end {
+            let name = &topic.source.name;
+            self.log(format_args!(
+                "{name}-{index} begins at its end, offset {end}, because auto.offset.reset = latest"
+            ));
+            next = Position::at(end);
+        }
+        // Unless the stored progress is the same, the first commit stores the starting position and the fingerprint.
+        partition.copied = own.filter(|it| it.rule == rule).map(|it| it.next);
+        let acked = Progress { next, target_end, topic_ids: Some(topic.topic_ids()), rule };
+        Ok(Producing { sequence: 0, acked, acked_sequence: 0, is_refused: false, runs })
     }
 
     /// The position of the next fetch. `copied` is `None` if the target has nothing of this partition.
@@ -211,13 +241,13 @@ impl<N: Network + Clone> Flow<N> {
         copied: Option<Position>,
         (start, end): Range,
     ) -> Result<Position, Error> {
+        let (name, index) = partition.name();
         match copied {
             Some(Position { offset, .. }) if offset > end => {
                 return Err(Error::Invalid(lost(end, offset)));
             }
             Some(copied) if copied.offset >= start => return Ok(copied),
-            Some(it) if partition.route.next_record(partition.index, it.offset) >= start => {}
-            Some(_) if is_purged(&partition.route.source) => {}
+            Some(it) if is_no_gap(&partition.topic, index, it.offset, start) => {}
             Some(Position { offset, .. }) => {
                 let gap = format!(
                     "the source has deleted offsets {offset} to {} before they were copied",
@@ -228,14 +258,10 @@ impl<N: Network + Clone> Flow<N> {
                         "{gap}. `flowstone mirror run --accept-gap` continues without them"
                     )));
                 }
-                self.log(format_args!(
-                    "warning: {}-{} continues with a gap: {gap}",
-                    partition.route.source, partition.index
-                ));
+                self.log(format_args!("warning: {name}-{index} continues with a gap: {gap}"));
             }
             None if start > 0 => self.log(format_args!(
-                "{}-{} begins at offset {start}: the source has deleted the earlier records",
-                partition.route.source, partition.index
+                "{name}-{index} begins at offset {start}: the source has deleted the earlier records"
             )),
             None => {}
         }
@@ -249,40 +275,9 @@ pub(super) fn lost(from: i64, copied: i64) -> String {
     format!("the source has lost records that are copied, from offset {from} to {last}. {ADVICE}")
 }
 
-/// The position of a mirror topic's partition that ends at `end`, after a comparison of its last batch with the source's.
-async fn target_position<N: Network + Clone>(
-    flow: &Flow<N>,
-    shared: &Shared,
-    end: i64,
-    range: Range,
-    source: &Connection<N::Socket>,
-    target: &Connection<N::Socket>,
-) -> Result<Position, Error> {
-    let (route, index, copied) = {
-        let partition = shared.borrow();
-        (partition.route.clone(), partition.index, partition.copied)
-    };
-    let mut position = copied.filter(|it| it.offset == end).unwrap_or(Position::at(end));
-    if range.0 < end && end <= range.1 {
-        let original = source.batch_at((&route.source, route.source_id, index), end - 1).await?;
-        let copy = target.batch_at((&route.target, route.target_id, index), end - 1).await?;
-        let is_same = |(a, b): (BatchHeader, BatchHeader)| {
-            is_same_batch(&a, &b) && (route.may_differ || a.crc == b.crc)
-        };
-        if !original.zip(copy).is_some_and(is_same) {
-            let (mut source, mut target) = flow.clients();
-            let mut pair = Pair(
-                Reader::new(&mut source, &route.source, index),
-                Reader::new(&mut target, &route.target, index),
-            );
-            if let Some(from) = Box::pin(pair.first_difference(end, route.may_differ)).await? {
-                return Err(Error::Invalid(lost(from, end)));
-            }
-        }
-        position.epoch =
-            original.filter(|_| position.epoch < 0).map_or(position.epoch, |it| it.leader_epoch.0);
-    }
-    Ok(position)
+/// Whether a copy that ends at `end` lacks nothing that it needs from before the source's `start`.
+fn is_no_gap(topic: &Surveyed, index: i32, end: i64, start: i64) -> bool {
+    is_purged(&topic.source.name) || topic.source_mark.next_record(index, end) >= start
 }
 
 /// Compares what neither compaction nor a field rule changes. Both can change the first timestamp by removing records.
@@ -294,21 +289,4 @@ pub(crate) fn is_same_batch(a: &BatchHeader, b: &BatchHeader) -> bool {
         |it: &BatchHeader| it.count - 1 == it.last_offset_delta && it.delete_horizon().is_none();
     identity(a) == identity(b)
         && (!is_whole(a) || !is_whole(b) || a.base_timestamp == b.base_timestamp)
-}
-
-/// The request for about so many bytes of one partition.
-pub(crate) fn fetch_of(
-    version: i16,
-    (topic, id, index): (&str, Uuid, i32),
-    offset: i64,
-    bytes: i32,
-    isolation: IsolationLevel,
-) -> FetchRequest {
-    let wanted = FetchPartition::default()
-        .with_partition(index)
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(bytes);
-    fetch_request([(Key::new(version, topic, id, index), wanted)])
-        .with_max_bytes(bytes)
-        .with_isolation_level(isolation as i8)
 }

@@ -8,7 +8,7 @@ use flowstone_types::Offset;
 use flowstone_wire::messages::ProduceRequest;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
-use flowstone_wire::{ErrorCode, by_topic};
+use flowstone_wire::{ErrorCode, Uuid, by_topic};
 
 use super::Key;
 use super::batches::Chunk;
@@ -16,9 +16,11 @@ use super::fetch::Read;
 use crate::config::Mode;
 use crate::flow::{Flow, RETRY_AFTER};
 use crate::state::{Partition, Shared, State};
-use crate::transaction::PRODUCE_VERSION_MAX;
+use crate::topic_configs::is_compacted;
 use crate::translation::Run;
 
+/// The last version of Produce whose partitions the producer adds to its transaction.
+const TRANSACTION_VERSION_MAX: i16 = 11;
 /// After these errors, the batch is certainly not in the target's log.
 const NOT_APPENDED: [ErrorCode; 7] = [
     ErrorCode::MessageTooLarge,
@@ -30,22 +32,22 @@ const NOT_APPENDED: [ErrorCode; 7] = [
     ErrorCode::NotEnoughReplicas,
 ];
 
+/// The name and the id of a topic, and the batches for one of its partitions.
+type Produced = (String, Uuid, PartitionProduceData);
+
 /// One Produce request.
 #[derive(Default)]
-pub(super) struct Write(Vec<Part>);
+pub(super) struct Write {
+    parts: Vec<Part>,
+    data: Vec<Produced>,
+    pub bytes: usize,
+}
 
 /// One partition of it.
 struct Part {
     partition: Shared,
     generation: u64,
     chunk: Chunk,
-    data: PartitionProduceData,
-}
-
-impl Write {
-    pub fn bytes(&self) -> usize {
-        self.0.iter().map(|part| part.chunk.bytes.len()).sum()
-    }
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -80,11 +82,14 @@ impl<N: Network + Clone> Flow<N> {
                     producing.sequence = sequence_plus(producing.sequence, header.count);
                     PartitionProduceData::default().with_index(partition.index)
                 } else {
-                    let (source, from) = (partition.route.mark.clone(), Offset(partition.sent_end));
+                    let (source, from) =
+                        (partition.topic.mark_text().to_owned(), Offset(partition.sent_end));
                     MirrorWrite::Batches { source, from }.to_partition(partition.index)
                 };
                 let data = data.with_records(Some(chunk.bytes.clone()));
-                write.0.push(Part { partition: shared.clone(), generation, chunk, data });
+                write.data.push((partition.topic.name.clone(), partition.topic.target_id(), data));
+                write.bytes += chunk.bytes.len();
+                write.parts.push(Part { partition: shared.clone(), generation, chunk });
             }
             (partition.read, partition.sent_end) = (end, end.offset);
             partition.writes += count;
@@ -100,9 +105,9 @@ impl<N: Network + Clone> Flow<N> {
     pub(super) async fn write(
         &self,
         target: &Connection<N::Socket>,
-        Write(mut parts): Write,
+        Write { parts, data, .. }: Write,
     ) -> Result<(), Error> {
-        let answers = self.exchange(target, &mut parts).await;
+        let answers = self.produce(target, data).await;
         for (at, part) in parts.into_iter().enumerate() {
             let answer =
                 answers.as_ref().map_or_else(|error| Err(error.clone()), |all| all[at].clone());
@@ -130,25 +135,31 @@ impl<N: Network + Clone> Flow<N> {
         answers.map(drop)
     }
 
-    /// The base offset or the error of each part.
-    async fn exchange(
+    /// Sends one Produce request. Returns the base offset or the error of each partition.
+    pub(crate) async fn produce(
         &self,
         target: &Connection<N::Socket>,
-        parts: &mut [Part],
+        all: Vec<Produced>,
     ) -> Result<Vec<Result<i64, Error>>, Error> {
-        let version = target.version_in::<ProduceRequest>(match self.config.mode {
-            Mode::Copy => 3..=PRODUCE_VERSION_MAX,
-            Mode::Exact => SINCE_VERSION..=super::TOPIC_IDS_SINCE,
-        })?;
-        let key = |part: &Part| {
-            let partition = part.partition.borrow();
-            Key::new(version, &partition.route.target, partition.route.target_id, partition.index)
+        let (versions, transactional_id) = match self.config.mode {
+            Mode::Copy => (3..=TRANSACTION_VERSION_MAX, Some(self.transactional_id())),
+            Mode::Exact => (SINCE_VERSION..=super::TOPIC_IDS_SINCE, None),
         };
-        let data = parts.iter_mut().map(|part| (key(part).0, std::mem::take(&mut part.data)));
-        let topics = by_topic(data, |(name, id), data| {
-            TopicProduceData::default().with_name(name).with_topic_id(id).with_partition_data(data)
-        });
-        let response = target.call_in(version, &self.produce_request(topics)).await?;
+        let version = target.version_in::<ProduceRequest>(versions)?;
+        let key = |(name, id, data): &Produced| Key::new(version, name, *id, data.index);
+        let topics =
+            by_topic(all.iter().map(|it| (key(it).0, it.2.clone())), |(name, id), data| {
+                TopicProduceData::default()
+                    .with_name(name)
+                    .with_topic_id(id)
+                    .with_partition_data(data)
+            });
+        let request = ProduceRequest::default()
+            .with_transactional_id(transactional_id)
+            .with_acks(-1)
+            .with_timeout_ms((self.config.target.timeout.as_millis() / 2) as i32)
+            .with_topic_data(topics);
+        let response = target.call_in(version, &request).await?;
         let answers = response.responses.iter().flat_map(|topic| {
             topic
                 .partition_responses
@@ -156,24 +167,13 @@ impl<N: Network + Clone> Flow<N> {
                 .map(|it| (Key((topic.name.clone(), topic.topic_id), it.index), it))
         });
         let answers: BTreeMap<Key, _> = answers.collect();
-        let answer = |part: &Part| {
-            let answer = answers.get(&key(part)).ok_or_else(|| target.unanswered())?;
-            let what =
-                || format!("write to {}-{}", part.partition.borrow().route.target, answer.index);
-            check(what, answer.error_code, answer.error_message.as_deref())
-                .map(|()| answer.base_offset)
+        let answer = |sent: &Produced| {
+            let answer = answers.get(&key(sent)).ok_or_else(|| target.unanswered())?;
+            let what = || format!("write to {}-{}", sent.0, answer.index);
+            check(what, answer.error_code, answer.error_message.as_deref())?;
+            Ok(answer.base_offset)
         };
-        Ok(parts.iter().map(answer).collect())
-    }
-
-    pub(crate) fn produce_request(&self, topics: Vec<TopicProduceData>) -> ProduceRequest {
-        ProduceRequest::default()
-            .with_transactional_id(
-                (self.config.mode == Mode::Copy).then(|| self.transactional_id()),
-            )
-            .with_acks(-1)
-            .with_timeout_ms((self.config.target.timeout.as_millis() / 2) as i32)
-            .with_topic_data(topics)
+        Ok(all.iter().map(answer).collect())
     }
 
     fn acknowledged(&self, partition: &mut Partition, chunk: &Chunk, base_offset: i64) {
@@ -188,10 +188,10 @@ impl<N: Network + Clone> Flow<N> {
                 self.change(|state| state.transaction.must_abort = true);
             }
             Some(producing) => {
-                producing.acked = chunk.end;
+                producing.acked.next = chunk.end;
                 producing.acked_sequence =
                     sequence_plus(producing.acked_sequence, chunk.records as i32);
-                producing.target_end = base_offset + chunk.records;
+                producing.acked.target_end = base_offset + chunk.records;
                 for run in &chunk.runs {
                     producing.runs.push(Run { target: base_offset + run.target, ..*run });
                 }
@@ -237,7 +237,7 @@ impl<N: Network + Clone> Flow<N> {
             || error.is(ErrorCode::InvalidTimestamp)
             || is_too_large(error)
         {
-            let offsets = suspect_offsets(chunk, partition.tombstones.is_copy_compacted);
+            let offsets = suspect_offsets(chunk, is_compacted(&partition.topic.target_configs));
             let (topic, index) = partition.name();
             self.stop_partition(partition, format!("{error} `flowstone mirror run --skip {topic}:{index}:{offsets}` continues without these offsets"));
         } else if is_refused || error.is(ErrorCode::InvalidRequest) {
@@ -269,7 +269,8 @@ fn try_another_way(partition: &mut Partition, chunk: &Chunk, error: &Error) -> b
         return true;
     }
     // The target may decompress the batch, so its size there is only known to be above the limit.
-    let above = if error.is(ErrorCode::MessageTooLarge) { partition.batch_bytes_max } else { 0 };
+    let limit = partition.topic.batch_bytes_max();
+    let above = if error.is(ErrorCode::MessageTooLarge) { limit } else { 0 };
     let bytes =
         chunk.bytes.len().max(above.min(i32::MAX as usize) + 1).max(partition.refused.bytes);
     std::mem::replace(&mut partition.refused.bytes, bytes) < bytes

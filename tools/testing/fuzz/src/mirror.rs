@@ -38,7 +38,7 @@ pub(crate) fn progress(data: &[u8]) {
         assert_eq!(Progress::partition_of("a", &Progress::key("a", &name.0, name.1)), Some(name));
     }
     if let Some(progress) = lines.next().and_then(Progress::parse) {
-        assert!(progress.next >= 0);
+        assert!(progress.next.offset >= 0);
         assert_eq!(Progress::parse(&progress.value()), Some(progress));
     }
 }
@@ -55,7 +55,8 @@ pub(crate) fn fetched(data: &[u8]) {
         assert!(all.all(|batch| batch.is_ok_and(|(_, _, batch)| crc_ok(batch))));
     }
     let batch_bytes_max = if how & 8 == 0 { 1 << 20 } else { 100 };
-    if let Ok((chunks, end)) = fetched.copy(AbortedTransactions::default(), batch_bytes_max) {
+    if let Ok((chunks, end)) = fetched.copy(AbortedTransactions::default(), batch_bytes_max, false)
+    {
         assert!(end.offset >= from.offset);
         for chunk in chunks {
             let header = BatchHeader::parse(&chunk.bytes).expect("a chunk is a batch");

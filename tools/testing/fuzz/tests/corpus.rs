@@ -126,7 +126,7 @@ fn the_mirror_does_not_hold_what_a_batch_inflates_to() {
     let from = Position::at(1);
     let fetched = Fetched { records: &batch.build(), from, protect: None };
     let held = most_held(|| {
-        let (chunks, _) = fetched.copy(AbortedTransactions::default(), 1 << 20).unwrap();
+        let (chunks, _) = fetched.copy(AbortedTransactions::default(), 1 << 20, false).unwrap();
         assert_eq!(chunks.iter().map(|chunk| chunk.records).sum::<i64>(), 5_999);
     });
     assert!(held <= 12 << 20, "{held} bytes held");

@@ -189,12 +189,12 @@ impl Return {
                 "To keep them deleted, delete the promoted topics first.",
             ),
             sentence(
-                |it| it.plan.recreates(),
+                |it| it.plan.recreates,
                 "will be deleted and created again",
                 "Their records beyond a fork move into the fork topic.",
             ),
             sentence(
-                |it| it.plan.recreates() && it.topic.name == SCHEMAS,
+                |it| it.plan.recreates && it.topic.name == SCHEMAS,
                 "will lose their newest schemas",
                 "Records of any topic that name them are unreadable until you import them (\"Lost schemas\" in docs/schema-registry.md).",
             ),
@@ -221,7 +221,7 @@ async fn plan(
     }
     let state = match open {
         _ if topic.is_half_returned() => "half returned",
-        _ if found.recreates() => "forked",
+        _ if found.recreates => "forked",
         Some(_) => "open transaction",
         None => "can return",
     };
