@@ -45,7 +45,11 @@ impl Cluster {
                 member.format(&control).await;
                 let (probes, is_broker) = (Rc::clone(&cluster.probes), member.is_broker());
                 let started = move |probe| probes.borrow_mut().extend(is_broker.then_some(probe));
-                member.boot_probed(&control, 256 << 20, Rc::new(started));
+                member.boot_probed(
+                    &control,
+                    (256 << 20) * shards.div_ceil(16) as u64,
+                    Rc::new(started),
+                );
             }
             sleep(Duration::from_secs(4)).await;
             cluster.create().await;
@@ -143,8 +147,14 @@ fn a_light_load_costs_on_sixteen_shards_what_it_costs_on_one() {
 }
 
 #[test]
-fn a_heavy_load_spreads_the_partitions_again() {
-    Cluster::with((2, "load"), 2, async |cluster| {
+fn a_burst_spreads_the_partitions_over_as_many_shards_as_it_needs() {
+    assert_eq!(shards_after_a_burst(2, 2), 2);
+    assert_eq!(shards_after_a_burst(64, 8), 4);
+}
+
+/// The leader's shards in use, 4 s after consumers begin to read 360 MB.
+fn shards_after_a_burst(shards: usize, partitions: i32) -> u64 {
+    Cluster::with((shards, "load"), partitions, async |cluster| {
         let link = cluster.link();
         cluster.produce(&link, &vec![0; 900_000]).await;
         cluster.trickle(&link, 10, Duration::from_millis(500)).await;
@@ -158,8 +168,8 @@ fn a_heavy_load_spreads_the_partitions_again() {
             });
         }
         sleep(Duration::from_secs(4)).await;
-        assert_eq!(cluster.shards_in_use(), 4, "only the leader has consumers");
-    });
+        cluster.shards_in_use() - 2 // The followers have no consumers, and keep one shard each.
+    })
 }
 
 /// The producer is not idempotent, and has several requests in flight.
