@@ -1237,9 +1237,10 @@ def test_a_tombstone_deletes_a_key_that_was_written_in_the_cloud(sites: Sites, n
     assert list(dict(record.split("=") for record in b.table(name)).values()) == [CARD, ""]
 
 
-def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("commit", "wrong_return"), [("743f2ae5", "was promoted after"), ("ec4fdcb6", "back is not the original")])
+def test_the_mirror_topics_of_a_release_open_whole(new_mirror: NewMirror, tmp_path: Path, commit: str, wrong_return: str) -> None:
     """golden/README.md describes the two clusters."""
-    with tarfile.open(Path(__file__).parent / "golden/mirror-743f2ae5.tar.xz") as archive:
+    with tarfile.open(Path(__file__).parent / f"golden/mirror-{commit}.tar.xz") as archive:
         archive.extractall(tmp_path)
     a, b = Site(tmp_path / "a"), Site(tmp_path / "b")
     try:
@@ -1247,7 +1248,7 @@ def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_pat
         mirror = new_mirror(IDENTITY | keys)
         assert b.read("following") == ["one", "committed"]
         assert transactions.read(b.bootstrap, "following", level="read_uncommitted") == ["one", "aborted", "committed"]
-        assert "was promoted after" in mirror.fails("return --to a back --yes", 2)
+        assert wrong_return in mirror.fails("return --to a back --yes", 2)
         assert [row["fork"] for row in mirror.rows("return --to a forked --yes") + mirror.rows("return --to b back")] == [1, None]
         a.write("following", "new")
         b.cli("configs set --topic returned retention.bytes=1000000")
@@ -1259,6 +1260,16 @@ def test_the_mirror_topics_of_743f2ae5_open_whole(new_mirror: NewMirror, tmp_pat
     finally:
         a.close()
         b.close()
+
+
+def test_a_backup_of_ec4fdcb6_is_restored_whole(sites: Sites, tmp_path: Path, name: str) -> None:
+    with tarfile.open(Path(__file__).parent / "golden/mirror-ec4fdcb6.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    a = sites[0]
+    assert a.cli(f"backup verify {tmp_path}/backup")["damage"] == []
+    a.cli(f"backup restore {tmp_path}/backup following --as {name}")
+    assert transactions.read(a.bootstrap, name, level="read_uncommitted") == ["one", "aborted", "committed"]
+    assert (a.read(name), a.configs(name)["retention.ms"], committed(a, "readers", name)) == (["one", "committed"], "-1", 1)
 
 
 def test_status_names_an_interrupted_promotion_and_topics_that_follow_each_other(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -1324,6 +1335,7 @@ def test_only_a_confirmed_return_revives_a_deleted_topic(sites: Sites, new_mirro
     a, erased = sites[0], f"{name}-erased"
     for topic in (name, erased):
         a.cli(f"topics create {topic}")
+    a.write(erased, "erased")
     mirror = catch_up(new_mirror(IDENTITY))
     a.cli(f"topics delete {erased}")
     mirror.rows("promote --to b --all --force")
@@ -1332,6 +1344,7 @@ def test_only_a_confirmed_return_revives_a_deleted_topic(sites: Sites, new_mirro
     assert f"will get their records back: {erased}." in mirror.fails("return --to a --all", 1)
     assert erased not in a.cli.run("topics list").stdout
     assert [row["state"] for row in mirror.rows("return --to a --all --yes")] == ["mirrored"] * 2
+    eventually(lambda: a.read(erased) == ["erased"])
 
 
 def test_a_drill_creates_no_topic_in_the_source_and_hides_none(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -1361,6 +1374,17 @@ def test_a_promoted_topic_of_another_origin_is_refused(sites: Sites, new_mirror:
     assert [row["state"] for row in mirror.rows("plan", 1)] == ["refused"]
     mirror.start()
     eventually(lambda: mirror.has_logged("promoted as the copy of another topic") and mirror.metric("refused_topics") == 1)
+
+
+@pytest.mark.parametrize(("state", "mark"), [("promoted", "backup:1"), ("promoting", "third/topic/fenced")])
+def test_a_restored_or_migrated_topic_is_no_promoted_copy(sites: Sites, new_mirror: NewMirror, name: str, state: str, mark: str) -> None:
+    a, b = sites
+    a.cli(f"topics create {name}")
+    b.cli(f"topics create {name} -c flowstone.mirror.state=following -c flowstone.mirror.source={mark}")
+    for step in dict.fromkeys(("promoting", state)):
+        b.cli(f"configs set --topic {name} flowstone.mirror.state={step}")
+    mirror = new_mirror(IDENTITY | {"b->a.enabled": "false"})
+    assert [row["state"] for row in mirror.rows("plan", 1) + mirror.rows("status")] == ["refused"] * 2
 
 
 def test_a_purged_repartition_topic_continues(sites: Sites, new_mirror: NewMirror, name: str) -> None:
