@@ -1,4 +1,5 @@
-//! `flowstone-blast`: the load of the comparisons in benches/compare, cheap enough that the broker is what is measured.
+//! `flowstone-blast`: the load generator of benches/compare. It takes little CPU time, so that the
+//! broker limits the results.
 
 mod coordinated;
 mod counts;
@@ -311,7 +312,7 @@ fn run() -> Result<()> {
                 Ok((key.to_owned(), value.to_owned()))
             };
             let configs = config.iter().map(pair).collect::<Result<Vec<_>>>()?;
-            // One topic a request: Kafka bounds the records of a request to its controller.
+            // One request for each topic, because Kafka limits the metadata records of one request.
             for topic in topics.names() {
                 requests::created(&topics.ask(&requests::create_topics(
                     &[topic],
@@ -328,7 +329,8 @@ fn run() -> Result<()> {
     Ok(())
 }
 
-/// Waits for the broker, its topics and every partition, in that order. Prints when each was there, in seconds since the start.
+/// Waits for the broker, its topics and every partition, in that order. Prints when each became
+/// available, in seconds since the start.
 fn touch(common: &Common, batch: &BatchArgs, patience: Duration) -> Result<()> {
     const PAUSE: Duration = Duration::from_millis(5);
     let start = Instant::now();
@@ -381,7 +383,8 @@ impl Topics {
     }
 
     fn connect(&self, count: usize) -> Result<Vec<Link>> {
-        // A broker whose queue of new connections is full drops the next, which is tried again only a second later (Kafka's is 50 by default).
+        // Connections are paced, because a broker drops a new connection if its backlog is full (50
+        // by default in Kafka). The kernel retries only a second later.
         const QUEUE: usize = 32;
         const PAUSE: Duration = Duration::from_millis(1);
         let dialer = self.broker.dialer()?;

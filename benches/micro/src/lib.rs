@@ -1,5 +1,6 @@
-//! The pure part of a produce request's way, and inputs for it: one definition for the clock (benches/hot.rs) and for the
-//! instruction count (main.rs), so that both speak of the same code.
+//! The part of a produce request that needs no I/O, and inputs for it. The timing benchmark
+//! (benches/hot.rs) and the instruction count (main.rs) share it, so that both measure the same
+//! code.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use flowstone_wire::messages::produce_response::{PartitionProduceResponse, Topic
 use flowstone_wire::messages::{ProduceRequest, ProduceResponse};
 use flowstone_wire::{RequestBody, Uuid, client, decode};
 
-/// When everything here happens.
+/// The fixed time of all batches and appends.
 pub const NOW: Timestamp = Timestamp(1_795_000_000_000);
 /// The version that Kafka 4.3's own clients send: topics by id.
 const VERSION: i16 = 13;
@@ -41,22 +42,22 @@ pub fn produce_request(topic_id: Uuid, batch: &Bytes) -> ProduceRequest {
     request
 }
 
-/// The same as it comes off the socket, without its length prefix.
+/// The frame of such a request as the broker reads it, without its length prefix.
 pub fn produce_frame(batch: &Bytes) -> Bytes {
     let request = produce_request(Uuid(7), batch);
     let frame = client::encode(&request, VERSION, 1, Some("micro")).expect("a request of ours");
     frame.slice(4..)
 }
 
-/// A log that leads and is empty.
+/// An empty log of a leader.
 pub fn log() -> Log {
     let mut log = Log::new(Arc::new(LogConfig::default()), 1, Opened::empty(NOW));
     log.lead(LeaderEpoch(0));
     log
 }
 
-/// What is computed for one produce request, with no socket and no disk: frame to request, the batch's checks, its place in
-/// the log, and the response's bytes. Returns their number.
+/// Handles one produce request without a socket or a disk: decodes the frame, checks the batch,
+/// assigns its offsets, and encodes the response. Returns the response's size.
 pub fn produce_path(frame: &Bytes, log: &mut Log, rules: &Rules) -> usize {
     let request = decode(frame.clone()).expect("a frame of ours");
     let reply_to = request.header.reply_to();

@@ -1,11 +1,13 @@
-//! `flowstone-instructions`: how many instructions a request takes, held against a budget. It counts the pure part of a produce,
-//! a whole produce and a whole fetch through `flowstoned` (`single.rs`), and a record through three brokers (`replicated.rs`).
-//! The kernel's instructions are not counted. For that record, it also counts the allocations, the reads of a partition, and the
-//! followers' fetches with offset commits.
+//! `flowstone-instructions`: how many instructions a request takes, compared with a budget. It
+//! counts the pure part of a produce, a whole produce and a whole fetch through `flowstoned`
+//! (`single.rs`), and a record through three brokers (`replicated.rs`). The kernel's instructions
+//! are not counted. For that record, it also counts the allocations, the reads of a partition, and
+//! the followers' fetches with offset commits.
 //!
-//! A count is repeatable where a time is not. The pure part runs twice under callgrind, with few and with many requests, and the
-//! difference divided by the requests between is what one of them takes: start and inputs cancel out. More than the budget and
-//! its margin fails; far less asks for a new budget, so that the guard stays close. To renew it, put the lines that this prints into
+//! A count is repeatable where a time is not. The pure part runs twice under callgrind, with few
+//! and with many requests, and the difference gives the count of one request, without the program's
+//! start. A count fails if it is outside the budget's margin, also below it, so that the budget
+//! stays close. To renew the budget, put the lines that this prints into
 //! `benches/micro/budget.txt`, in the commit that changed the count, with the reason.
 //!
 //! `flowstone-instructions produce 1 100` counts one line, and leaves its profiles for `callgrind_annotate` in the current directory.
@@ -28,11 +30,12 @@ use replicated::Counts;
 
 /// Lines of `path records value_bytes count`.
 const BUDGET: &str = include_str!("../budget.txt");
-/// What compilers of other days and processors with other instructions may differ by.
+/// How far a count may be from its budget. Other compilers and processors give slightly different
+/// counts.
 const MARGIN_PERCENT: u64 = 8;
 /// The counts of a cluster also depend on how its nodes take turns, and on its disk.
 const CLUSTER_MARGIN_PERCENT: u64 = 25;
-/// Requests of the two runs.
+/// The numbers of requests in the short run and in the long run.
 const FEW: u64 = 100;
 const MANY: u64 = 1_100;
 const NO_VALGRIND: &str = "valgrind is needed: tools/testing/clients/setup.sh valgrind";
@@ -56,7 +59,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Counts every shape of the budget.
+/// Counts each line of the budget, and fails if a count is outside its margin.
 fn guard() -> Result<()> {
     let mut daemons = Daemons::default();
     let mut misses = Vec::new();
@@ -82,7 +85,7 @@ fn guard() -> Result<()> {
     Ok(())
 }
 
-/// Counts one shape, and saves the profiles of its daemons.
+/// Counts one line of the budget, and saves the profiles of its daemons.
 fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
     let mut daemons = Daemons::default();
     println!("{path} {records} {value_bytes} {}", daemons.count(path, records, value_bytes)?);
@@ -92,12 +95,13 @@ fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
     daemons.single.or(daemons.cluster).map_or(Ok(()), |it| it.save_profiles(Path::new(".")))
 }
 
-/// Each is started when a count needs it.
+/// The daemons under test. Each is started when a count first needs it.
 #[derive(Default)]
 struct Daemons {
     single: Option<Daemon>,
     cluster: Option<Daemon>,
-    /// By records and bytes. One run gives the counts of several lines.
+    /// The counts of replicated records, by the number of records and their size. One run gives the
+    /// counts of several lines.
     replicated: BTreeMap<(usize, usize), Counts>,
 }
 
@@ -148,7 +152,7 @@ fn started(daemon: &mut Option<Daemon>, start: fn() -> Result<Daemon>) -> Result
     })
 }
 
-/// Instructions of one run of ourselves under callgrind.
+/// The instructions of one run of this program under callgrind.
 fn count_pure(records: &str, value_bytes: &str, requests: u64) -> Result<u64> {
     let done = callgrind(&std::env::current_exe()?, "/dev/null")
         .args(["run", records, value_bytes, &requests.to_string()])
@@ -169,7 +173,7 @@ fn callgrind(program: &Path, counts: &str) -> Command {
     command
 }
 
-/// What is counted.
+/// Runs the pure part of a produce `requests` times. Callgrind counts this function.
 fn run_path(records: &str, value_bytes: &str, requests: &str) -> Result<()> {
     let frame = produce_frame(&batch(records.parse()?, value_bytes.parse()?));
     let (mut log, rules) = (log(), Rules::default());

@@ -1,7 +1,8 @@
 //! Group commit: the committer of a log directory writes for all logs of the shard.
 //!
-//! A log that has something to write waits in the queue of its route, which `flowstone_log::routing` chooses. A lane takes all
-//! logs of its queue as one group. Batches that arrive meanwhile form the next group, so groups grow with the load.
+//! A log that has something to write waits in the queue of its route, which
+//! `flowstone_log::routing` chooses. A *lane* is a task that takes all logs of its queue as one
+//! group. Batches that arrive meanwhile form the next group, so groups grow with the load.
 //!
 //! A lane of the journal makes its group durable with one write. The segments are written later (`write_back.rs`). A lane of the
 //! segments writes each log to its segment, all in one submission, so that the kernel merges their flushes. On a fast drive, one
@@ -38,9 +39,10 @@ use preparation::Preparations;
 
 pub(crate) use group::GroupPart;
 
-/// The groups that are in flight on a fast drive. More would only make the groups smaller.
+/// The most groups in flight on a fast drive. More would only make the groups smaller.
 const FAST_GROUPS: usize = 3;
-/// Logs that do one kind of work on their files at once. Group commits need the rest of the kernel's workers.
+/// How many logs may create files, or allocate space, at once. Group commits need the rest of the
+/// kernel's workers.
 const PREPARED_AT_ONCE: usize = 48;
 /// How long until a write that found no space is tried again.
 const FULL_RETRY: Duration = Duration::from_millis(500);
@@ -48,21 +50,22 @@ const FULL_RETRY: Duration = Duration::from_millis(500);
 /// The queues and lanes of one log directory.
 pub struct Committer {
     pub journal: Rc<Journal>,
-    /// Held while space is allocated ahead.
+    /// Limits how many logs allocate space ahead at once.
     pub allocating: Semaphore,
     preparations: Preparations,
     routing: RefCell<Routing>,
     to_journal: Queue,
     to_segments: Queue,
     full: RefCell<Vec<Rc<Inner>>>,
-    /// When the logs in `full` are tried again, however busy the others are.
+    /// When the logs in `full`, which have found no disk space, are tried again, however busy the
+    /// other logs are.
     retry_at: Cell<Instant>,
     stopped: Cell<bool>,
     /// Held by the lane that takes the next group for the journal. If writes overlap, that lane offers it to the others early.
     journal_turn: Semaphore,
     /// When the next write to the journal may begin beside others.
     journal_due: Cell<Instant>,
-    /// The last group for the segments began beside another one.
+    /// Whether the last group for the segments began while another one was in flight.
     segments_overlapped: Cell<bool>,
     stats: RefCell<CommitStats>,
     pub meter: Meter,
@@ -71,7 +74,7 @@ pub struct Committer {
 /// The logs that wait for one route, and its groups in flight.
 struct Queue {
     logs: RefCell<Vec<Rc<Inner>>>,
-    /// Logs that an earlier group has left to a preparation, which has ended.
+    /// Logs whose preparation has ended (`preparation.rs`), and that wait to join a group.
     prepared: RefCell<Vec<Member>>,
     wake: Notify,
     /// The turn of a lane that is writing. Another lane gets it only once there is work, so a lone write wakes no second lane.
@@ -112,7 +115,7 @@ impl Queue {
     }
 }
 
-/// What one lane works with.
+/// The working memory of one lane.
 #[derive(Default)]
 struct Lane {
     logs: Vec<Rc<Inner>>,
@@ -135,17 +138,17 @@ pub struct CommitStats {
     pub journaled: u64,
     /// Bytes of batches that went to the journal, and so are written twice.
     pub journaled_bytes: u64,
-    /// Medium writes that went to their segments because the disk was under load.
+    /// Medium-sized writes that went to their segments because the disk was under load.
     pub diverted: u64,
     /// Groups that began while another group of their log directory was under way.
     pub overlapped: u64,
-    /// How often medium writes changed from the journal to the segments, or back.
+    /// How often medium-sized writes changed from the journal to the segments, or back.
     pub switches: u64,
     /// Segments flushed.
     pub flushes: u64,
     /// Nanoseconds from taking a group to its last report, summed.
     pub nanos: u64,
-    /// The same, of the slowest group.
+    /// The nanoseconds of the slowest group.
     pub nanos_max: u64,
 }
 
@@ -236,7 +239,7 @@ impl Committer {
         self.to_segments.wake_lanes();
     }
 
-    /// What it did so far.
+    /// The committer's counters since its start.
     pub fn stats(&self) -> CommitStats {
         *self.stats.borrow()
     }
@@ -246,8 +249,8 @@ impl Committer {
         self.meter.running_since()
     }
 
-    /// The route of the log's next group. `None` while it is suspended, or must wait for the groups that it is in. It is queued again
-    /// afterwards.
+    /// The route of the log's next group. `None` while the log is suspended, or must wait for the
+    /// groups that it is in. The log is queued again afterwards.
     fn route(&self, log: &Inner, state: &State) -> Option<Route> {
         let is_free = log.tasks.may_begin(Activity::Commit);
         let may_join = || {
@@ -323,7 +326,7 @@ impl Committer {
         }
     }
 
-    /// Queues the logs that found no space, once their time has come.
+    /// Queues the logs that found no space, once their retry is due.
     fn retry_full(&self) {
         if self.retry_at.get() != Instant::NEVER && now() >= self.retry_at.get() {
             self.retry_at.set(Instant::NEVER);
@@ -337,7 +340,8 @@ impl Committer {
         }
     }
 
-    /// Takes the logs of a queue. One whose route has changed, as by more batches, changes its queue.
+    /// Takes the logs of a queue. A log whose route has changed, for example because more batches
+    /// have arrived, moves to the other queue.
     fn take(&self, route: Route, lane: &mut Lane) {
         let queue = self.queue_of(route);
         std::mem::swap(&mut lane.logs, &mut queue.logs.borrow_mut());
@@ -387,7 +391,8 @@ impl Committer {
         queue.running_groups.update(|groups| groups + 1);
         queue.running_logs.update(|running| running + logs);
         let bytes = lane.members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
-        // The metadata log is written twice a second on an idle node, too. That must not slow down a replay.
+        // The metadata log's commits are not reported to the drive. They happen twice a second even
+        // on an idle node, and must not slow down consumers that read from disk.
         let _committing = (!log.is_apart()).then(|| shard.config.dirs[at].drive().commit(bytes));
         let groups_max = if others < FAST_GROUPS { FAST_GROUPS } else { 2 * GROUPS_MAX };
         let files_at_once = shard.config.open_files_max.div_ceil(groups_max);
@@ -413,7 +418,8 @@ impl Committer {
         }
     }
 
-    /// Tells the drive's router what this shard's part of the disk has done. If another shard is reporting, the next group does.
+    /// Reports this shard's counters of the disk to the drive's router. If another shard is
+    /// reporting, this report is left to the next group.
     fn report(&self, disk: &Disk, drive: &Drive, now: Instant) {
         let Ok(mut router) = drive.router.try_lock() else { return };
         let mut stats = self.stats.borrow_mut();

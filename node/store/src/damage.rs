@@ -1,4 +1,4 @@
-//! The one place where damage in the segments of an open log becomes known, and where its repair becomes due (`repair.rs`).
+//! Tracks the damaged segments of an open log, and schedules their repairs (`repair.rs`).
 //!
 //! A read, an upload or a compaction that fails on a segment calls [`Inner::read_failed`]. The offset is then read again from time to
 //! time. The damage counts until that read or a repair succeeds, or until the log no longer has the offset. A restart forgets it.
@@ -26,7 +26,7 @@ use crate::store::Store;
 /// The first pause before damage is read again, and before a repair is tried again. Each doubles up to its limit.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(1);
-/// A repair reads the whole segment.
+/// The longest pause between two repairs. It is long, because a repair reads the whole segment.
 const REPAIR_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 /// Records that a log has, and cannot read.
@@ -68,11 +68,11 @@ impl Attempts {
 /// How one attempt to repair a segment has ended.
 #[derive(Default)]
 pub(crate) struct Outcome {
-    /// It has replaced some bytes.
+    /// Whether the attempt has replaced some bytes.
     pub has_mended: bool,
-    /// It has left no hole.
+    /// Whether the attempt has left no damage.
     pub is_whole: bool,
-    /// If it has left holes: the first offset that cannot be read.
+    /// If damage is left: the first offset that cannot be read.
     pub unreadable: Option<Offset>,
 }
 
@@ -120,7 +120,8 @@ impl State {
         is_stored && span.end <= self.committed() && self.core.has_spans(&[*span])
     }
 
-    /// Notes that a repair begins, unless it may not now.
+    /// Notes that a repair begins. Returns `false` if the segment may not be repaired now, for
+    /// example during a truncation.
     pub fn begin_repair(&mut self, span: &Span) -> bool {
         let may_begin = self.may_repair(span) && !self.truncations.is_cutting();
         if may_begin {
@@ -131,7 +132,7 @@ impl State {
 }
 
 impl Log {
-    /// Its known damage, once for each segment, the oldest first.
+    /// The log's known damage: one entry for each segment, the oldest first.
     pub fn damage(&self) -> Vec<Damage> {
         let state = self.0.state.borrow();
         let all = state.damaged.0.iter();
@@ -142,7 +143,8 @@ impl Log {
 }
 
 impl Store {
-    /// Begins to read the damage again that is due, and tells the watchers of the repairs that are due.
+    /// Starts the repeated reads of damaged offsets that are due, and tells the watchers of the
+    /// repairs that are due.
     pub(crate) fn check_damage(&self) {
         for Log(log) in self.damaged_logs() {
             let mut state = log.state.borrow_mut();
@@ -163,14 +165,16 @@ impl Store {
 }
 
 impl Inner {
-    /// Notes that reading the records at `offset` from disk has failed. Only damage counts.
+    /// Notes that reading the records at `offset` from disk has failed. Errors that do not indicate
+    /// damage are ignored.
     pub fn read_failed(&self, offset: Offset, error: &ReadError) {
         if error.is_damage() {
             self.found(offset, Some(Attempts::from_now()));
         }
     }
 
-    /// Notes the first of these batches from disk whose leader epoch is in doubt.
+    /// Compares the leader epochs of batches from disk with the checkpoint, and notes the first
+    /// batch that contradicts it.
     pub fn check_epochs(&self, batches: &[Bytes]) {
         let state = self.state.borrow();
         let in_doubt = headers(batches).find(|(_, header)| state.core.epochs.contradict(header));
@@ -195,7 +199,7 @@ impl Inner {
         self.ask_for_repair();
     }
 
-    /// Has housekeeping look at this log if, and only if, it has damage.
+    /// Keeps this log on the shard's list of damaged logs while it has damage.
     pub fn follow_damage(&self) {
         self.shard.damaged.set(self.id, !self.state.borrow().damaged.0.is_empty());
     }
@@ -231,7 +235,8 @@ impl Inner {
             state.damaged.0.insert(base, Found { offset, check, repair });
         } else if let Some(Found { check, repair, .. }) = state.damaged.0.get_mut(&base) {
             repair.put_off(REPAIR_PAUSE_MAX);
-            // A doubt that stays is noted, so that each read does not raise it again.
+            // A doubtful leader epoch stays on the list without further repairs. Otherwise each
+            // read would start another repair.
             if check.is_none() && (outcome.is_whole || repair.pause == REPAIR_PAUSE_MAX) {
                 repair.next_at = Instant::NEVER;
             }

@@ -5,8 +5,9 @@
 //! is used, it gets another file (`journal/growth.rs`), or its full files are emptied (`journal/settle.rs`).
 //!
 //! Invariants:
-//! - A file is used again only when all its batches are flushed in their segments. Each use begins with an empty frame,
-//!   which is durable before the next one follows.
+//! - A file is used again only when all its batches are flushed in their segments. A *frame* is the
+//!   unit that the journal writes, with a checksum. Each use of a file begins with an empty frame,
+//!   which is durable before the next frame follows.
 //! - A file's writes overlap only as `journal/append.rs` allows.
 //! - A replay never undoes a truncation or a deletion: see `journal/marks.rs`.
 //! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
@@ -51,9 +52,10 @@ use frames::{FrameBuffer, empty_frame, framed_bytes};
 
 pub(crate) use growth::JournalSizes;
 
-/// So many groups go to their segments before a journal is made: a node without load needs none.
+/// This many groups go to their segments before the journal is created, because a node without load
+/// needs none.
 const GROUPS_BEFORE: u32 = 8;
-/// Zeros of one write.
+/// The size of one write that fills a file with zeros.
 const ZERO_STEP_BYTES: u64 = 256 << 10;
 /// How long until logs that could not be flushed are tried again.
 const EMPTY_RETRY: Duration = Duration::from_secs(1);
@@ -62,13 +64,13 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until the next attempt to make a file for which there was no space.
 const PREPARE_RETRY: Duration = Duration::from_mins(1);
 
-/// What is journaled of one log: its run, and from where on it is new.
+/// One log's part of a write to the journal.
 pub(crate) struct Piece {
     pub log: Rc<Inner>,
     pub run: Run,
-    /// Of its batches.
+    /// The checksum of the run's batches.
     pub checksum: u32,
-    /// What a replay may have to create for it.
+    /// The files of the log that a replay may have to create.
     pub missing: Missing,
 }
 
@@ -78,7 +80,8 @@ pub(crate) struct Journal {
     direct_io: bool,
     /// The limit for all journals of the directory; 0 for no journal.
     dir_bytes_max: u64,
-    /// Held while the logs of a file are flushed. Most logs of the next file then need no flush.
+    /// Held while the logs of one journal file are flushed. Files are emptied one at a time,
+    /// because most logs of the next file then need no flush.
     settling: Semaphore,
     prepared_bytes: Cell<u64>,
     frame_buffer: RefCell<FrameBuffer>,
@@ -92,54 +95,59 @@ struct Books {
     current: usize,
     groups: u32,
     demand: Demand,
-    /// Whether the last group has fitted.
+    /// Whether the last group has fitted into the journal.
     had_room: bool,
     appended_bytes: u64,
     preparing: bool,
-    /// The disk was full: no file is made before.
+    /// After a full disk, no file is created before this time.
     prepare_at: Instant,
     erasure: Erasure,
-    /// Deleted logs that a file still names, by partition.
+    /// Deleted logs whose records a file still has, by partition.
     deleted: BTreeMap<PartitionId, u64>,
     appends: Appends,
-    /// A write failed, or the store closes: nothing more goes in.
+    /// Whether the journal takes no more frames, because a write has failed or the store is
+    /// closing.
     closed: bool,
 }
 
 struct JournalFile {
     path: PathBuf,
-    /// Opened O_DSYNC.
+    /// The open file. It has O_DSYNC, so each write is durable when it returns.
     file: File,
-    /// Held while frames are written to it.
+    /// Held while frames are written to the file.
     writing: Rc<Semaphore>,
-    /// The appends that are in flight to it, or wait for that.
+    /// How many appends to the file are in flight, or wait for its lock.
     appends: usize,
-    /// An append of this use has failed. A replay may end there.
+    /// Whether an append has failed since the file was last emptied. A replay may end at that
+    /// frame.
     is_torn: bool,
-    /// The logs that wait for a mark in this file.
+    /// The logs that wait for a mark of their truncation or deletion in this file
+    /// (`journal/marks.rs`).
     marks: Vec<(u64, PartitionId, Mark)>,
-    /// This use of the file, and how many frames it has, the one that it begins with included.
+    /// A random number that identifies this use of the file. `frames` counts the frames of this
+    /// use, including the empty first one.
     generation: u64,
     frames: u64,
-    /// How many of those are durable, without a gap.
+    /// How many of those frames are durable, without a gap.
     settled: u64,
     position: u64,
-    /// Its size. 0 once it has given its space back.
+    /// The file's size. It is 0 once the file has given its space back.
     bytes: u64,
     /// The end of the frames of this use and of earlier ones. Zeros follow.
     used: u64,
-    /// Its frames are to be overwritten with zeros before its next use.
+    /// Whether the file's frames must be overwritten with zeros before its next use.
     is_to_erase: bool,
-    /// It gives its space back when it is next emptied.
+    /// Whether the file gives its space back when it is next emptied.
     is_to_give_back: bool,
-    /// The logs with batches in this file, and up to which offset.
+    /// The logs with batches in this file, each with the offset after its last batch here.
     logs: BTreeMap<u64, (Rc<Inner>, Offset)>,
-    /// The oldest segment of each log that a frame of this use may name, also one whose write failed.
+    /// For each log, the oldest segment that a frame of this use may refer to. Frames whose write
+    /// has failed count too.
     oldest_segments: HashMap<u64, Offset, FixedState>,
     /// The logs whose directories a replay of this file would create.
     new_logs: BTreeSet<u64>,
     emptying: bool,
-    /// A task waits until it is empty.
+    /// Whether a task waits until the file is empty.
     is_awaited: bool,
 }
 
@@ -158,22 +166,23 @@ impl Journal {
         })
     }
 
-    /// The directory that it is in.
+    /// The log directory that holds the journal.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Whether it may have files.
+    /// Whether the configuration allows a journal.
     pub const fn is_enabled(&self) -> bool {
         self.dir_bytes_max > 0
     }
 
-    /// The size of its files, which were filled with zeros.
+    /// The bytes of zeros that were written to create or extend the journal's files.
     pub fn prepared_bytes(&self) -> u64 {
         self.prepared_bytes.get()
     }
 
-    /// Whether these fit now. Starts to make room for later ones where it is short.
+    /// Whether these pieces fit now. If the journal is getting full, starts to make room for later
+    /// ones.
     pub fn has_room(self: &Rc<Self>, pieces: &[Piece]) -> bool {
         let (bytes, mut books) = (framed_bytes(pieces), self.books.borrow_mut());
         books.groups = books.groups.saturating_add(1);
@@ -203,8 +212,9 @@ impl Journal {
         fits
     }
 
-    /// Returns once a replay brings nothing of this log back: no file names it. Nothing of it may be on its way here.
-    /// Files are emptied for all logs that wait for that.
+    /// Waits until no journal file refers to this log, so that a replay restores nothing of it. No
+    /// batch of the log may be on its way to the journal. Logs that wait at the same time share the
+    /// work of emptying the files.
     pub async fn release(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
         let mut closing = None;
         let is_wanted = || {
@@ -215,7 +225,8 @@ impl Journal {
         self.release_while(|file| file.oldest_segments.contains_key(&log.id), is_wanted).await
     }
 
-    /// Returns once a replay writes nothing to the segments of this log below `end`, which are sealed. The log may go on.
+    /// Waits until a replay would write nothing to this log's segments below `end`, which are
+    /// sealed. The log may go on taking batches.
     pub async fn release_below(
         self: &Rc<Self>,
         log: &Inner,
@@ -274,7 +285,8 @@ impl Journal {
         }
     }
 
-    /// Ends the journal; removes its files where `all_stored` says that nobody needs them.
+    /// Closes the journal. Removes its files if `all_stored` says that all batches are in their
+    /// segments.
     pub async fn close(&self, all_stored: bool) {
         self.books.borrow_mut().closed = true;
         loop {
@@ -302,7 +314,8 @@ impl Journal {
         Ok(())
     }
 
-    /// A file could not be made, ended or used again.
+    /// Handles an error while a file is created, extended or reused. A lack of space or resources
+    /// is only logged. Any other error takes the log directory offline.
     fn give_way(&self, error: io::Error) {
         let dir = self.dir().display();
         if passes(&error) {
@@ -347,10 +360,11 @@ impl Journal {
             file.settled = file.frames;
             file.position += PAGE_BYTES as u64;
         }
-        self.dir.failure().is_none() // A write that succeeded after another one failed says nothing.
+        self.dir.failure().is_none() // After another write has failed, a success proves nothing.
     }
 
-    /// Has the logs of a file written and flushed; then, after a pause, the file is free.
+    /// Starts a task that writes and flushes the file's batches in their segments. After that and
+    /// `pause`, the file is free.
     fn empty(self: &Rc<Self>, at: usize, pause: Duration) {
         if std::mem::replace(&mut self.books.borrow_mut().files[at].emptying, true) {
             return;
@@ -382,8 +396,9 @@ impl Journal {
         });
     }
 
-    /// Moves what a file has of logs that are offline, each alone, to a file for the next start: others wait for this one to be
-    /// empty. Returns `false` where that cannot be done now.
+    /// Moves the batches of logs that have gone offline from a journal file to a file for the next
+    /// start. The other logs need the journal file to become empty. Returns `false` if that is not
+    /// possible now.
     async fn set_aside(&self, at: usize, logs: &[Rc<Inner>]) -> bool {
         let is_offline = |log: &Rc<Inner>| matches!(log.state.borrow().health, Health::Failed(_));
         if self.dir.failure().is_some() || !logs.iter().all(is_offline) {
@@ -410,13 +425,15 @@ impl Journal {
         true
     }
 
-    /// Begins a new use of a file, all of which is flushed in its segments; `false` where there was no space for it.
+    /// Begins a new use of a file whose batches are all flushed in their segments. Returns `false`
+    /// if the disk had no space for that.
     async fn use_again(&self, at: usize) -> bool {
         let file = self.books.borrow().files.get(at).map(|file| file.file.clone());
         let Some(file) = file else { return true }; // Closed.
         let begun = async {
             self.begin_use(at, &file).await?;
-            // Behind the new first frame, which makes the old frames void: a gap among them would look like damage.
+            // Clear the old frames only after the new first frame has made them invalid. Before
+            // that, a gap among them would look like damage.
             self.clear(at, &file).await
         };
         match begun.await {
@@ -468,7 +485,7 @@ impl Journal {
 }
 
 impl JournalFile {
-    /// Whether it has more than the frame that its use begins with.
+    /// Whether the file has more than its empty first frame.
     const fn is_used(&self) -> bool {
         self.frames > 1
     }
@@ -496,7 +513,7 @@ impl Books {
         chosen.is_some()
     }
 
-    /// Whether more than half of the journal is used, and not being emptied.
+    /// Whether more than half of the journal is used. Files that are being emptied count as free.
     fn is_half_full(&self) -> bool {
         let used = |(at, file): (usize, &JournalFile)| match at {
             _ if file.emptying || !file.is_used() => 0,
@@ -507,20 +524,20 @@ impl Books {
     }
 }
 
-/// The zeros of one write.
+/// A buffer of zeros for one write.
 fn zeros() -> Bytes {
     let mut zeros = Buffer::with_capacity(ZERO_STEP_BYTES as usize);
     zeros.extend_with_zeros(ZERO_STEP_BYTES as usize);
     zeros.freeze()
 }
 
-/// Whether the disk was only full, or the system short of something.
+/// Whether the error is temporary: the disk is full, or the system lacks a resource such as memory.
 fn passes(error: &io::Error) -> bool {
     out_of_space(error) || is_exhausted(error)
 }
 
-/// Begins a use of a file; returns its generation. Behind a frame that is torn, nothing of an earlier use can be
-/// taken for the rest of this one.
+/// Begins a use of a file, and returns its generation. The generation is new, so that a replay
+/// cannot mistake frames of an earlier use for frames of this one.
 async fn begin(file: &File) -> io::Result<u64> {
     let generation = random_u64();
     file.write_at(vec![empty_frame(Stamp { generation, number: 0, settled: 0 })], 0).await?;

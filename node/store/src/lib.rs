@@ -3,9 +3,11 @@
 //! Separate because it is the only code that touches the files of logs. It does so through the runtime only, so
 //! that the same code runs in simulation. Each shard has one [`Store`]; shards share a [`LogDir`].
 //!
-//! The path of a batch: [`Log::append`] assigns its offsets. `commit.rs` makes it durable with its group, small groups
-//! through `journal.rs`. The [`Watcher`] is told. `write.rs` writes it to its segment. [`Log::read`] serves it from
-//! memory, later from disk. `cleaning/` compacts the sealed segments. Each task holds a guard of `tasks.rs`.
+//! The path of a batch: [`Log::append`] assigns its offsets. `commit.rs` makes it durable with its
+//! group, small groups through `journal.rs`. The log then tells its [`Watcher`]. `write.rs` writes
+//! the batch to its segment. [`Log::read`] serves it from memory, later from disk. `cleaning/`
+//! compacts the sealed segments. Each task holds a guard of `tasks.rs`, which keeps conflicting
+//! tasks out.
 
 mod ahead;
 mod allocation;

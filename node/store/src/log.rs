@@ -18,15 +18,16 @@ use crate::tail::Waiting;
 pub(crate) use inner::Inner;
 pub(crate) use state::{Health, Pending, Portable, State, Unflushed, Writer};
 
-/// Is told when batches of a log are durable, and when the log fails. Called without any borrow of the log: a watcher
-/// may append and read.
+/// The owner of a log, which is told when batches are durable, and when the log fails. The log
+/// holds no borrow during these calls, so a watcher may append and read.
 pub trait Watcher {
-    /// Everything below `end` meets the log's durability mode. Ends only grow.
+    /// Everything below `end` meets the log's durability mode. `end` only grows.
     fn durable(&self, end: Offset);
-    /// A write or flush failed in its directory: the log takes no more and serves no more.
+    /// A write or flush has failed in the log's directory. The log accepts no more appends or
+    /// reads.
     fn failed(&self, error: &StorageError);
-    /// The disk is full. What waits to be durable is written once there is space; whoever cannot
-    /// wait may be told of an unknown outcome.
+    /// The disk is full. Waiting batches are written once there is space. A producer that cannot
+    /// wait may be told that the outcome is unknown.
     fn stalled(&self, _error: &StorageError) {}
     /// The log is in another log directory now: see [`Log::move_to`].
     fn moved(&self) {}
@@ -34,7 +35,8 @@ pub trait Watcher {
     fn start_raised(&self) {}
     /// A sealed segment has got its index files.
     fn segment_stored(&self) {}
-    /// A segment is damaged, and [`Log::repair`] should be called. This is repeated with each tick while that is due.
+    /// A segment is damaged, and [`Log::repair`] should be called. This call is repeated with each
+    /// tick while the repair is due.
     fn repair_due(&self) {}
     /// Whether another replica may have the batches that are damaged here.
     fn may_be_repaired(&self) -> bool {
@@ -53,20 +55,20 @@ pub struct Appended {
     pub log_append_time: Option<Timestamp>,
     /// The log's first offset.
     pub log_start: Offset,
-    /// Whether it was in the log before: a retry of an idempotent producer.
+    /// Whether the log had the batch already, because an idempotent producer has retried it.
     pub duplicate: bool,
 }
 
 /// Whether a log takes writes.
 #[derive(Clone, Debug)]
 pub enum LogState {
-    /// It does.
+    /// The log takes writes.
     Online,
-    /// Not until there is space.
+    /// The log takes no writes until the disk has space.
     Full,
-    /// Never again, until the process starts anew.
+    /// The log takes no writes until the process restarts.
     Failed(StorageError),
-    /// It was deleted, or its store shut down.
+    /// The log was deleted, or its store has shut down.
     Closed,
 }
 
@@ -75,8 +77,8 @@ pub enum LogState {
 pub struct Log(pub(crate) Rc<Inner>);
 
 impl Log {
-    /// Gives a checked batch its place and queues it for the next group. Synchronous: batches are in
-    /// the log in the order of the calls. `epoch` is the leader's.
+    /// Assigns the offsets of a checked batch, and queues it for the next group commit. This never
+    /// waits, so batches are in the log in the order of the calls. `epoch` is the leader's epoch.
     pub fn append(
         &self,
         batch: Checked,
@@ -98,7 +100,8 @@ impl Log {
         Ok(Appended { base_offset, last_offset, log_append_time, log_start, duplicate: false })
     }
 
-    /// Notes that the leader has refused a batch for the moment. No later batch of its producer is appended before it.
+    /// Notes that the leader has refused a batch temporarily. No later batch of its producer is
+    /// appended before it.
     pub fn note_refusal(&self, header: &BatchHeader, epoch: LeaderEpoch) {
         self.0.state.borrow_mut().core.note_refusal(header, epoch);
     }
@@ -112,7 +115,7 @@ impl Log {
         }
     }
 
-    /// Queues a batch that the leader has just placed.
+    /// Queues a batch whose offsets the leader has just assigned.
     pub(crate) fn write_placed(&self, bytes: Bytes, placed: Placed, epoch: LeaderEpoch) {
         let mut state = self.0.state.borrow_mut();
         if let Some(sealed) = placed.sealed {
@@ -125,14 +128,14 @@ impl Log {
         self.0.queue();
     }
 
-    /// Where this batch is, if the log has it already: the retry of an idempotent producer. It needs no
-    /// append, so it is answered even where none is allowed.
+    /// The offsets of this batch, if the log has it already because an idempotent producer retries.
+    /// A retry needs no append, so it is answered even while appends are refused.
     pub fn find(&self, batch: &Checked, origin: Origin) -> Option<Appended> {
         let state = self.0.state.borrow();
         state.core.find(&batch.header, origin).map(|known| state.retried(batch, known))
     }
 
-    /// Whether it would take a batch now, as far as its disk is concerned.
+    /// Whether the log's disk would accept a batch now. The error says why not.
     pub fn takes(&self) -> Result<(), AppendError> {
         if self.0.shard.closed.get() {
             return Err(AppendError::Closed); // Logs are being closed.
@@ -149,8 +152,8 @@ impl Log {
         }
     }
 
-    /// Returns once there is room for another batch: the bytes that wait for this log's directory are below
-    /// their bound. To be waited for before each append; `false` where the disk hangs.
+    /// Waits until there is room for another batch: the bytes that wait for this log's directory
+    /// are below their limit. Call this before each append. Returns `false` if the disk hangs.
     pub async fn room(&self) -> bool {
         self.0.disk().room.wait(self.0.log_dir().progress()).await
     }
@@ -170,18 +173,18 @@ impl Log {
         self.0.state.borrow().core.start()
     }
 
-    /// The offset the next record gets; of a failed log, where what was durable ends.
+    /// The offset that the next record gets. For a failed log, the end of its durable records.
     pub fn log_end(&self) -> Offset {
         self.0.state.borrow().readable()
     }
 
-    /// Everything below meets the log's durability mode.
+    /// Everything below this offset meets the log's durability mode.
     pub fn durable_end(&self) -> Offset {
         let state = self.0.state.borrow();
         state.truncations.bound(state.ends.durable())
     }
 
-    /// Bytes of batches.
+    /// The size of the log's batches, in bytes.
     pub fn size(&self) -> u64 {
         self.0.state.borrow().core.bytes()
     }
@@ -217,7 +220,7 @@ impl Log {
         self.0.go_offline(why);
     }
 
-    /// Puts other configs in force.
+    /// Applies new topic configs.
     pub fn reconfigure(&self, config: Arc<LogConfig>) {
         self.0.state.borrow_mut().core.reconfigure(config);
         self.0.follow_cleanup_policy();
@@ -234,7 +237,8 @@ impl Log {
         self.0.state.borrow().core.producers.active().collect()
     }
 
-    /// Its topic replaces a deleted one of the same name: idempotent producers may continue their sequence numbers.
+    /// Notes that the log's topic replaces a deleted one of the same name. Idempotent producers may
+    /// continue their sequence numbers.
     pub fn follow_deleted_topic(&self) {
         self.0.state.borrow_mut().core.producers.follow_deleted_topic();
     }
@@ -244,7 +248,7 @@ impl Log {
         self.0.log_dir().directory_id()
     }
 
-    /// Its own directory.
+    /// The partition's directory.
     pub fn path(&self) -> Rc<Path> {
         self.0.path()
     }
@@ -259,11 +263,13 @@ impl Log {
         self.0.partition
     }
 
-    /// Raises the log's start to `to` (DeleteRecords), at most to what is durable and committed; returns where it
-    /// is now. On stable storage when it returns, which Kafka's is not.
+    /// Raises the log start offset to `to` (DeleteRecords), but not beyond the durable and
+    /// committed records. Returns the new log start offset. Unlike in Kafka, that offset is on
+    /// stable storage when this returns.
     pub async fn advance_log_start(&self, to: Offset) -> Result<Offset, StorageError> {
         self.0.tasks.until(|| !self.0.is_suspended()).await;
-        // A new local start may be on its way to the file, with the old log start.
+        // A tiered log also stores its log start offset in a file of its own. A write of that file
+        // may be in progress with the old offset.
         let is_in_file = self.has_remote_part()
             || (self.config().is_tiered && self.0.tasks.has(Activity::Tombstones));
         let start = {
@@ -289,7 +295,7 @@ impl Log {
 }
 
 impl State {
-    /// The answer to a batch that the log has already.
+    /// The result of an append for a batch that the log has already.
     fn retried(&self, batch: &Checked, known: Duplicate) -> Appended {
         Appended {
             base_offset: known.base_offset,

@@ -1,6 +1,8 @@
-//! Pages that readers and the disk share, and that their owner may change while it has them alone.
+//! Pages that readers and the disk share, and that their owner may change while nobody else refers
+//! to them.
 //!
-//! Invariant: bytes never change under a slice of them. A write or a send holds its slices until the kernel is done with them.
+//! Invariant: bytes never change while a slice of them exists. A write or a send holds its slices
+//! until the kernel is done with them.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use flowstone_runtime::Buffer;
 #[derive(Clone)]
 pub struct Pages {
     buffer: Arc<Buffer>,
-    /// All of `buffer`. It and its slices together hold one reference to that.
+    /// All of `buffer`. This value and its slices together hold one reference to the buffer.
     bytes: Bytes,
 }
 
@@ -22,8 +24,9 @@ impl Pages {
         Self { bytes: bytes_of(&buffer), buffer }
     }
 
-    /// Changes the buffer, unless a clone or a slice exists. The buffer must be one for short use: the kernel may refer to
-    /// the pages of the others after their last slice is gone.
+    /// Changes the buffer, unless a clone or a slice exists. The buffer must come from
+    /// `Buffer::with_capacity`, because the kernel may still refer to the pages of other buffers
+    /// after their last slice is gone.
     pub fn change<T>(&mut self, change: impl FnOnce(&mut Buffer) -> T) -> Option<T> {
         self.bytes = Bytes::new();
         let changed = Arc::get_mut(&mut self.buffer).map(change);

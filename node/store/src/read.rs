@@ -17,15 +17,16 @@ use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Health, Inner, Log, Pending};
 use crate::read_cache::{Need, Window};
 
-/// Smallest and largest first read from disk: less costs as much, and more is read in pieces (`ahead.rs`). A single batch
-/// may need more.
+/// The smallest and the largest first read from disk. A smaller read would cost as much, and a
+/// larger one is made in pieces (`ahead.rs`). A single batch may need more.
 pub(crate) const READ_BYTES_MIN: usize = 64 << 10;
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
-/// One line about damage per log in this time: a consumer asks for a corrupt batch again and again.
+/// Damage is logged at most once per log in this time, because a consumer asks for a corrupt batch
+/// again and again.
 const DAMAGE_TOLD_EVERY: Duration = Duration::from_mins(1);
 
-/// A log's allowance of lines about damage.
+/// Limits the log lines about the damage of one log.
 #[derive(Default)]
 pub(crate) struct DamageLines {
     told: Cell<Option<Instant>>,
@@ -33,7 +34,8 @@ pub(crate) struct DamageLines {
 }
 
 impl DamageLines {
-    /// Calls `write` with the number of lines left out since the last one, or counts one more.
+    /// Calls `write` with the number of lines left out since the last one. If that was too recent,
+    /// only counts this line as left out.
     pub fn tell(&self, write: impl FnOnce(u64)) {
         let now = now();
         if self.told.get().is_some_and(|told| now.since(told) < DAMAGE_TOLD_EVERY) {
@@ -45,14 +47,16 @@ impl DamageLines {
     }
 }
 
-/// Whole batches, in order; a part may hold many, a batch may span parts.
+/// The result of a read: whole batches, in order. A part may hold many batches, and a batch may
+/// span parts.
 #[derive(Clone, Debug)]
 pub struct ReadOut {
     /// The bytes.
     pub parts: Vec<Bytes>,
-    /// How many they are.
+    /// The total length of `parts`.
     pub bytes: usize,
-    /// The offset after the last batch; where there is none, what was asked for, or the end of the read if only a gap is left.
+    /// The offset after the last batch. Without batches, it is the requested offset, or the end of
+    /// the read if only a gap is left.
     pub next: Offset,
     /// The size of the buffers that the parts keep in memory. The cache and other reads may share them.
     pub held_bytes: usize,
@@ -68,7 +72,7 @@ impl ReadOut {
         Self { parts, bytes, next, held_bytes, left_out: 0, has_empty_batch: false }
     }
 
-    /// No batch.
+    /// A result without batches.
     pub fn nothing(from: Offset) -> Self {
         Self::of(Vec::new(), from, 0)
     }
@@ -87,7 +91,7 @@ impl ReadOut {
         }
     }
 
-    /// All of it in one piece, for whoever looks into batches; copied where there are several parts.
+    /// All batches in one slice, for callers that parse them. Several parts are copied.
     #[must_use]
     pub fn joined(mut self) -> Bytes {
         if self.parts.len() == 1 { self.parts.remove(0) } else { self.parts.concat().into() }
@@ -101,9 +105,10 @@ struct SegmentPosition {
     limit: u64,
     next: Option<Offset>,
     position: u64,
-    /// The position is from an index file.
+    /// Whether `position` comes from an index file, which may be damaged.
     is_indexed: bool,
-    /// If that index says that the batch at the position ends with the wanted offset: the position of the entry before.
+    /// The position of the previous index entry, if the batch at `position` should end with the
+    /// wanted offset.
     earlier: Option<u64>,
 }
 
@@ -114,24 +119,24 @@ impl SegmentPosition {
     }
 }
 
-/// Whether a window at a position from the index starts as it must: with a batch at or before what
-/// is wanted.
+/// Whether bytes that were read at a position from the index begin as they must: with a batch at or
+/// before the offset `from`.
 fn is_indexed_at(window: &[u8], from: Offset) -> bool {
     BatchHeader::parse(window).is_ok_and(|header| header.base_offset <= from)
 }
 
-/// What memory has of a read.
+/// The result of looking for a read's batches in memory.
 pub(crate) enum Glance {
-    /// All of it.
+    /// Memory has answered the read.
     Read(ReadOut),
-    /// Nothing: this is on disk.
+    /// The batches must be read from disk.
     Wanted(Wanted),
 }
 
 impl Log {
-    /// Whole batches from the one that holds `from` (or follows it, where compaction left a gap),
-    /// below `below`: at most `bytes_max` bytes, yet at least one batch if `at_least_one`. Nothing
-    /// at the log's end. May return less than there is.
+    /// Reads whole batches below the offset `below`. The first batch holds `from`, or follows it if
+    /// compaction has left a gap. Returns at most `bytes_max` bytes, but at least one batch if
+    /// `at_least_one`. The result is empty at the log's end, and may have less than the log has.
     pub async fn read(
         &self,
         from: Offset,
@@ -173,7 +178,7 @@ impl Log {
         }
     }
 
-    /// The same for whoever reads the log's files already: a truncation waits for it.
+    /// As `read`, for a task that already holds an activity for which a truncation waits.
     pub(crate) async fn read_on(&self, from: Offset, below: Offset) -> Result<ReadOut, ReadError> {
         match self.glance(from, below, READ_BYTES_MAX, true)? {
             Glance::Read(out) => Ok(out),
@@ -181,7 +186,7 @@ impl Log {
         }
     }
 
-    /// What memory has of a read.
+    /// Answers a read from memory if possible. Otherwise says what to read from disk.
     pub(crate) fn glance(
         &self,
         from: Offset,
@@ -217,7 +222,7 @@ impl Log {
     async fn read_stored(&self, wanted: Wanted) -> Result<ReadOut, ReadError> {
         let from = wanted.from;
         let read = loop {
-            // Behind `written`, the disk has nothing yet.
+            // The disk has nothing yet from `written` on.
             let written = self.0.state.borrow().ends.written();
             let stored = Wanted { below: wanted.below.min(written), ..wanted };
             match self.0.read_disk(stored).await {
@@ -234,7 +239,7 @@ impl Log {
                 }
                 Ok(None) => {}
             }
-            // Offsets are missing up to what was in memory only.
+            // The disk has only a gap from the wanted offset on, so the next batch is in memory.
             let Wanted { below, bytes_max, at_least_one, .. } = wanted;
             match self.glance(written, below, bytes_max, at_least_one) {
                 Ok(Glance::Read(out)) if out.bytes == 0 => break Ok(ReadOut { next: from, ..out }),
@@ -244,7 +249,8 @@ impl Log {
             }
         };
         if read.is_err() && !self.0.is_closed() {
-            // Retention removed the segment meanwhile.
+            // If retention has removed the segment meanwhile, report that instead of the read
+            // error.
             self.0.state.borrow().must_have(from)?;
         }
         read
@@ -280,13 +286,14 @@ impl Log {
         from >= state.ends.written() || state.tail.covers(from)
     }
 
-    /// Bytes of batches from the one with `from` to the log's end, or up to an index entry more. Any number
-    /// where older segments have some.
+    /// The bytes from the batch with `from` to the log's end, too high by at most one index
+    /// interval. `usize::MAX` if `from` is before the active segment.
     pub fn bytes_from(&self, from: Offset) -> usize {
         self.bytes_between(from, Offset(i64::MAX))
     }
 
-    /// The same up to `below`, without a read. It is exact for offsets in the tail, and where a read from disk has ended.
+    /// As `bytes_from`, up to the offset `below`. It reads nothing from disk. The result is exact
+    /// for offsets that are in memory, or at which a read from disk has ended.
     pub fn bytes_between(&self, from: Offset, below: Offset) -> usize {
         let state = self.0.state.borrow();
         let active = state.core.active();
@@ -337,7 +344,8 @@ impl Inner {
         self.tasks.may_begin(Activity::Read)
     }
 
-    /// `None` where the disk has no batch from there on, below `wanted.below`.
+    /// Reads batches from disk. `None` if the disk has no batch between `wanted.from` and
+    /// `wanted.below`.
     pub async fn read_disk(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
         if let Some(out) = self.read_ahead(wanted).await {
             return Ok(Some(out));
@@ -359,7 +367,8 @@ impl Inner {
             let read = self.window(place.base, place.position..end.min(place.limit)).await?;
             let window = read.bytes.clone();
             if place.is_indexed && !is_indexed_at(&window, wanted.from) {
-                // The index leads into the middle of a batch, or past what is wanted.
+                // The index is damaged: it points into the middle of a batch, or past the wanted
+                // offset.
                 if !std::mem::take(&mut is_index_believed) {
                     return Err(self.corrupt(place.base, place.position, wanted.from));
                 }
@@ -370,13 +379,15 @@ impl Inner {
             if let Some(earlier) = place.earlier.take()
                 && BatchHeader::parse(&window).is_ok_and(|it| it.last_offset() < wanted.from)
             {
-                // Its base offset may be damaged, and the read would pass it over. Only the batch before it can show that.
+                // This batch's base offset may be damaged, and the read would then skip it. Only
+                // the previous batch can show that, so start at the previous index entry.
                 (place.position, place.is_indexed) = (earlier, earlier > 0);
                 continue;
             }
             let found = cut(&window, wanted, Some(&place.segment()));
             let at = place.position + found.range.end as u64;
-            // The caller would wait for as much memory as a damaged length says.
+            // A batch's length must end within the segment. Otherwise it is damaged, and the caller
+            // would wait for that much memory.
             let is_within = |bytes: usize| at + bytes as u64 <= place.limit;
             if !found.range.is_empty() || found.end == CutEnd::Enough && is_within(found.left_out) {
                 let mut out = ReadOut::nothing(wanted.from);

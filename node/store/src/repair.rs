@@ -5,7 +5,7 @@
 //! (`cleaning/substitute.rs`). So does a lost end: the rest of a file that is shortened or missing, or behind a hole too large to hold.
 //!
 //! Invariants:
-//! - A restore gives no intact byte another value. So a crash leaves each sector as it was, or mended.
+//! - A restore changes no intact byte. So a crash leaves each sector as it was, or mended.
 //! - A repair gives up for a truncation, a move or a shutdown, also while it waits for another replica.
 
 use std::future::poll_fn;
@@ -39,13 +39,14 @@ const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The replicas that a repair may ask.
 pub trait Sources {
-    /// Their brokers.
+    /// The brokers of these replicas.
     fn brokers(&self) -> Vec<NodeId>;
-    /// The committed batches of one of them from an offset on, or why there are none.
+    /// Fetches committed batches from one broker, from the offset `from` on. An error says why
+    /// there are none.
     fn fetch(&self, broker: NodeId, from: Offset) -> impl Future<Output = Result<Fetched, String>>;
 }
 
-/// Why damage stays.
+/// Why damage could not be repaired.
 #[derive(Debug, Error)]
 enum Unrepaired {
     #[error("no in-sync replica has batches that can stand in ({0})")]
@@ -63,12 +64,14 @@ impl From<StorageError> for Unrepaired {
 }
 
 impl Log {
-    /// Tries to repair the segments for which [`crate::Watcher::repair_due`] was called. It holds at most `bytes_max` each of
-    /// damaged bytes, of the batches for them, and of batches that wait for a new segment.
+    /// Tries to repair the segments for which [`crate::Watcher::repair_due`] was called.
+    /// `bytes_max` limits the memory of each of these: the damaged bytes, the fetched batches that
+    /// replace them, and the batches that wait for a new segment.
     pub async fn repair(&self, sources: &impl Sources, bytes_max: usize) {
         let log = &self.0;
         if log.state.borrow().has_active_damage() && !sources.brokers().is_empty() {
-            // The repairs of other logs must not wait for this disk.
+            // The segment is rolled in a task of its own, because the repairs of other logs must
+            // not wait for this disk.
             let log = self.clone();
             spawn(async move { log.end_active_segment(wall_clock()).await });
         }
@@ -87,7 +90,7 @@ impl Log {
                 Err(Unrepaired::Stopped(Stop::Storage(error))) if error.is_failed_write() => {
                     return log.shard.fail_dir(log.dir(), &error);
                 }
-                // Files that changed under the repair are not damaged.
+                // The files have changed during the repair, so the error does not indicate damage.
                 Err(_) if repair.check().is_err() => continue,
                 Err(why) => {
                     warn!(path = %log.log_path(span.segment.base).display(), "the damaged segment is not repaired yet, and this is tried again: {why}. See \"Damaged files\" in docs/repair.md");
@@ -108,7 +111,7 @@ struct Repair<'a, S> {
 }
 
 impl<S: Sources> Repair<'_, S> {
-    /// Mends what it can. Returns the reason for the first hole that stays.
+    /// Repairs as many holes as possible. Returns the reason for the first hole that stays.
     async fn run(&mut self) -> Result<(), Unrepaired> {
         let (log, span, mut substitutes) = (self.log, self.span, Vec::new());
         let indexed = indexed_end(&log.path(), span.segment.base).await?;
@@ -232,8 +235,8 @@ impl<S: Sources> Repair<'_, S> {
         Ok((Substitute { positions, offsets, batches, compacted_below }, from))
     }
 
-    /// The batches for a hole, and the broker that has sent the last ones. One replica may be compacted further than another, so
-    /// each gets to be asked first.
+    /// The batches that replace a hole, and the broker that has sent the last of them. One replica
+    /// may be compacted further than another, so each broker is tried as the first one.
     async fn find_stand_in(&self, hole: &Hole) -> Result<(Mend, NodeId), Unrepaired> {
         let (mut brokers, mut reasons) = (self.sources.brokers(), Vec::new());
         for _ in 0..brokers.len() {
@@ -246,7 +249,8 @@ impl<S: Sources> Repair<'_, S> {
         Err(Unrepaired::NoCopy(reasons.join("; ")))
     }
 
-    /// Fetches from the first broker. Where a broker's own copy ends, the next one continues.
+    /// Fetches the batches for a hole from the first broker. If a broker's copy ends or fails, the
+    /// next broker continues.
     async fn ask_in_turn(
         &self,
         hole: &Hole,
@@ -275,7 +279,7 @@ impl<S: Sources> Repair<'_, S> {
         Ok(stand_in.verdict(&own).map(|mend| (mend, brokers[at])).map_err(|it| it.to_string()))
     }
 
-    /// Writes the hole's own batches over the pages in which they differ from it.
+    /// Writes the hole's original batches over the pages that differ from them.
     async fn restore(&mut self, hole: &Hole, batches: Bytes, from: NodeId) -> Result<(), Stop> {
         let differs = |(old, new): (&u8, &u8)| old != new;
         let pairs = || hole.bytes.iter().zip(&batches[..]);
@@ -291,7 +295,7 @@ impl<S: Sources> Repair<'_, S> {
         let _step = self.unless_outdated(log.tasks.begin(Activity::PassStep)).await?;
         let _swap = log.tasks.begin(Activity::Swap).await;
         self.check()?;
-        // Not directly: that takes whole pages, and would lengthen the file.
+        // Without direct I/O, which writes only whole pages, and could lengthen the file.
         let (path, options) = (log.log_path(base), OpenOptions { write: true, ..<_>::default() });
         let file =
             File::open(&path, options).await.map_err(StorageError::io(Action::Open, &path))?;
@@ -328,7 +332,7 @@ impl<S: Sources> Repair<'_, S> {
         Ok(Bytes::from(all).slice(skip..))
     }
 
-    /// `None` if the disk does not return all of these bytes.
+    /// Reads `len` bytes at the position `at`. `None` if the disk does not return all of them.
     async fn read_pages(&self, file: &File, at: u64, len: usize) -> Result<Option<Bytes>, Stop> {
         self.check()?;
         let turn = self.log.log_dir().drive().turn(Class::Background, len).await;
@@ -350,7 +354,7 @@ impl<S: Sources> Repair<'_, S> {
         if may_go_on { Ok(()) } else { Err(Stop::Outdated) }
     }
 
-    /// Waits for `work`, while the repair may go on.
+    /// Waits for `work`. Gives up as soon as the repair may not go on.
     async fn unless_outdated<T>(&self, work: impl Future<Output = T>) -> Result<T, Stop> {
         let mut work = pin!(work);
         let mut outdated = pin!(self.log.tasks.until(|| self.check().is_err()));

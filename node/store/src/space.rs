@@ -1,9 +1,11 @@
 //! The one owner of a log directory's free space. All shards share it.
 //!
-//! Three things take space before there are records for it: active segments (`allocation.rs`), journals (`journal/growth.rs`),
-//! and the reserve (`reserve.rs`). Segments and journals get a small part of what is free, as `flowstone_log::space` decides.
-//! A step that finds the disk full runs in [`LogDir::with_space`], which takes all of that back. Only steps that free space go on
-//! to the reserve. The metadata log keeps what it has, because a deletion is a record in that log.
+//! Three things take space before there are records for it: active segments (`allocation.rs`),
+//! journals (`journal/growth.rs`), and the reserve (`reserve.rs`). Segments and journals get a
+//! small part of what is free, as `flowstone_log::space` decides. A *step* is a file operation that
+//! needs space. It runs in [`LogDir::with_space`], which *recalls* the space of segments and
+//! journals if the disk is full. Only steps that free space may also use the reserve. The metadata
+//! log keeps its space, because a deletion is a record in that log.
 
 use std::rc::{Rc, Weak};
 use std::sync::{Mutex, MutexGuard};
@@ -24,11 +26,11 @@ use crate::store::Shard;
 const MEASURE_PAUSE: Duration = Duration::from_millis(900);
 /// With less free space, a disk counts as full.
 const FULL_BYTES: u64 = 16 << 20;
-/// A step waits for space as long as the shards give something back within this time.
+/// A step on a full disk keeps waiting as long as the shards give some space back within this time.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often such a step looks for space that has come back.
+/// How often such a step checks whether space has come back.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The pause of a shard between two looks at all its logs.
+/// The pause after a shard has given space back, before it checks all its logs again.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 /// The space of one log directory.
@@ -39,20 +41,21 @@ pub(crate) struct SpaceOwner(Mutex<Books>);
 struct Books {
     ledger: Ledger,
     shards: Vec<Mailer<Recall>>,
-    /// How often space has come back.
+    /// How many times a file has given space back.
     returns: u64,
-    /// Until when steps wait for the next return. `None` if none has waited since space was last taken or returned.
+    /// Until when steps wait for a file to give space back. `None` if no step has waited since
+    /// space was last taken or given back.
     awaited_until: Option<Instant>,
     /// When the next measurement may begin.
     measure_at: Instant,
 }
 
-/// What the shards are to give back.
+/// Which space the shards must give back.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recall {
-    /// What their logs hold beyond their shares.
+    /// The space that a log has allocated ahead beyond its fair part.
     Excess,
-    /// All that their logs hold, and their journals.
+    /// All space that the logs have allocated ahead, and the space of the journals.
     All,
 }
 
@@ -78,7 +81,7 @@ impl SpaceOwner {
         granted
     }
 
-    /// How many bytes a log may keep ahead after a recall.
+    /// How many bytes a log may keep allocated ahead after a recall.
     pub fn kept_after(&self, recall: Recall, claim: Claim) -> u64 {
         match recall {
             Recall::Excess => self.books().ledger.share(claim),
@@ -120,7 +123,8 @@ impl SpaceOwner {
 }
 
 impl LogDir {
-    /// Does a step. While the disk is full and segments or journals give space back, does the step again.
+    /// Runs a file operation. Repeats it while the disk is full and segments or journals give space
+    /// back.
     pub(crate) async fn with_space<T>(
         &self,
         step: impl AsyncFn() -> Result<T, StorageError>,
@@ -134,11 +138,13 @@ impl LogDir {
         }
     }
 
-    /// Recalls all space. Returns whether some has come back since there were so many `returns`.
+    /// Recalls all space. Returns whether some has come back since the counter `Books::returns` had
+    /// the value `returns`.
     async fn take_back(&self, returns: u64) -> bool {
         self.space().refused();
         loop {
-            // Read first: a journal notes its return before its new size.
+            // Read the journals' size before `returns`, because a journal counts its return before
+            // it reports its new size.
             let journal_bytes = self.journal_sizes().total();
             {
                 let mut books = self.space().books();
@@ -157,12 +163,12 @@ impl LogDir {
         }
     }
 
-    /// Whether its disk has next to no free space.
+    /// Whether the disk has almost no free space.
     pub(crate) fn is_full(&self) -> bool {
         self.space().free() < FULL_BYTES
     }
 
-    /// Measures its volume, and recalls what the logs hold in excess.
+    /// Measures the volume's free space, and recalls the space that logs hold in excess.
     pub(crate) async fn measure_space(&self) -> std::io::Result<Space> {
         let space = fs::space(self.path()).await?;
         let mut books = self.space().books();
@@ -190,7 +196,7 @@ impl LogDir {
 }
 
 impl Shard {
-    /// Has this shard give space back whenever one of its log directories recalls some.
+    /// Makes this shard give space back whenever one of its log directories recalls some.
     pub fn answer_recalls(self: &Rc<Self>) {
         for (at, dir) in self.config.dirs.iter().enumerate() {
             let (mailer, recalls) = mailbox(1);
@@ -221,6 +227,6 @@ async fn answer(shard: Weak<Shard>, at: usize, mut recalls: Mailbox<Recall>) {
         shard.give_back(at, recall).await;
         drop(shard);
         sleep(ROUND_PAUSE).await;
-        recalls.try_recv(); // The round may have met it.
+        recalls.try_recv(); // This round has probably served a recall that came meanwhile.
     }
 }

@@ -1,7 +1,8 @@
 //! The newest batches of a log in memory, served without a copy and without a read.
 //!
-//! A run holds the whole batches of one write, in whole pages. The first page repeats the end of the run before it,
-//! because a write begins within a page. A run is replaced by the next if that repeats all of it.
+//! A *run* holds the whole batches of one write, in whole pages. To *build* a run is to copy
+//! batches into such pages. The first page repeats the end of the previous run, because direct I/O
+//! writes whole pages. A run is replaced by the next if that repeats all of it.
 //!
 //! A small run grows in place, into the zeros of its last page. That happens only while no reader and no write has its pages.
 //!
@@ -22,17 +23,18 @@ use crate::read::ReadOut;
 
 /// A commit that has run for this long may hang.
 const SLOW_COMMIT: Duration = Duration::from_millis(10);
-/// A log counts as read for this long after a read.
+/// A log counts as having readers for this long after a read.
 const READ_LASTS: Duration = Duration::from_mins(1);
 /// A run up to this size is small: about half of it is padding, or repeats the run before.
 const SMALL_BYTES_MAX: usize = 2 * PAGE_BYTES;
-/// How many small runs in a row become one.
+/// How many consecutive small runs are merged into one.
 const MERGED_RUNS: usize = 16;
 
-/// A batch that has its place and waits for its write.
+/// A batch that has its offsets, and waits for its write.
 pub struct Waiting {
     pub bytes: Bytes,
-    /// Where the log ended before it: below `base` where the leader's log was compacted.
+    /// The log end offset before this batch. It is below `base` if compaction has left a gap in the
+    /// leader's log.
     pub begins: Offset,
     pub base: Offset,
     pub last: Offset,
@@ -54,13 +56,14 @@ impl Waiting {
     }
 }
 
-/// What one write writes.
+/// The batches of one write, in whole pages.
 pub struct Run {
-    /// Base of its segment.
+    /// The base offset of the run's segment.
     pub segment: Offset,
-    /// Where the log ended before it: its first offset, or those that compaction removed before that.
+    /// The log end offset before this run: its first offset, or the start of a gap that compaction
+    /// has left before it.
     pub first: Offset,
-    /// The offset after its last.
+    /// The offset after the run's last batch.
     pub next: Offset,
     /// Position of its first batch.
     pub start: u64,
@@ -68,7 +71,7 @@ pub struct Run {
     pub end: u64,
     /// Position of the first byte of `pages`: the page with `start`, or the one before it if the run was built in place.
     pub pages_at: u64,
-    /// Whole pages: what was there before `start`, the batches, zeros.
+    /// Whole pages: the segment's bytes before `start`, then the batches, then zeros.
     pub pages: Pages,
     /// When it was built.
     pub built: Instant,
@@ -102,7 +105,7 @@ impl Run {
         &self.pages[self.range()]
     }
 
-    /// Their bytes.
+    /// The size of the run's batches.
     pub fn len(&self) -> usize {
         (self.end - self.start) as usize
     }
@@ -117,7 +120,7 @@ impl Run {
         self.pages.slice((from - self.pages_at) as usize..(to - self.pages_at) as usize)
     }
 
-    /// Memory it holds.
+    /// The memory that the run holds.
     fn memory(&self) -> usize {
         self.pages.len()
     }
@@ -140,24 +143,24 @@ const fn page_of(position: u64) -> u64 {
     position - position % PAGE_BYTES as u64
 }
 
-/// Runs that one write takes.
+/// The most runs in one write to a segment.
 const WRITE_RUNS_MAX: usize = 512;
 
-/// What one write brings to a segment.
+/// The pages of one write to a segment.
 pub struct Unwritten {
-    /// Base of the segment.
+    /// The base offset of the segment.
     pub segment: Offset,
-    /// Position of the first byte: of a page.
+    /// The position of the first byte, at a page boundary.
     pub at: u64,
     /// Whole pages that follow each other.
     pub parts: Vec<Bytes>,
     /// Position after the last batch.
     pub end: u64,
-    /// The offset after it.
+    /// The offset after the last batch.
     pub next: Offset,
 }
 
-/// The runs of one log that are kept.
+/// The newest runs of one log, which are kept in memory.
 #[derive(Default)]
 pub struct Tail {
     runs: VecDeque<Run>,
@@ -176,12 +179,13 @@ impl Tail {
         turn_began() < self.read_until.get()
     }
 
-    /// How many runs there are before the first one that is not `is_before`.
+    /// How many runs at the front satisfy `is_before`.
     fn count_while(&self, is_before: impl Fn(&Run) -> bool) -> usize {
         point_from_end(self.runs.len(), |at| is_before(&self.runs[at]))
     }
 
-    /// Memory for a run, beside that of runs that will be evicted at about the same time.
+    /// Allocates the pages of a run, next to those of runs that will be evicted at about the same
+    /// time.
     fn buffer(&self, bytes: usize) -> Buffer {
         match bytes {
             ..=SMALL_BYTES_MAX => Buffer::with_capacity(bytes),
@@ -190,8 +194,8 @@ impl Tail {
         }
     }
 
-    /// As [`Run::build`], but in the pages of the last run, if that is small, has room, and is in nobody's use. [`Tail::push`] must
-    /// follow.
+    /// As [`Run::build`], but in the pages of the last run, if that run is small, has room, and no
+    /// reader or write holds it. [`Tail::push`] must follow.
     pub fn build_in_place<'a>(
         &mut self,
         segment: Offset,
@@ -215,7 +219,8 @@ impl Tail {
         Some(Run { first, next, start, end, pages, built: turn_began(), ..*last })
     }
 
-    /// Merges the newest runs that are in their segment, which ends at `written`, as far as they are small.
+    /// Merges the newest small runs, to save their padding. Only runs below `written` are merged,
+    /// because they are in their segment.
     pub fn merge_small_runs(&mut self, written: Offset) {
         let end = self.count_while(|run| run.next <= written);
         let is_small = |run: &&Run| {
@@ -243,7 +248,8 @@ impl Tail {
         }
     }
 
-    /// The newest runs, up to `bytes_max`, in memory of this shard. All runs must be in their segments.
+    /// Copies the newest runs, up to `bytes_max`, into this shard's memory. All runs must be in
+    /// their segments.
     pub fn copy_newest(&self, bytes_max: usize) -> Self {
         let mut copy = Self { read_until: self.read_until.clone(), ..Self::default() };
         for run in self.runs.iter().rev() {
@@ -263,7 +269,8 @@ impl Tail {
         self.runs.front().map(|run| run.built)
     }
 
-    /// Adds what is being written now. Runs whose bytes it repeats whole are let go.
+    /// Adds the run that is being written now. Drops earlier runs whose bytes it repeats
+    /// completely.
     pub fn push(&mut self, run: &Run) {
         let mut run = Run { pages: run.pages.clone(), ..*run };
         while let Some(last) = self.runs.back()
@@ -279,15 +286,17 @@ impl Tail {
         self.runs.push_back(run);
     }
 
-    /// Lets the oldest run go, if its segment has it: `written` is where that ends. Returns how much memory it held.
+    /// Drops the oldest run if it is below `written`, and so in its segment. Returns how much
+    /// memory it held.
     pub fn drop_oldest(&mut self, written: Offset) -> Option<usize> {
         let dropped = self.runs.pop_front_if(|run| run.next <= written)?.memory();
         self.memory -= dropped;
         Some(dropped)
     }
 
-    /// What is not in its segment, where that ends at `written` and `position`: as much as one write takes. All of it
-    /// is of one segment: the next one is begun only once this one is whole.
+    /// The pages of the next write to the segment, which ends at the offset `written` and at
+    /// `position`. They all belong to one segment, because the next segment begins only after this
+    /// one is completely written.
     pub fn unwritten(&self, written: Offset, position: u64) -> Option<Unwritten> {
         let from = self.count_while(|run| run.next <= written);
         let to = self.runs.len().min(from + WRITE_RUNS_MAX);
@@ -303,7 +312,8 @@ impl Tail {
                 (next.segment, next.start),
                 "runs follow each other"
             );
-            // The page in which the next run begins is whole only there.
+            // Take the page in which the next run begins from that run, which has all of the page's
+            // bytes.
             parts.extend((taken_to < next.pages_at).then(|| run.slice(taken_to, next.pages_at)));
             taken_to = next.pages_at;
         }
@@ -312,15 +322,15 @@ impl Tail {
         Some(Unwritten { segment, at, parts, end, next })
     }
 
-    /// Forgets what is not below `end`.
+    /// Drops the runs that begin at or after `end`.
     pub fn truncate(&mut self, end: Offset) {
         while let Some(run) = self.runs.pop_back_if(|run| run.first >= end) {
             self.memory -= run.memory();
         }
     }
 
-    /// The log ends at `end` now. Forgets the runs that reach beyond it; and all of them where none ends there, since what
-    /// comes next must follow.
+    /// Drops the runs that reach beyond `end`, the new end of the log. If no run ends exactly
+    /// there, drops all runs, because the runs must have no gap.
     pub fn end_at(&mut self, end: Offset) {
         while let Some(run) = self.runs.pop_back_if(|run| run.next > end) {
             self.memory -= run.memory();
@@ -349,8 +359,9 @@ impl Tail {
         (offset < self.runs.back()?.next).then_some(at)
     }
 
-    /// The position of the batch with `offset` in its segment, if it is here or follows the last run. That segment is the one at
-    /// `active`, and has a batch at `indexed`, which is not behind it.
+    /// The position of the batch with `offset` in the segment at `active`, if that batch is in
+    /// memory or follows the last run. `indexed` is the position of that batch or an earlier one,
+    /// from the index.
     pub fn position(&self, offset: Offset, active: Offset, indexed: u64) -> Option<u64> {
         let run = self.runs.get(self.count_while(|run| run.next < offset))?;
         if run.segment != active || offset < run.first {
@@ -362,8 +373,8 @@ impl Tail {
         Some(start + before.range.start as u64)
     }
 
-    /// The batches wanted, if the first of them is here, and the offset after the last. `index` is that of the
-    /// segment at `active`.
+    /// Reads the wanted batches. `None` if the first of them is not in memory. `index` is the
+    /// offset index of the segment at `active`.
     pub fn read(&self, wanted: Wanted, active: Offset, index: &OffsetIndex) -> Option<ReadOut> {
         self.read_until.set(turn_began().after(READ_LASTS));
         let at = self.run_with(wanted.from)?;

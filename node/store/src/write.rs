@@ -16,7 +16,8 @@ use crate::load::remove;
 use crate::log::{Health, Inner, Pending, State, Writer};
 use crate::tail::{Run, Waiting};
 
-/// Bytes of one run, unless a single batch is larger: the largest pooled buffer.
+/// The size limit of one run (`tail.rs`), unless a single batch is larger. It is the size of the
+/// largest pooled buffer.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// How far a write goes before it returns.
@@ -24,7 +25,7 @@ pub const WRITE_BYTES_MAX: usize = 1 << 20;
 enum Reach {
     /// The disk has accepted it.
     Disk,
-    /// Its own bytes are on stable storage. That says nothing of earlier writes.
+    /// The write's own bytes are on stable storage. Earlier writes may not be.
     StableStorage,
 }
 
@@ -33,11 +34,12 @@ enum Next {
     Nothing,
     Seal(Rc<Sealed>),
     Move(Offset),
-    /// So many batches, so many bytes.
+    /// A run with this number of batches, and this number of bytes.
     Batches(usize, usize),
 }
 
-/// The `count` batches that [`State::next_run`] saw; fewer where the log was given up meanwhile.
+/// The `count` batches that [`State::next_run`] has counted. There are fewer if the log has gone
+/// offline meanwhile.
 pub fn batches<'a>(
     pending: impl IntoIterator<Item = &'a Pending, IntoIter: Clone>,
     count: usize,
@@ -61,7 +63,8 @@ impl State {
         }
     }
 
-    /// How many waiting batches from this index on are one run, and their bytes. The journal has got all of a run, or none of it.
+    /// How many waiting batches from this index on form one run, and their bytes. A run never mixes
+    /// batches that the journal already has with batches that it lacks.
     pub fn next_run(&self, from: usize) -> (usize, usize) {
         let (mut count, mut bytes) = (0, 0);
         for pending in self.pending.range(from..) {
@@ -88,7 +91,7 @@ impl State {
         in_place.or_else(|| Some(self.new_run(&self.page_in_memory()?, count)))
     }
 
-    /// Bytes that are built and not in their segment.
+    /// The bytes that are in pages in memory, and not yet in their segment.
     pub fn unwritten_bytes(&self) -> u64 {
         self.writer.built - self.writer.position
     }
@@ -103,26 +106,29 @@ impl State {
         self.core.config().durability == Durability::Flushed && !self.avoids_journal()
     }
 
-    /// Whether a run may go to the journal. Once it is there, all below its end counts as durable. So all below its
-    /// start must be durable by then: neither written in a weaker mode and not flushed, nor refused by a full disk.
+    /// Whether a run may go to the journal. Once the run is there, everything below its end counts
+    /// as durable. So everything below its start must be durable by then. That excludes earlier
+    /// batches that a weaker mode has not flushed, or that a full disk has refused.
     pub fn may_journal(&self, run: &Run) -> bool {
         run.len() <= WRITE_BYTES_MAX && run.first <= self.ends.submitted() && self.uses_journal()
     }
 
-    /// Whether a synchronous write of what is built does the work of a write and a flush.
+    /// Whether one synchronous write can replace a write and a flush. It cannot if earlier writes
+    /// are unflushed.
     fn may_write_synchronously(&self) -> bool {
         let is_wanted = self.core.config().durability == Durability::Flushed;
         is_wanted && self.unwritten_bytes() > 0 && !self.ends.is_flush_needed()
     }
 
-    /// Nothing to build was found: if nothing else waits either, the log takes writes again.
+    /// Lets a log that had found its disk full take writes again, if nothing is left to write or
+    /// flush.
     pub fn has_all(&mut self) {
         if self.pending.is_empty() && self.unwritten_bytes() == 0 && !self.wants_flush() {
             self.health.has_space();
         }
     }
 
-    /// Whether what is written has to be flushed, as the log's mode wants it.
+    /// Whether the log's durability mode requires a flush of the written batches now.
     pub fn wants_flush(&self) -> bool {
         let always = self.core.config().durability == Durability::Flushed;
         self.ends.is_flush_needed()
@@ -133,7 +139,7 @@ impl State {
 }
 
 impl Inner {
-    /// Builds the pages of what waits, where that needs no disk.
+    /// Copies the next waiting batches into pages, if that needs no I/O.
     pub fn build_now(&self) -> Option<Run> {
         let mut state = self.state.borrow_mut();
         let Next::Batches(count, bytes) = state.next() else { return None };
@@ -145,7 +151,8 @@ impl Inner {
         Some(run)
     }
 
-    /// Builds the pages of what waits, at most one write's worth; ends segments that come before it.
+    /// Copies the next waiting batches into pages, at most as many as one write takes. Ends the
+    /// segments that come before them.
     pub async fn build(self: &Rc<Self>) -> Result<Option<Run>, StorageError> {
         loop {
             let next = self.state.borrow().next();
@@ -169,7 +176,7 @@ impl Inner {
             };
             let mut state = self.state.borrow_mut();
             let count = count.min(state.next_run(0).0);
-            // Its space may have been recalled during the read.
+            // The segment's allocated space may have been recalled during the read (`space.rs`).
             if count > 0 && state.has_space_for(bytes as u64) {
                 let run = state.new_run(&before, count);
                 self.note_built(&mut state, &run, count);
@@ -181,7 +188,8 @@ impl Inner {
     /// Notes that `run` has the first `count` batches that wait.
     fn note_built(&self, state: &mut State, run: &Run, count: usize) {
         state.pending.drain(..count);
-        // What was appended before the disk was full is in no room any more.
+        // Batches from before a full disk no longer count in `room_waiting`, because `trouble` has
+        // released them.
         let bytes = run.len().min(state.room_waiting);
         state.room_waiting -= bytes;
         state.room_in_flight += bytes;
@@ -191,7 +199,8 @@ impl Inner {
         self.shard.unwritten.set(self.shard.unwritten.get() + run.len() as u64);
     }
 
-    /// The start of the page in which the next run begins, of a log whose tail was let go.
+    /// Reads the start of the page in which the next run begins, because that page is no longer in
+    /// memory.
     async fn read_page(&self) -> Result<Bytes, StorageError> {
         let (base, position) = {
             let state = self.state.borrow();
@@ -222,14 +231,14 @@ impl Inner {
         Ok(())
     }
 
-    /// Writes all that is built to its segment.
+    /// Writes all built runs to their segment.
     pub async fn write(self: &Rc<Self>) -> Result<(), StorageError> {
         let _writing = self.tasks.begin(Activity::Write).await;
         self.write_built(Reach::Disk).await
     }
 
-    /// Returns once everything below `end`, which is built, is in its segment. It may not get to write itself: the writes
-    /// of a busy log follow each other without a pause.
+    /// Waits until everything below `end`, which must be built, is in its segment. Another task may
+    /// do the write, because the writes of a busy log follow each other without a pause.
     pub async fn write_up_to(self: &Rc<Self>, end: Offset) -> Result<(), StorageError> {
         self.until(|state| self.tasks.may_begin(Activity::Write) || state.ends.written() >= end)
             .await;
@@ -240,7 +249,7 @@ impl Inner {
     }
 
     async fn write_built(&self, reach: Reach) -> Result<(), StorageError> {
-        // Runs that are journaled meanwhile wait for a large write of their own.
+        // Write only the runs that are built now. Later ones gather until they fill a large write.
         let end = self.state.borrow().writer.built;
         loop {
             let unwritten = {
@@ -263,13 +272,13 @@ impl Inner {
                 StorageError::io(Action::Write, &self.log_path(unwritten.segment))(error)
             })?;
             if reach == Reach::StableStorage {
-                // A flush that succeeded after another of its directory failed says nothing.
+                // After another flush in this directory has failed, a success proves nothing.
                 self.dir_failure().map_or(Ok(()), Err)?;
             }
             let mut state = self.state.borrow_mut();
             match &state.health {
                 Health::Online | Health::Full => {}
-                // Meanwhile: what was built is given up.
+                // The log has failed during the write, and its runs were dropped.
                 Health::Failed(error) => return Err(error.clone()),
                 Health::Closed => return Ok(()),
             }
@@ -290,8 +299,9 @@ impl Inner {
         }
     }
 
-    /// Flushes the segment that is written to. One that fails ends the directory, before another can say yes:
-    /// of two at once, the kernel tells one of the error, and the other lies (fsyncgate).
+    /// Flushes the current segment. A failure takes the directory offline before another flush can
+    /// succeed. That matters because the kernel reports an error to only one of two concurrent
+    /// flushes (fsyncgate).
     pub async fn flush(self: &Rc<Self>) -> Result<(), StorageError> {
         let _flushing = self.tasks.begin(Activity::Flush).await;
         if self.is_closed() {
@@ -305,7 +315,8 @@ impl Inner {
         // The segment may have ended while this waited. It was flushed then, and the next one has no file yet.
         let opened =
             if created { self.shard.file(self, base, false).await.map(Some) } else { Ok(None) };
-        // Not tried yet, and tried later: no flush failed.
+        // The file could not be opened for a temporary reason. No flush has failed, so it is tried
+        // again later.
         let is_put_off = matches!(&opened, Err(error) if error.may_pass());
         let result = match opened {
             Ok(None) => Ok(()),
@@ -314,7 +325,7 @@ impl Inner {
             }
             Err(error) => Err(error),
         };
-        // One that succeeded after another of its directory failed says nothing.
+        // After another flush in this directory has failed, a success proves nothing.
         let result = self.dir_failure().map_or(result, Err);
         match &result {
             Ok(()) => self.flushed(written),
@@ -324,11 +335,12 @@ impl Inner {
         result
     }
 
-    /// Writes and, where the mode wants it, flushes. Returns whether it flushed. If other groups may follow at once, the next write
-    /// overlaps with this flush.
+    /// Writes the built runs, and flushes if the durability mode requires it. Returns whether it
+    /// flushed. With `overlaps`, the next group's write may begin during this flush.
     pub async fn write_through(self: &Rc<Self>, overlaps: bool) -> Result<bool, StorageError> {
         let writing = self.tasks.begin(Activity::Write).await;
-        // It saves a round trip through the shard, and the kernel needs none of its few workers for fdatasync.
+        // A synchronous write saves a round trip through the shard, and the kernel needs none of
+        // its few workers for fdatasync.
         if !overlaps
             && self.state.borrow().may_write_synchronously()
             && let Some(_flushing) = self.tasks.try_begin(Activity::Flush)
@@ -349,15 +361,16 @@ impl Inner {
         self.flush().await.map(|()| true)
     }
 
-    /// Returns once everything below `end` is flushed in its segment, or once the log is deleted. What
-    /// fails is the log's trouble, too.
+    /// Waits until everything below `end` is flushed in its segment, or the log is deleted. After
+    /// an error, the log waits for space or goes offline.
     pub async fn settle(
         self: Rc<Self>,
         end: impl Fn(&State) -> Offset,
     ) -> Result<(), StorageError> {
         let is_built = |state: &State| state.built_end() >= end(state).min(state.core.end());
         loop {
-            // The synchronous writes of a busy log follow each other without a pause, and do this work.
+            // A busy log's synchronous writes follow each other without a pause. They may flush up
+            // to `end` before this task gets its turn.
             self.until(|state| {
                 let is_ready = is_built(state) || !matches!(state.health, Health::Online);
                 is_ready && self.tasks.may_begin(Activity::Flush)
@@ -368,7 +381,8 @@ impl Inner {
                 let state = self.state.borrow();
                 match &state.health {
                     _ if state.ends.flushed() >= end(&state).min(state.core.end()) => return Ok(()),
-                    // At a shutdown, a log may be closed that failed before: the journal still has it.
+                    // At a shutdown, a closed log may have failed earlier. Report an error, so that
+                    // the journal keeps its batches.
                     Health::Closed if self.shard.closed.get() => return Err(StorageError::Closed),
                     Health::Closed => return Ok(()),
                     Health::Failed(error) => return Err(error.clone()),
@@ -398,13 +412,13 @@ impl Inner {
         state.unflushed.since = None;
         state.unflushed.records = state.core.end().0 - end.0;
         state.unflushed.is_due = false;
-        // Batches behind `end` that asked for a flush still wait for theirs.
+        // Batches from `end` on that asked for a flush still wait for one.
         state.unflushed.barrier = state.unflushed.last_barrier.filter(|at| *at >= end).map(|_| end);
     }
 
-    /// The writer leaves a segment: flushed first in every mode, so that whatever is found in a
-    /// later segment, this one is whole. Where the next one begins later, it must end with its batches, too: behind zeros,
-    /// recovery takes missing offsets for lost ones.
+    /// Ends a segment. It is flushed first in every durability mode, so a later segment proves that
+    /// this one is complete. If a gap in the offsets follows, the file is also cut to the end of
+    /// its batches. After trailing zeros, recovery would take the missing offsets for lost records.
     async fn end_segment(self: &Rc<Self>, sealed: &Rc<Sealed>) -> Result<(), StorageError> {
         let _allocating = self.tasks.begin(Activity::Allocate).await;
         self.write().await?;
@@ -433,7 +447,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The writer leaves a segment without batches for one that begins later.
+    /// Replaces a segment without batches by one that begins at the offset `next`.
     async fn leave_empty(self: &Rc<Self>, next: Offset) -> Result<(), StorageError> {
         let (writer, before) = {
             let state = self.state.borrow();
@@ -457,7 +471,8 @@ impl Inner {
         Ok(())
     }
 
-    /// A write did not happen: wait for space or file descriptors, or give the log up.
+    /// Handles a failed write. The log waits if space or file descriptors are short, and otherwise
+    /// goes offline.
     pub fn trouble(self: &Rc<Self>, error: &StorageError) {
         if !error.may_pass() {
             self.fail(error);
@@ -495,7 +510,7 @@ impl State {
 }
 
 impl Health {
-    /// A write or flush found what it needed.
+    /// Notes that a write or flush has succeeded, so the disk is no longer full.
     pub(crate) fn has_space(&mut self) {
         if matches!(self, Self::Full) {
             *self = Self::Online;

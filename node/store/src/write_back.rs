@@ -16,18 +16,20 @@ use crate::store::Shard;
 
 /// Logs of one log directory that are written back at once.
 const LOGS_AT_ONCE: usize = 16;
-/// Write-back begins when unwritten batches take one in so many bytes of the store's memory.
+/// Write-back begins when the batches that are only in the journal take more than an eighth of the
+/// store's memory.
 const UNWRITTEN_SHARE: usize = 8;
 
 /// The logs of one log directory with batches that are only in the journal.
 #[derive(Default)]
 pub struct WriteBack {
-    /// All of them, by when that began. They are written in this order while memory is short.
+    /// All such logs, the one that has waited longest first. They are written in this order while
+    /// memory is short.
     journaled: RefCell<VecDeque<Rc<Inner>>>,
-    /// Those that are written whatever memory there is.
+    /// The logs that are written even if memory is not short.
     due: RefCell<VecDeque<Rc<Inner>>>,
     running: Cell<usize>,
-    /// Bytes that were started ahead of the journal's pace.
+    /// The bytes by which write-back is ahead of the journal's pace.
     ahead_bytes: Cell<u64>,
 }
 
@@ -60,7 +62,8 @@ impl WriteBack {
         }
     }
 
-    /// Starts the write-back for `journaled_bytes` that the journal just took: half as much again, so that it catches up.
+    /// Starts write-back after the journal has taken `journaled_bytes`. It starts 1.5 times as many
+    /// bytes, so that write-back catches up.
     pub fn keep_pace(&self, shard: &Shard, journaled_bytes: u64) {
         let (allowed, mut started) = (journaled_bytes * 3 / 2, self.ahead_bytes.get());
         while started < allowed
@@ -90,7 +93,7 @@ impl WriteBack {
     }
 }
 
-/// Starts to write what is journaled to its segment.
+/// Starts to write a log's journaled batches to its segment.
 pub fn start(log: &Rc<Inner>) {
     let (log, dir) = (log.clone(), log.dir());
     let running = &log.shard.disks[dir].write_back.running;

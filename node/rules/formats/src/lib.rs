@@ -4,7 +4,8 @@
 //! result prints itself, compares itself with another version, and validates and encodes values. [`framing`] reads the id of
 //! the schema from a record.
 //!
-//! Invariants: every loop and recursion over a schema or a value has a limit in [`limits`]. No [`InvalidValue`] has a byte of a record.
+//! Invariants: every loop and recursion over a schema or a value has a limit in [`limits`]. No
+//! [`InvalidValue`] quotes a record.
 
 pub mod avro;
 mod errors;

@@ -1,4 +1,5 @@
-//! The schema registry, decided: the records of `_schemas`, their table, and Confluent's REST API (docs/schema-registry.md).
+//! The rules of the schema registry: the records of `_schemas`, their table, and Confluent's REST
+//! API (docs/schema-registry.md).
 //!
 //! Pure: no clock, socket, file, randomness or thread. The broker replays the topic into a [`Table`], parses a request into a
 //! [`Call`], and lets [`decide`] choose the response and the records. It appends those records only at the table's end offset.

@@ -1,10 +1,13 @@
 //! Journals batches early: while their segment is being created, and the one before it is being flushed.
 //!
-//! The journal gets a copy, with the place that the batches will have. They stay among the waiting batches until the preparation
-//! builds them. A replay creates the files that a crash has kept from being created.
+//! The journal gets a copy, with the segment and the position that the batches will have. They stay
+//! among the waiting batches until the preparation (`preparation.rs`) copies them into pages. After
+//! a crash, the journal's replay creates the missing files.
 //!
-//! These batches have no disk space yet. So this is done only while the volume has far more free space than all waiting batches take.
-//! If another program takes that space, they get the reserve: the journal gives its own space back only after them.
+//! These batches have no disk space yet. So this is done only while the volume has far more free
+//! space than all waiting batches take. If another program takes that space, the batches get the
+//! directory's reserve, because the journal cannot give its own space back before they are in their
+//! segments.
 
 use flowstone_log::journal::Missing;
 use flowstone_log::{Activity, space};
@@ -16,7 +19,7 @@ use crate::log::{Health, Inner, Pending, State};
 use crate::tail::Run;
 use crate::write::{WRITE_BYTES_MAX, batches};
 
-/// Where the first batch that the journal lacks will be.
+/// The future place of the first waiting batch that is not in the journal.
 struct Place {
     /// Its index in [`State::pending`].
     at: usize,
@@ -25,7 +28,8 @@ struct Place {
 }
 
 impl State {
-    /// Whether the journal has got batches that are not built.
+    /// Whether the journal has batches of this log that are not yet copied into the segment's
+    /// pages.
     pub fn has_early_batches(&self) -> bool {
         self.built_end() < self.ends.submitted()
     }
@@ -35,7 +39,8 @@ impl State {
         !self.writer.created || !self.begins_with_batch() || self.has_early_batches()
     }
 
-    /// `None` if the journal must not take that batch now.
+    /// The place of the first batch that the journal lacks. `None` if the journal must not take
+    /// that batch now.
     fn early_place(&self, batches_max: usize) -> Option<Place> {
         let (mut segment, mut position) = (self.writer.base, self.writer.built);
         let from = self.ends.submitted();
@@ -46,7 +51,8 @@ impl State {
                 Pending::Seal(_) | Pending::Move(_) => break,
                 Pending::Batch(batch) if batch.last < from => position += batch.bytes.len() as u64,
                 Pending::Batch(batch) => {
-                    // Before a gap between two segments, the first one must be cut to its batches.
+                    // A batch after a gap in the offsets is not journaled early: the previous
+                    // segment's file must first be cut to the end of its batches.
                     let follows = batch.begins == from && (position > 0 || segment == from);
                     let fits = batch.bytes.len() <= WRITE_BYTES_MAX;
                     return (follows && fits).then_some(Place { at, segment, position });
@@ -62,7 +68,8 @@ impl Inner {
     pub(super) fn may_journal_early(&self, state: &State) -> bool {
         let dir = self.log_dir();
         let waiting_bytes_max = (self.shard.config.waiting_bytes_max * shard_count()) as u64;
-        // A replay restores only the records of a directory, and not the state of its tombstones.
+        // A replay that creates a partition's directory restores only its records, and not the
+        // state of its tombstones.
         let has_only_records =
             || !state.cleaning.tombstones.is_stored() && !self.tasks.has(Activity::Tombstones);
         state.awaits_segment()

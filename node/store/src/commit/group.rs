@@ -19,36 +19,39 @@ use crate::tail::Run;
 use crate::tasks::Guard;
 use crate::waits::LastRoll;
 
-/// A log's part of a group for the segments takes no further run from this size on.
+/// In a group for the segments, a log adds no further batches once it has this many bytes.
 const LOG_BYTES_MAX: usize = 4 << 20;
 
 /// A log's part in the group commits.
 #[derive(Default)]
 pub(crate) struct GroupPart {
-    /// The log is in the committer's queue.
+    /// Whether the log is in the committer's queue.
     pub is_queued: bool,
-    /// Bytes that the log has built for its running groups.
+    /// The bytes that the log has in its running groups.
     pub bytes: usize,
     pub last_roll: LastRoll,
     pub(super) preparation: Option<Preparation>,
-    /// The running groups and the preparation that the log is in. They share the guard of its commit.
+    /// How many running groups and preparations the log is in. They share `guard`, the log's
+    /// `Activity::Commit`.
     parts: usize,
     guard: Option<Guard>,
-    /// The route of the last of them.
+    /// The route of the last group that the log has joined.
     route: Option<Route>,
     is_report_due: bool,
 }
 
-/// A task prepares the log's file. Only that task builds its batches.
+/// The state of a task that prepares the log's file (`preparation.rs`). Meanwhile, only that task
+/// copies the log's batches into pages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Preparation {
     Running,
-    /// The journal has not taken early batches, so they wait.
+    /// The preparation is running, and the journal has refused the log's batches. So they wait
+    /// until the preparation ends.
     Awaited,
 }
 
 impl GroupPart {
-    /// Whether a group of this route gains by beginning before the log's running groups end.
+    /// Whether a group of this route may begin before the log's running groups end.
     pub(super) fn may_overlap(&self, route: Route) -> bool {
         self.preparation.is_none() && self.route == Some(route)
     }
@@ -57,11 +60,12 @@ impl GroupPart {
 /// A log in a group.
 pub(super) struct Member {
     pub log: Rc<Inner>,
-    /// Its new batches. Without any, earlier ones may need a write or a flush.
+    /// The log's new batches. `None` if only earlier batches may need a write or a flush.
     pub run: Option<Run>,
-    /// Of those batches, if the group is for the journal.
+    /// The checksum of those batches, if the group is for the journal.
     checksum: Option<u32>,
-    /// If anything is missing, the run is a copy for the journal: see `early.rs`.
+    /// The files that do not exist yet. If any are missing, `run` is only a copy for the journal:
+    /// see `early.rs`.
     missing: Missing,
 }
 
@@ -70,7 +74,7 @@ impl Member {
         if run.is_none() {
             log.state.borrow_mut().has_all();
         }
-        // Now, while the processor's cache still has the batches.
+        // The checksum is computed now, while the processor's cache still has the batches.
         let for_journal = run.as_ref().filter(|_| route == Route::Journal);
         let checksum = for_journal.map(|run| checksum_of_batches(run.batches()));
         Self { log, run, checksum, missing: Missing::Nothing }
@@ -78,8 +82,10 @@ impl Member {
 }
 
 impl Committer {
-    /// In memory mode, a batch is reported when its group begins. If another group is running, this reports it earlier. That takes
-    /// a task, because the watcher is the one that appends.
+    /// With `flowstone.durability=memory`, a batch is reported as durable when its group begins. If
+    /// another group is still running, this reports the batch without waiting for that group. The
+    /// report needs a task of its own, because the watcher is the caller, in the middle of an
+    /// append.
     pub fn report_soon(&self, log: &Rc<Inner>, group: &mut GroupPart) {
         if self.running_since().is_some() && !std::mem::replace(&mut group.is_report_due, true) {
             let log = log.clone();
@@ -90,8 +96,8 @@ impl Committer {
         }
     }
 
-    /// Begins the commits of `logs`, and adds those to `members` that have batches for this group. `members` has the logs whose
-    /// preparations have ended.
+    /// Begins the commits of `logs`, and adds the logs that have batches for this group to
+    /// `members`. At the call, `members` has the logs whose preparations have ended.
     pub(super) fn build(route: Route, logs: &mut Vec<Rc<Inner>>, members: &mut Vec<Member>) {
         for Member { log, .. } in &*members {
             let group = &mut log.state.borrow_mut().group;
@@ -144,7 +150,8 @@ impl Committer {
         }
     }
 
-    /// The journal has not taken a log's part, for which `bytes` were built. Returns the part if the segment must be written.
+    /// Handles a log's part of `bytes` that the journal has not taken. Returns the part if it must
+    /// be written to the segment.
     fn leave_to_segment(
         &self,
         log: Rc<Inner>,
@@ -208,7 +215,7 @@ impl Committer {
         let is_durable = self.append(pieces, turn).await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot write to the journal");
             shard.fail_dir(dir, &StorageError::io(Action::Write, self.journal.dir())(error));
-            false // Where it was for want of space, segments are written directly for a while.
+            false // After a full disk, segments are written directly for a while.
         });
         if !is_durable {
             for Piece { log, .. } in pieces {
@@ -251,7 +258,8 @@ impl Committer {
         self.journal.finish(&append, written, pieces).await
     }
 
-    /// Tells the watchers once all flushes of the group have ended. A disk that fails one may have dropped the writes of the others.
+    /// Tells the watchers only after all flushes of the group have ended. A disk that fails one
+    /// flush may have dropped the writes of the other logs.
     fn end_in_segments(&self, written: Vec<Written>) {
         for Written { log, bytes, is_flushed } in written {
             if let Some(is_flushed) = is_flushed {
@@ -262,7 +270,7 @@ impl Committer {
         }
     }
 
-    /// Ends a log's part in a group, or its preparation. `bytes` were built for that part.
+    /// Ends a log's part in a group, or its preparation. `bytes` is the size of that part.
     pub(super) fn end(&self, log: &Rc<Inner>, route: Route, bytes: usize) {
         let mut state = log.state.borrow_mut();
         state.group.parts -= 1;
@@ -283,7 +291,8 @@ impl Committer {
         }
     }
 
-    /// Counts up to `bytes` of what the log has built as committed, and gives their room back.
+    /// Counts up to `bytes` of the log's bytes in flight as committed, which makes room for as many
+    /// new ones.
     pub(super) fn count(&self, log: &Rc<Inner>, state: &mut State, route: Route, bytes: usize) {
         let room = bytes.min(state.room_in_flight);
         state.room_in_flight -= room;
@@ -304,7 +313,7 @@ impl Committer {
 struct Written {
     log: Rc<Inner>,
     bytes: usize,
-    /// `None` if nothing was written.
+    /// Whether the segment was flushed. `None` if nothing was written, or the write failed.
     is_flushed: Option<bool>,
 }
 
@@ -317,7 +326,8 @@ fn begin(log: &Inner, route: Route) {
     (group.route, group.is_queued) = (Some(route), false);
 }
 
-/// Leaves a log that has begun its part to a preparation, unless one is running. Returns what the journal takes meanwhile.
+/// Starts the preparation of a log whose file is not ready, unless one is running. Returns the
+/// batches that the journal takes meanwhile.
 fn begin_preparation(log: &Rc<Inner>, route: Route) -> Option<Member> {
     let early = if route == Route::Journal { log.build_early() } else { None };
     let mut state = log.state.borrow_mut();
@@ -330,19 +340,21 @@ fn begin_preparation(log: &Rc<Inner>, route: Route) -> Option<Member> {
     if !is_running {
         spawn(prepare(log.clone()));
     } else if early.is_none() {
-        // Another shard has just taken free space, for example.
+        // The batches can no longer be journaled early, for example because another shard has just
+        // taken the free space.
         log.state.borrow_mut().group.preparation = Some(Preparation::Awaited);
         log.committer().end(log, route, 0);
     }
     early.map(|(run, missing)| Member { missing, ..Member::new(log.clone(), Some(run), route) })
 }
 
-/// The bytes that were built for a run of the journal. Early batches are built later.
+/// The bytes of a journaled run that are in the segment's pages. Early batches get there later, and
+/// count as 0.
 fn built_bytes(run: &Run, missing: Missing) -> usize {
     if missing == Missing::Nothing { run.len() } else { 0 }
 }
 
-/// Writes what is built. If that fails, the log waits for space or goes offline.
+/// Writes the log's pages to its segment. If that fails, the log waits for space or goes offline.
 async fn write_or_wait(log: Rc<Inner>, bytes: usize, overlaps: bool) -> Written {
     let is_flushed = log.write_through(overlaps).await.inspect_err(|error| log.trouble(error)).ok();
     Written { log, bytes, is_flushed }

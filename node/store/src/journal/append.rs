@@ -16,7 +16,7 @@ use flowstone_runtime::{File, sleep, spawn};
 use super::frames::{frame, split};
 use super::{Books, Journal, PREPARE_RETRY, Piece, passes};
 
-/// After this long without an append, an empty frame follows overlapping ones.
+/// If the last appends overlapped, an empty frame confirms them after this much idle time.
 const IDLE_AFTER: Duration = Duration::from_millis(20);
 
 /// Counts the appends of a journal.
@@ -29,19 +29,19 @@ pub(super) struct Appends {
     file: (usize, u64),
     /// The lock of that file, while appends are in flight.
     lock: Option<Permit>,
-    /// The last append began before the one before it was durable.
+    /// Whether the last append began before the previous one was durable.
     has_overlapped: bool,
-    /// A task waits for the journal to become idle.
+    /// Whether the task `confirm_when_idle` is running.
     is_watched: bool,
 }
 
 /// Frames that have their place in a file.
 pub(crate) struct Append {
-    /// No other append was in flight when it was placed.
+    /// Whether no other append was in flight when this one was placed.
     pub is_alone: bool,
     pub bytes: usize,
     number: u64,
-    /// The frames of the file up to its last one.
+    /// How many frames the file has, including those of this append.
     frames: u64,
     file: File,
     position: u64,
@@ -56,13 +56,14 @@ impl Append {
 }
 
 impl Journal {
-    /// Places pieces, which fit. One task at a time may call this. `None` if an earlier append has failed meanwhile.
+    /// Gives pieces their position in the current file, which must have room for them. One task at
+    /// a time may call this. `None` if an earlier append has failed meanwhile.
     pub async fn place(&self, pieces: &[Piece]) -> Option<Append> {
         let (at, is_alone, failed) = {
             let Books { files, current, appends, .. } = &mut *self.books.borrow_mut();
             let file = &mut files[*current];
             file.appends += 1;
-            // Of all logs: a topic can become a compacted one at any time.
+            // This is noted for every log, because any topic can become a compacted one.
             for Piece { log, run, missing, .. } in pieces {
                 file.oldest_segments.entry(log.id).or_insert(run.segment);
                 if *missing == Missing::Directory {
@@ -105,14 +106,16 @@ impl Journal {
         }
         let writing = self.books.borrow().files[at].writing.clone();
         let lock = writing.acquire().await;
-        // On a busy shard, no other task gets the file.
+        // Write the waiting marks here, because on a busy shard no other task would get the file's
+        // lock.
         if !self.books.borrow().files[at].marks.is_empty() {
             Box::pin(self.write_marks(at)).await;
         }
         lock
     }
 
-    /// Waits for the earlier appends. Returns whether a replay finds these pieces.
+    /// Ends an append, after waiting for all earlier ones. Returns whether a replay would find
+    /// these pieces.
     pub async fn finish(
         self: &Rc<Self>,
         append: &Append,
@@ -152,8 +155,8 @@ impl Journal {
         Ok(true)
     }
 
-    /// The last frames do not say that those in flight beside them became durable. So damage to all of these would look like a
-    /// torn write.
+    /// Appends an empty frame once the journal is idle. Overlapping frames do not record that the
+    /// others became durable. So without that frame, damage to them would look like a torn write.
     async fn confirm_when_idle(self: Rc<Self>) {
         loop {
             let placed = self.books.borrow().appends.placed;

@@ -23,54 +23,57 @@ use crate::traffic::LogTraffic;
 pub(crate) struct Inner {
     pub id: u64,
     pub shard: Rc<Shard>,
-    /// Its log directory, and its own directory there. A move changes both, while nobody uses its files.
+    /// The index of the log directory, and the partition's directory in it. A move changes both,
+    /// while no task uses the log's files.
     pub dir: Cell<usize>,
     pub path: RefCell<Rc<Path>>,
-    /// Who writes its groups, if that is not the committer of its log directory.
+    /// A committer for this log alone, as the metadata log has. `None` if the log directory's
+    /// committer writes its groups.
     pub own_committer: Option<Rc<Committer>>,
     pub topic: Arc<str>,
     pub partition: PartitionId,
     pub watcher: Rc<dyn Watcher>,
     pub state: RefCell<State>,
     pub tasks: Rc<Tasks>,
-    /// Held by whoever builds an index of it anew.
+    /// Held by the task that rebuilds an index of this log.
     pub indexing: Semaphore,
-    /// Lines about damage that readers found.
+    /// Limits the log lines about damage that readers have found.
     pub damage: DamageLines,
-    /// As [`super::Log::stored_high_watermark`] tells it.
+    /// The value of [`super::Log::stored_high_watermark`].
     pub stored_high_watermark: Offset,
-    /// Whether it is among the changed logs of its shard.
+    /// Whether the log is on its shard's list of changed logs.
     pub is_changed: Cell<bool>,
     pub traffic: Cell<LogTraffic>,
 }
 
 impl Inner {
-    /// Its log directory.
+    /// The index of the log's log directory.
     pub const fn dir(&self) -> usize {
         self.dir.get()
     }
 
-    /// What all shards share of its log directory.
+    /// The state of the log directory that all shards share.
     pub fn log_dir(&self) -> &LogDir {
         &self.shard.config.dirs[self.dir()]
     }
 
-    /// Its own directory.
+    /// The partition's directory.
     pub fn path(&self) -> Rc<Path> {
         self.path.borrow().clone()
     }
 
-    /// Its shard's part of its log directory.
+    /// The state of the log directory that belongs to this shard.
     pub fn disk(&self) -> &Disk {
         &self.shard.disks[self.dir()]
     }
 
-    /// Returns once `reached`: see [`Tasks::until`].
+    /// Waits until `reached` is true of the log's state: see [`Tasks::until`].
     pub async fn until(&self, reached: impl Fn(&State) -> bool) {
         self.tasks.until(|| reached(&self.state.borrow())).await;
     }
 
-    /// Whether its ends and its files may be about to change. Nothing is reported or noted meanwhile.
+    /// Whether a truncation, a move or closing may be about to change the log's offsets and files.
+    /// Meanwhile, nothing is reported as durable or noted for a checkpoint.
     pub fn is_suspended(&self) -> bool {
         self.tasks.has(Activity::Suspend)
     }
@@ -88,7 +91,7 @@ impl Inner {
         self.retry_if_full(&mut self.state.borrow_mut());
     }
 
-    /// Has the committer try again later, if the log waits for space.
+    /// Makes the committer try again later, if the log waits for disk space.
     pub fn retry_if_full(self: &Rc<Self>, state: &mut State) {
         if matches!(state.health, Health::Full)
             && !std::mem::replace(&mut state.group.is_queued, true)
@@ -97,7 +100,7 @@ impl Inner {
         }
     }
 
-    /// Who writes its groups.
+    /// The committer that writes this log's groups.
     pub fn committer(&self) -> &Rc<Committer> {
         self.own_committer.as_ref().unwrap_or_else(|| &self.shard.committers[self.dir()])
     }
@@ -111,7 +114,7 @@ impl Inner {
         self.path().join(names::segment_file(base, kind))
     }
 
-    /// Queues a batch, which has its place, for the next group.
+    /// Queues a batch, whose offsets are assigned, for the next group.
     pub fn enqueue(&self, state: &mut State, batch: Waiting) {
         let (base, records) = (batch.base, batch.last.0 - batch.base.0 + 1);
         self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });
@@ -143,7 +146,7 @@ impl Inner {
         }
     }
 
-    /// Whether its committer works for no other log.
+    /// Whether the log has a committer of its own.
     pub const fn is_apart(&self) -> bool {
         self.own_committer.is_some()
     }
@@ -199,11 +202,11 @@ impl Inner {
         self.disk().room.give(waiting);
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.watcher.failed(error);
-        self.tasks.notify(); // Its move ends.
+        self.tasks.notify(); // A move of this log gives up.
     }
 
-    /// Notes this log's offsets for the next checkpoint. Not those of a deleted log: the next topic of its name would
-    /// get them.
+    /// Notes this log's offsets for the next checkpoint. A deleted log notes nothing, because the
+    /// next topic of its name would get the offsets.
     pub fn note(&self) {
         let state = self.state.borrow();
         if matches!(state.health, Health::Closed)
@@ -219,6 +222,6 @@ impl Inner {
     pub fn note_offsets(&self, recovery_point: Offset, start: Offset, high_watermark: Offset) {
         let dir = self.log_dir();
         dir.note(&self.topic, self.partition.index, recovery_point, start, high_watermark);
-        self.mark_changed(); // A truncation notes other offsets than the log has in the end.
+        self.mark_changed(); // A truncation's offsets are temporary, so note them again later.
     }
 }

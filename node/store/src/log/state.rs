@@ -23,26 +23,28 @@ use crate::write_back::WriteBackQueues;
 pub(crate) enum Pending {
     Batch(Waiting),
     Seal(Rc<Sealed>),
-    /// The segment that is written to has no batches: the next one is in a segment at this offset.
+    /// The current segment has no batches, and the next batch begins a segment at this offset.
     Move(Offset),
 }
 
 pub(crate) type Health = LogState;
 
-/// Where the next write goes. Behind the core's active segment while a seal waits in the queue.
+/// Where the next write goes. This lags behind the core's active segment while a seal waits in the
+/// queue.
 #[derive(Clone, Copy)]
 pub(crate) struct Writer {
-    /// The segment.
+    /// The segment's base offset.
     pub base: Offset,
-    /// Bytes written to it.
+    /// The bytes that are written to the segment.
     pub position: u64,
-    /// Where the next run begins. The runs from `position` to here are in memory, and perhaps in the journal.
+    /// Where the next run (`tail.rs`) begins. The runs from `position` to here are *built*: they
+    /// are in pages in memory, and perhaps in the journal.
     pub built: u64,
-    /// Bytes of disk it has.
+    /// The disk space that is allocated for the segment.
     pub allocated: u64,
-    /// Bytes that it had when it was opened or truncated.
+    /// The segment's size when it was opened or truncated.
     pub began_at: u64,
-    /// Whether its file is there, durably.
+    /// Whether the segment's file exists, and its name is durable.
     pub created: bool,
 }
 
@@ -51,7 +53,7 @@ impl Writer {
         Self::at(base, 0, false)
     }
 
-    /// At the end of a file of `bytes`.
+    /// A writer at the end of a segment of `bytes`.
     pub const fn at(base: Offset, bytes: u64, created: bool) -> Self {
         Self { base, position: bytes, built: bytes, allocated: bytes, began_at: bytes, created }
     }
@@ -60,14 +62,15 @@ impl Writer {
 /// What waits for a flush in the weaker durability modes.
 #[derive(Default)]
 pub(crate) struct Unflushed {
-    /// From here on, nothing is durable before the next flush.
+    /// Records from this offset on count as durable only after the next flush, because
+    /// `flush.messages` was reached.
     pub barrier: Option<Offset>,
-    /// The newest batch that asked for a flush.
+    /// The base offset of the newest batch that has reached `flush.messages`.
     pub last_barrier: Option<Offset>,
     pub records: i64,
-    /// When the oldest write was made.
+    /// When the oldest unflushed write was made.
     pub since: Option<Instant>,
-    /// Flush with the next group.
+    /// Whether the next group must flush the log.
     pub is_due: bool,
 }
 
@@ -75,43 +78,43 @@ pub(crate) struct Unflushed {
 pub(crate) struct Portable {
     pub core: Core,
     pub writer: Writer,
-    /// Its part of the space that the log directory allocates ahead.
+    /// The log's part of the space that the log directory allocates ahead.
     pub claim: Claim,
-    /// The topic's id and the directory's name are on stable storage: they were before anything was acknowledged.
+    /// Whether the partition's directory and its topic id are on stable storage.
     pub is_home_durable: bool,
-    /// How far it is written and durable.
+    /// How far the log is written and durable.
     pub ends: Ends,
-    /// What is committed, where somebody tells it.
+    /// The high watermark. `None` if the log's owner has not set one.
     pub high_watermark: Option<Offset>,
     pub cleaning: Cleaning,
     pub damaged: DamagedSegments,
     /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
     pub unflushed: Unflushed,
-    /// The active segment is not stored as a clean shutdown stores it.
+    /// Whether the active segment has changed since it was stored as a clean shutdown stores it.
     pub touched: bool,
 }
 
-/// The state of a log on one shard. The fields of its [`Portable`] read as its own.
+/// The state of a log on one shard. It dereferences to its [`Portable`].
 pub(crate) struct State {
     pub portable: Portable,
     pub health: Health,
     pub pending: VecDeque<Pending>,
     pub tail: Tail,
-    /// Segments that ended and are not stored yet, by base offset.
+    /// Sealed segments whose indexes and producer snapshot are not stored yet, by base offset.
     pub sealing: BTreeMap<Offset, Rc<Sealed>>,
     pub truncations: Truncations,
-    /// Its move to another log directory.
+    /// The log's move to another log directory, if one is under way.
     pub moving: Option<Box<Moving>>,
-    /// Its move to another shard.
+    /// The state of the log's move to another shard.
     pub departure: Departure,
     pub group: GroupPart,
     pub write_back: WriteBackQueues,
-    /// Bytes that count in the disk's room and wait for a write.
+    /// Bytes that wait for a write. They count against the disk's limit on such bytes (`room.rs`).
     pub room_waiting: usize,
-    /// Bytes that count in the disk's room and are being written.
+    /// Bytes that are being written. They count against the same limit.
     pub room_in_flight: usize,
-    /// Memory of the active segment's indexes, as counted in the shard's.
+    /// The memory of the active segment's indexes, as the shard has counted it.
     pub index_bytes: usize,
 }
 
@@ -167,7 +170,7 @@ impl State {
         }
     }
 
-    /// Up to where batches may be served.
+    /// The offset below which batches may be served.
     pub fn readable(&self) -> Offset {
         match self.health {
             Health::Online | Health::Full => self.truncations.bound(self.core.end()),
@@ -175,7 +178,7 @@ impl State {
         }
     }
 
-    /// What meets the log's mode now.
+    /// The offset below which all batches meet the log's durability mode.
     pub(super) fn durable_now(&self) -> Offset {
         let end = match self.core.config().durability {
             Durability::Flushed => self.stable(),
@@ -185,12 +188,12 @@ impl State {
         end.min(self.unflushed.barrier.unwrap_or(end)).max(self.stable())
     }
 
-    /// Everything below is on stable storage, in its segment or in the journal.
+    /// Everything below this offset is on stable storage, in its segment or in the journal.
     pub fn stable(&self) -> Offset {
         self.ends.stable()
     }
 
-    /// The offset after the last batch that is built.
+    /// The offset after the last batch that has been copied into pages.
     pub fn built_end(&self) -> Offset {
         let begins = |pending: &Pending| match pending {
             Pending::Batch(batch) => Some(batch.begins),
@@ -199,19 +202,20 @@ impl State {
         self.pending.iter().find_map(begins).unwrap_or_else(|| self.core.end())
     }
 
-    /// Counts what is built and not written as lost; returns how many bytes it is.
+    /// Drops the bytes that are in pages and not yet written to the segment. Returns how many they
+    /// are.
     pub fn give_up_built(&mut self) -> u64 {
         let bytes = self.unwritten_bytes();
         self.writer.built = self.writer.position;
         bytes
     }
 
-    /// Whether the log's directory takes what the log has to write.
+    /// Whether the log has neither failed nor been closed. A log on a full disk goes on.
     pub fn goes_on(&self) -> bool {
         matches!(self.health, Health::Online | Health::Full)
     }
 
-    /// The same as an error.
+    /// As `goes_on`, but returns the reason as an error.
     pub fn must_go_on(&self) -> Result<(), StorageError> {
         match &self.health {
             Health::Online | Health::Full => Ok(()),
@@ -234,13 +238,13 @@ impl State {
         }
     }
 
-    /// The start offset for the checkpoint. A log that was started anew may start inside of its first batch, which it does
-    /// not have yet.
+    /// The start offset for the checkpoint. A follower that has emptied its log may start inside
+    /// its first batch, which it does not have yet.
     pub fn stored_start(&self) -> Offset {
         self.core.start().min(self.ends.durable())
     }
 
-    /// Queues a segment that ended for storing.
+    /// Queues a sealed segment, so that the writer ends it and stores its indexes.
     pub fn seal(&mut self, sealed: Sealed) {
         let sealed = Rc::new(sealed);
         self.sealing.insert(sealed.segment.base, sealed.clone());
