@@ -45,7 +45,7 @@ pub struct Base {
     pub view: Rc<ClusterView>,
     /// Which shard owns which partition.
     pub owners: Owners,
-    /// Whether the shard starts, serves or stops.
+    /// Whether the shard is starting, serving or stopping.
     pub life: Rc<Life>,
     /// Limits the log lines that clients and other nodes can cause.
     pub peer_log: PeerLog,
@@ -54,7 +54,7 @@ pub struct Base {
 }
 
 impl Base {
-    /// For shard `index` of `node`, before it has any metadata.
+    /// Creates the state of shard `index` of `node`, before the shard has any metadata.
     pub fn new(index: usize, node: Arc<Node>) -> Self {
         Self {
             index,

@@ -5,8 +5,8 @@
 //! when it gives the partition away. That keeps a producer's batches in order.
 //!
 //! Invariant: between [`Owners::settled`] and sending its work, a task waits only for space in a
-//! mailbox. Otherwise a move could begin in between. Reads need no order, so they check
-//! [`Owners::is_here`] on the owner instead.
+//! mailbox. Otherwise a move could begin in between. Reads may overtake each other, so a read does
+//! not wait, and checks [`Owners::is_here`] when it arrives on the owner.
 
 use flowstone_placement::home_of;
 use flowstone_runtime::local::Notify;

@@ -85,7 +85,8 @@ impl Broker {
         &self.pending_topics
     }
 
-    /// The groups, transactional ids and share group states whose partition belongs to this shard.
+    /// The coordinators of groups, transactions and share groups, for the partitions of the
+    /// internal topics that this shard owns.
     pub const fn coordinators(&self) -> &AllCoordinators {
         &self.coordinators
     }

@@ -24,8 +24,8 @@ use tracing::{info, warn};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// With less memory for each shard, the process uses no huge pages. The allocator takes several for each thread, and uses little
-/// of them.
+/// With less memory than this for each shard, the process uses no huge pages. The allocator would
+/// take several huge pages for each thread, and leave most of that memory unused.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 << 20;
 
 /// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
@@ -155,7 +155,8 @@ fn main() -> ExitCode {
         Err(problems) => {
             eprintln!("flowstoned: the configuration cannot be used:");
             problems.0.iter().for_each(|problem| eprintln!("  {problem}"));
-            // systemd tries again after a failure: a secret may be written late at boot.
+            // systemd restarts the node after `EXIT_FAILED`. That helps if a secret is written late
+            // at boot.
             return ExitCode::from(if problems.may_pass() { EXIT_FAILED } else { EXIT_USAGE });
         }
     };
@@ -179,7 +180,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) if is_log_written => fail(EXIT_FAILED, &why),
-        Err(_) => ExitCode::from(EXIT_FAILED), // The message would wait for standard error too.
+        Err(_) => ExitCode::from(EXIT_FAILED), // Standard error is blocked.
     }
 }
 
@@ -299,7 +300,7 @@ fn configure_io(config: &Config, unlocked: &Unlocked) {
     });
     let dirs = config.all_dirs().chain([&config.settings.audit_dir]);
     let disk = |dir: &String| {
-        // A directory that could not be locked may hang.
+        // The disk of a directory that could not be locked may hang, so it is not examined.
         let is_locked = !unlocked.contains_key(Path::new(dir));
         (PathBuf::from(dir), if is_locked { disk_traits(dir) } else { DiskTraits::default() })
     };
@@ -310,7 +311,8 @@ fn disk_traits(dir: &str) -> flowstone_runtime::DiskTraits {
     use flowstone_host::{drive_queue, has_ext4_journal, mount};
     let root = Root(PathBuf::from("/"));
     let dir = std::path::absolute(dir).map_or_else(|_| dir.into(), |it| it.display().to_string());
-    // XFS refuses such a write at once, and io_uring then gives it to a worker by itself.
+    // Only ext4 needs this. XFS refuses a write that would block, and io_uring then gives the write
+    // to a kernel worker.
     let first_writes_block = has_ext4_journal(&root, &dir);
     let is_lazy = mount(&root, &dir).is_ok_and(|it| it.has("lazytime"));
     let (queue, all_writes_block) = (drive_queue(&root, &dir), first_writes_block && !is_lazy);
@@ -349,7 +351,8 @@ fn cpus(config: &Config, allowed: &[usize]) -> anyhow::Result<Vec<usize>> {
     Ok(chosen.iter().copied().cycle().take(shards).collect())
 }
 
-/// Says whether the log directories are on encrypted disks. Fails where they must be and are not.
+/// Logs whether the log directories are on encrypted disks. Fails if encryption is required, and a
+/// directory is not known to have it.
 fn check_encryption(config: &Config, unlocked: &Unlocked) -> anyhow::Result<()> {
     const REQUIRED: &str = "flowstone.data.encryption=required";
     let is_required = config.settings.data_encryption == DataEncryption::Required;
@@ -402,7 +405,7 @@ fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, 
                     io::ErrorKind::PermissionDenied => {
                         ": it must belong to the user that runs flowstoned"
                     }
-                    // Also what a systemd service sees that may not write there.
+                    // A systemd service also gets this error if its sandbox forbids the write.
                     io::ErrorKind::ReadOnlyFilesystem => {
                         ": mount it writable, or name it in ReadWritePaths= of flowstone.service"
                     }

@@ -19,7 +19,7 @@ const FULL_RETRY: Duration = Duration::from_millis(500);
 /// handled first. Otherwise the controller would fence brokers because of its own pause.
 const HEAR_FIRST: Duration = Duration::from_millis(100);
 
-/// Kafka's error code.
+/// Kafka's error code for a fault that has no code of its own.
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 
 impl MetadataQuorum {
@@ -65,11 +65,11 @@ impl MetadataQuorum {
         }
     }
 
-    /// While the disk of the metadata log is full, another voter must lead.
+    /// Resigns as the leader if the disk of the metadata log is full, so that another voter leads.
     fn hand_over_if_full(&self) {
         let leads = || self.0.raft.borrow().leading().is_some();
         if self.is_only_voter() {
-            return; // There is nobody else.
+            return; // No other voter could lead.
         }
         if leads() && matches!(self.0.files.log.takes(), Err(AppendError::DiskFull)) {
             self.tell(Input::LogFull);
@@ -134,7 +134,7 @@ impl MetadataQuorum {
             Effect::ReadPieceAndRespond { token, id, position, bytes_max, mut response } => {
                 match files.read_piece(id, position, bytes_max as usize).await {
                     Ok(piece) => response.topics[0].partitions[0].unaligned_records = piece,
-                    // File descriptors may be short for a while. The other node asks again.
+                    // The node may lack file descriptors for a while. The other node asks again.
                     Err(why) => {
                         if self.0.troubles.borrow_mut().may_warn_of_read(now()) {
                             error!("cannot send a snapshot of the metadata log: {why:#}");

@@ -13,17 +13,17 @@
 //! | `history.rs` | checks that each leader's log continues this node's log |
 //! | `troubles.rs` | decides which failures of those requests are logged |
 //! | `active.rs` | the active controller: decisions, and their answers after the commit |
-//! | `new_voters.rs` | keeps brokers out of the voters |
+//! | `new_voters.rs` | keeps brokers from becoming voters |
 //! | `features.rs` | changes of feature levels |
 //! | `figures.rs` | figures for metrics |
 //! | `changes.rs` | counts decisions by their cause |
 //! | `follow.rs` | applies what is committed, and publishes the images |
-//! | `bypass.rs` | gets committed records from the leader while the own disk hangs |
+//! | `bypass.rs` | gets committed records from the leader while this node's disk hangs |
 //! | `events.rs` | describes changes of brokers and partitions for the log |
 //! | `deleted.rs` | looks for deleted topics and removed replicas in the log |
 //! | `files.rs` | the log, the snapshots and `quorum-state` |
-//! | `load.rs` | reads them at the start |
-//! | `damage.rs` | names the remedy if they are damaged |
+//! | `load.rs` | reads those files at startup |
+//! | `damage.rs` | names the remedy if those files are damaged |
 //!
 //! Invariant: one task performs Raft's effects (`drive`), and one task applies the committed
 //! records (`follow`). All other code only gives them inputs, and never holds a borrow across an

@@ -109,22 +109,23 @@ pub(crate) struct Inner {
     /// The last batch that is known to be committed. While the disk hangs, this node's log may lack
     /// it.
     pub last_committed: Cell<Option<BatchHeader>>,
-    /// The epoch whose leader is known to have `last_committed` too (`history.rs`). A failed fetch
-    /// clears it.
+    /// The epoch whose leader is known to have the batch `last_committed` too (`history.rs`). A
+    /// failed fetch clears this field.
     pub compared: Cell<Option<LeaderEpoch>>,
-    /// Since when committed records have waited without the node following a newer image.
+    /// Since when committed records have been waiting for the shards to apply them.
     pub behind_since: Cell<Option<Instant>>,
     pub me: ReplicaKey,
     pub role: Role,
     pub counts: Counts,
-    /// Whether the node has begun to close its connections. The controller then hears no heartbeats, so its timers stand still.
+    /// Whether the node has begun to close its connections. The controller then receives no
+    /// heartbeats, so its timers are stopped, or it would fence the brokers.
     pub is_closing: Cell<bool>,
     failure: RefCell<Option<anyhow::Error>>,
     failed: Notify,
     stopping: Cell<bool>,
 }
 
-/// Tells Raft what is on stable storage.
+/// Tells Raft how much of the metadata log is on stable storage.
 #[derive(Default)]
 struct Flushes(OnceCell<Weak<Inner>>);
 
@@ -141,7 +142,8 @@ impl Watcher for Flushes {
         self.tell(Input::Flushed { end });
     }
 
-    // A failure takes the metadata log's directory offline, which stops the node.
+    // Nothing to do here: a failure takes the metadata log's directory offline, which stops the
+    // node.
     fn failed(&self, _error: &StorageError) {}
 }
 
@@ -247,7 +249,8 @@ impl MetadataQuorum {
         }
     }
 
-    /// Gives up the leadership if another voter can take it at once, and no partition would stop then. Returns that voter.
+    /// Gives up the leadership if another voter can take it at once, and the change would stop no
+    /// partition. Returns that voter.
     pub fn resign_for_successor(&self) -> Option<NodeId> {
         let successors = self.0.raft.borrow().successors(clocks());
         let successor = successors.into_iter().find(|voter| self.may_hand_over_to(*voter))?;
@@ -368,7 +371,8 @@ impl MetadataQuorum {
 
     /// Whether this node is the active controller.
     pub fn is_active(&self) -> bool {
-        // Raft may have a newer epoch already, whose effects wait for the disk.
+        // Raft may be in a newer epoch already, while the effects that deactivate the controller
+        // still wait for the disk.
         self.0.active.borrow().as_ref().is_some_and(|active| self.leads_in(active.epoch))
     }
 
@@ -433,7 +437,7 @@ impl MetadataQuorum {
     }
 }
 
-/// The time, by both clocks.
+/// The current monotonic time and wall-clock time.
 pub(crate) fn clocks() -> Now {
     Now { clock: now(), wall: wall_clock() }
 }

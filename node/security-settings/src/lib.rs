@@ -17,12 +17,13 @@ pub mod login {
     pub mod signing_keys;
 }
 
-/// Who decides by a policy: an OPA server, or Rego files in this process.
+/// The source of OPA decisions: an OPA server, or Rego files in this process.
 pub mod policy {
     pub mod source;
 }
 
-/// The stores in the configuration file, and those that dynamic configs have set.
+/// The keystores and truststores of the configuration file, and those that dynamic configs have
+/// set.
 pub mod tls {
     pub mod load;
     pub mod stored;

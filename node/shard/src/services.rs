@@ -22,11 +22,11 @@ use std::sync::Arc;
 
 /// The transaction that a request writes in.
 pub struct Writer<'a> {
-    /// The `transactional.id`. The client may write with it.
+    /// The `transactional.id`. The client's Write permission on it is already checked.
     pub transactional_id: &'a str,
     /// The producer.
     pub producer: Producer,
-    /// Its protocol.
+    /// The transaction version that the producer uses (KIP-890).
     pub version: Version,
     /// Whether the client knows TRANSACTION_ABORTABLE.
     pub knows_abortable: bool,
@@ -35,11 +35,11 @@ pub struct Writer<'a> {
 /// What the check of a batch against its schemas has found.
 #[derive(Default)]
 pub struct Findings {
-    /// How many records do not fit.
+    /// How many records do not match their schemas.
     pub invalid_records: u64,
     /// Why the batch is refused.
     pub refusal: Option<Refusal>,
-    /// The first fault that is only reported.
+    /// The first fault that is logged without refusing the batch.
     pub reported: Option<String>,
 }
 
@@ -73,14 +73,15 @@ pub trait Services: Any {
         frame: Bytes,
     ) -> Work<'a, Result<Reply, End>>;
 
-    /// Answers the schema registry of another broker, as the leader of its topic. Returns the committed offsets.
+    /// Handles a request from the schema registry of another broker to this broker, as the leader
+    /// of `_schemas`. Returns the committed offsets.
     fn answer_registry(
         self: Rc<Self>,
         request: RegistryRequest,
         batch: Bytes,
     ) -> Work<'static, Result<Range<Offset>, Refusal>>;
 
-    /// A connection has ended. `is_lost` says that its peer or the network has ended it.
+    /// Notes that a connection has ended. `is_lost` says that its peer or the network has ended it.
     fn disconnected<'a>(
         self: Rc<Self>,
         state: &'a mut ConnectionState,

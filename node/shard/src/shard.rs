@@ -26,7 +26,7 @@ use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-/// One shard of this node. The fields of its [`Base`] read as its own: `shard.node`, `shard.view`.
+/// One shard of this node. It dereferences to its [`Base`], which gives `shard.node`, `shard.view`.
 pub struct Shard {
     /// Its number, the node, and the cluster's metadata.
     pub base: Rc<Base>,
@@ -38,17 +38,18 @@ pub struct Shard {
     pub replicas: Rc<Replicas>,
     /// Authentication, authorization and the audit log.
     pub security: Security,
-    /// The connections that live here.
+    /// The connections that this shard serves.
     pub connections: Connections,
-    /// Fenced brokers that producers may still take for group coordinators.
+    /// Recently fenced brokers, for which transactional librdkafka producers may still wait as
+    /// their group coordinators.
     pub lost_coordinators: LostCoordinators,
-    /// New partitions whose logs requests wait for.
+    /// New partitions whose logs are still being opened. Requests wait for these logs.
     pub new_logs: NewLogs,
     /// The quotas of clients.
     pub quotas: Quotas,
     /// Its metrics.
     pub metrics: ShardMetrics,
-    /// Where the time of its produces and fetches goes.
+    /// The stage times of its produces and fetches, and the log of slow requests.
     pub stages: Stages,
     /// The broker that holds this shard.
     services: OnceCell<Weak<dyn Services>>,
@@ -91,7 +92,7 @@ impl Shard {
         shard
     }
 
-    /// Introduces the broker that holds this shard, before the shard gets any work.
+    /// Sets the broker that holds this shard. This must happen before the shard gets any work.
     pub fn set_services(&self, services: &Rc<impl Services>) {
         let services = Rc::downgrade(services);
         assert!(self.services.set(services).is_ok(), "a shard has one broker");

@@ -34,8 +34,8 @@ pub enum Unverified {
     Later(ErrorCode),
 }
 
-/// Verifies writes to partitions that this broker leads. Each write is a partition and the base sequence of its batch.
-/// Their request holds memory of `share`.
+/// Verifies writes to partitions that this broker leads. Each write is a partition and the base
+/// sequence of its batch. `share` is the pool in which their request holds memory.
 pub async fn verify(
     shard: &Rc<Shard>,
     share: Share,
@@ -79,7 +79,8 @@ pub async fn verify(
                 Err(code) => {
                     add(&shard.metrics.verifications_failed, 1);
                     results[at] = Err(unverified(writer, code));
-                    // After another error the producer repeats this batch, and no later one may overtake it.
+                    // After a retriable error, the verification stays open: the producer repeats
+                    // this batch, and no later batch may overtake it.
                     if matches!(results[at], Err(Unverified::Refused(_))) {
                         refused.push((writes[at].0, ticket));
                     }
@@ -116,7 +117,8 @@ pub async fn verify(
     results
 }
 
-/// Returns once a request has held memory of `share` for too long. So a coordinator that hangs holds up only its own producers.
+/// Returns once the request has waited for `CROWDED_WAIT_MAX`, and other requests wait for its pool
+/// `share`. So a coordinator that hangs holds up only its own producers.
 async fn crowded(shard: &Shard, share: Share) {
     loop {
         sleep(CROWDED_WAIT_MAX).await;

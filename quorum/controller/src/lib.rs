@@ -114,7 +114,8 @@ pub struct Decision<R> {
 }
 
 impl<R> Decision<R> {
-    /// Changes nothing. The answer comes once all earlier decisions are committed.
+    /// A decision that changes nothing. Its answer is sent once all earlier decisions are
+    /// committed.
     pub const fn read(response: R) -> Self {
         Self::atomic(Vec::new(), response)
     }
@@ -123,7 +124,7 @@ impl<R> Decision<R> {
         Self { records, atomic: true, response }
     }
 
-    /// Each of these records can take effect alone.
+    /// A decision whose records need not take effect together.
     const fn each(records: Vec<MetadataRecord>, response: R) -> Self {
         Self { records, atomic: false, response }
     }

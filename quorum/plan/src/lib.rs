@@ -1,11 +1,13 @@
-//! The plan of a command that replaces the state of a topic: a return, a promotion, a restore or a repair.
+//! The plan of a command that replaces the state of a topic: `mirror return`, `mirror promote`, a
+//! restore or a repair.
 //!
 //! The command describes the topic before and after, and [`differences`] compares the two. Pure.
 //!
 //! Invariants:
 //!
-//! - A row that loses, exposes or revives something needs consent, unless the command clears that.
-//! - What cannot be compared has such a row too.
+//! - A row that loses, exposes or revives something needs consent, unless the command clears
+//!   `needs_consent`.
+//! - Anything that cannot be compared gets a row that needs consent too.
 
 #![no_std]
 
@@ -25,16 +27,16 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// All that a topic has.
+/// A topic's records, configs, ACLs and group offsets.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TopicState {
-    /// By the index of the partition.
+    /// The logs, by the index of their partition.
     pub logs: BTreeMap<i32, Log>,
     /// The configs in force.
     pub configs: BTreeMap<String, String>,
     /// The ACLs that apply to it.
     pub access: Access,
-    /// By group and partition.
+    /// The committed offsets, by group and partition.
     pub offsets: BTreeMap<(String, i32), i64>,
 }
 
@@ -45,12 +47,13 @@ pub struct Log {
     pub start: i64,
     /// The log end offset.
     pub end: i64,
-    /// From this offset on, compaction has removed records whose successors the log lacks.
+    /// From this offset on, keys may be missing: compaction has removed records in favour of newer
+    /// ones that this log lacks.
     pub lacks_keys_from: Option<i64>,
 }
 
 impl Log {
-    /// A log with all its keys.
+    /// A log that lacks no key.
     pub const fn new(start: i64, end: i64) -> Self {
         Self { start, end, lacks_keys_from: None }
     }
@@ -75,7 +78,7 @@ pub enum Subject {
     Acls,
     /// The offsets of all its groups.
     Offsets,
-    /// All that the topic has.
+    /// The whole topic.
     All,
 }
 
@@ -98,7 +101,7 @@ impl fmt::Display for Subject {
 /// What a difference means for the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// None of the others.
+    /// A difference that loses, exposes and revives nothing.
     Changes,
     /// Records or the offset of a group are gone.
     Loses,
@@ -106,7 +109,7 @@ pub enum Effect {
     Exposes,
     /// Deleted records are back.
     Revives,
-    /// It cannot be compared, so it may be any of these.
+    /// The two states cannot be compared, so any of the other effects is possible.
     Unknown,
 }
 
@@ -134,11 +137,12 @@ pub struct Difference {
     pub before: Option<String>,
     /// Its value after the command.
     pub after: Option<String>,
-    /// What that means.
+    /// What the difference means for the clients.
     pub effect: Effect,
     /// How many offsets are lost or revived, if they can be counted.
     pub offsets: Option<i64>,
-    /// Whether the command must ask. The command clears it for a row that it only prints.
+    /// Whether the command must ask for confirmation. The command clears this for a row that it
+    /// only prints.
     pub needs_consent: bool,
 }
 

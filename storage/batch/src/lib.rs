@@ -1,6 +1,6 @@
 //! Record batches, format v2: header, validation at append, compression, iteration, building.
 #![doc = include_str!("checks.md")]
-// Tests print and panic like any other: they have std.
+// Tests need std to print and to panic.
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

@@ -21,17 +21,18 @@ pub enum Activity {
     Flush,
     /// Stores the indexes and the producer snapshot of sealed segments.
     Store,
-    /// Stores what the log lacks: tombstones, or segments that are in tiered storage.
+    /// Writes the files that record what the log lacks: removed tombstones, or segments that are
+    /// only in tiered storage.
     Tombstones,
     /// Reads files, and rebuilds damaged indexes.
     Read,
     /// Chooses or removes expired segments.
     Retention,
-    /// Compacts the log. A pass gives up once it could not begin again.
+    /// Compacts the log. The pass gives up once `may_begin` is false for it.
     Pass,
-    /// Repairs a damaged segment. A repair gives up once it could not begin again.
+    /// Repairs a damaged segment. The repair gives up once `may_begin` is false for it.
     Repair,
-    /// Stores a result of a pass or a repair.
+    /// Stores one result of a compaction pass or of a repair.
     PassStep,
     /// Puts cleaned segments in the place of the old ones, or writes over damaged bytes.
     Swap,
@@ -55,7 +56,7 @@ const CONFLICTS: &[(Activity, Activity)] = &[
     (Flush, Flush),       // Of two flushes, the kernel reports an error to only one (fsyncgate).
     (Store, Store),       // A producer snapshot proves that all earlier segments are stored.
     (Tombstones, Tombstones), // Both write the same temporary file.
-    (Suspend, Suspend),   // Each decides from the segments that it finds.
+    (Suspend, Suspend),   // Each plans with segments that the other changes.
     (Commit, Suspend),    // A commit would give the journal batches for files that change.
     (Retention, Suspend), // A name could belong to another segment or topic by then.
     (PassStep, Suspend),  // The pass has checked that its records are still there.
@@ -67,7 +68,7 @@ const CONFLICTS: &[(Activity, Activity)] = &[
     (Read, Exclusive),    // A reader relies on positions in the files.
     (Read, Swap),         // A cleaned segment has other positions.
     (Retention, Swap),    // Both remove segments.
-    (Pass, Move),         // A copy continues where its file of the same name ends.
+    (Pass, Move),         // A move resumes by file name, and a pass reuses names.
     (Close, Pass),        // The directory may belong to the next topic of this name afterwards.
     (Pass, Repair),       // Both replace segments, with the same temporary files.
     (Repair, Move),       // A copy would keep the damaged bytes.
@@ -75,7 +76,7 @@ const CONFLICTS: &[(Activity, Activity)] = &[
     (Close, Move),        // A move removes its future directory first.
 ];
 
-/// For each activity, the bits of [`Activities::present`] that keep it from beginning.
+/// For each activity, the bits of [`Activities::present`] that block it.
 const BLOCKERS: [u32; COUNT] = {
     let (mut blockers, mut row) = ([0; COUNT], 0);
     while row < CONFLICTS.len() {
@@ -111,24 +112,24 @@ impl Activities {
         self.counts[activity as usize] + self.counts[COUNT + activity as usize] > 0
     }
 
-    /// A task begins to wait.
+    /// Notes that a task begins to wait for this activity.
     pub fn ask(&mut self, activity: Activity) {
         self.count(COUNT + activity as usize, 1);
     }
 
-    /// A task waits no longer.
+    /// Notes that a task no longer waits for this activity.
     pub fn withdraw(&mut self, activity: Activity) {
         self.count(COUNT + activity as usize, -1);
     }
 
-    /// A task begins to run.
+    /// Notes that a task begins this activity.
     #[inline]
     pub fn begin(&mut self, activity: Activity) {
         assert!(self.may_begin(activity), "{activity:?} conflicts with {self:?}");
         self.count(activity as usize, 1);
     }
 
-    /// A task has run.
+    /// Notes that a task has finished this activity.
     #[inline]
     pub fn end(&mut self, activity: Activity) {
         self.count(activity as usize, -1);

@@ -1,9 +1,11 @@
-//! One partition's log, decided: segments, indexes, recovery, producer state, retention, checkpoints.
+//! The rules of one partition's log: segments, indexes, recovery, producer state, retention,
+//! checkpoints.
 //!
-//! Pure: bytes, listings and times come in; places, plans and file contents go out. The shell in
-//! `node/store` owns every file and does what is decided here. Formats and names are Kafka's.
+//! Pure: the inputs are bytes, directory listings and times. The results are the positions of
+//! batches, plans and file contents. The shell in `node/store` owns every file and does what is
+//! decided here. Formats and names are Kafka's.
 
-// Tests print and panic like any other: they have std.
+// Tests need std to print and to panic.
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

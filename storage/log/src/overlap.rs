@@ -1,28 +1,31 @@
 //! Decides whether a group commit begins while earlier ones of its route are in flight.
 //!
-//! Without that, a batch waits for the running write and then for its own. On a fast drive this wait is short, and makes the groups
-//! larger. A drive that serves one request at a time, or is at its quota, would only queue the writes. So writes overlap while the
-//! drive is slow, and while a write beside others takes less than those two waits.
+//! Without overlap, a batch waits for the running write and then for its own. On a fast drive this
+//! wait is short, and makes the groups larger. A drive that serves one request at a time, or is at
+//! its quota, would only queue the writes. So writes overlap while the drive is slow, and while a
+//! write beside others takes less than those two waits.
 
 use core::time::Duration;
 
 /// The most groups of one route that are in flight.
 pub const GROUPS_MAX: usize = 4;
-/// The time of a write's bytes at 500 MB/s. It does not count as latency.
+/// The nanoseconds that one byte takes at 500 MB/s. This part of a write's time does not count as
+/// latency.
 const BYTE_NANOS: u64 = 2;
-/// Writes without overlap after it has not paid. The pause grows while the trials fail.
+/// How many writes go without overlap after overlapping was too slow. Then it is tried again. The
+/// pause grows while these trials fail.
 const PAUSE_WRITES_MIN: u32 = 32;
 const PAUSE_WRITES_MAX: u32 = 8_192;
 /// A trial has succeeded after this many overlapping writes.
 const TRIAL_WRITES: u32 = 128;
 
-/// What one route has measured.
+/// The write times that one route has measured.
 #[derive(Debug)]
 pub struct Overlap {
     slow_nanos: u64,
     /// The average time of a write that began alone; 0 before the first one.
     alone_nanos: u64,
-    /// The same without the time of its bytes.
+    /// That average without the transfer time of the writes' bytes.
     latency_nanos: u64,
     /// The average time of a write that began beside others.
     beside_nanos: u64,
@@ -32,7 +35,7 @@ pub struct Overlap {
 }
 
 impl Overlap {
-    /// For a drive that counts as slow from this latency on.
+    /// Creates the state for a drive that counts as slow if its latency exceeds `slow`.
     pub fn new(slow: Duration) -> Self {
         Self {
             slow_nanos: u64::try_from(slow.as_nanos()).unwrap_or(u64::MAX),
@@ -50,7 +53,8 @@ impl Overlap {
         self.paused_writes == 0 && self.latency_nanos > self.slow_nanos
     }
 
-    /// The least time between the beginnings of overlapping writes. Writes that begin together end together, and then none is free.
+    /// The least time between the beginnings of overlapping writes. Writes that begin together also
+    /// end together, and a batch that arrives meanwhile would find no free lane.
     pub const fn spacing(&self) -> Duration {
         Duration::from_nanos(self.latency_nanos / GROUPS_MAX as u64)
     }

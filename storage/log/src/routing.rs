@@ -16,17 +16,18 @@ use core::time::Duration;
 
 use flowstone_types::Instant;
 
-/// In a window under load, the backlog becomes durable at least so many times. So a slow disk is measured, too.
+/// A *window* is one measurement. Under load, it lasts until this many times the average backlog
+/// has become durable, so that a slow disk is measured reliably too.
 const WINDOW_BACKLOGS_MIN: u128 = 2;
 /// Windows between two trials. The pause grows while the trials lose: at its longest, they take under 1 % of the time.
 const PAUSE_WINDOWS_MIN: u32 = 16;
 const PAUSE_WINDOWS_MAX: u32 = 256;
 /// How many windows a trial waits for the logs to change their route.
 const TRIAL_WINDOWS_MAX: u32 = 16;
-/// A medium write goes to its segment only if at most so many times its bytes are journaled and not yet written there. The
-/// producer would wait for those bytes, too.
+/// A medium write goes to its segment only if the log has at most this many times as many bytes
+/// that are only in the journal. The producer would have to wait for those bytes, too.
 const UNWRITTEN_FACTOR_MAX: u64 = 4;
-/// Journaled bytes of one log at which they are written to its segment.
+/// Once a log has this many bytes that are only in the journal, they are written to its segment.
 const WRITE_BACK_BYTES: u64 = 1 << 20;
 
 /// Where batches become durable.
@@ -66,13 +67,13 @@ impl Default for RouteLimits {
             window: Duration::from_millis(100),
             // Between the latencies of a local NVMe drive and of a cloud volume.
             slow_latency: Duration::from_micros(400),
-            // Each group looks at all of them.
+            // The limit keeps commits cheap, because each group scans all these batches.
             early_batches_max: 4_096,
         }
     }
 }
 
-/// What a disk has done for some shards.
+/// The counters of one disk, for one shard or summed over the shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskTotals {
     /// The bytes that were not durable yet, integrated over time.
@@ -109,7 +110,7 @@ pub struct Router {
     phase: Phase,
     /// The route of medium writes under load.
     preferred: Route,
-    /// The average cost of the preferred route in this phase.
+    /// The average cost of the preferred route since the load began.
     cost: Option<u128>,
     pause_windows: u32,
     windows_to_trial: u32,
@@ -132,7 +133,7 @@ struct Window {
 }
 
 impl DiskTotals {
-    /// Adds what a shard's counters have grown by.
+    /// Adds the growth of a shard's counters from `before` to `now`.
     const fn add_growth(&mut self, before: &Self, now: &Self) {
         self.backlog_byte_nanos += now.backlog_byte_nanos - before.backlog_byte_nanos;
         self.durable_bytes += now.durable_bytes - before.durable_bytes;
@@ -166,7 +167,8 @@ impl Route {
         }
     }
 
-    /// The journal wears the disk twice as fast, so it must be clearly faster to win.
+    /// The cost of a route with this wait. The journal wears the disk twice as fast, so it must be
+    /// clearly faster to win.
     const fn cost(self, wait_nanos: u128) -> u128 {
         match self {
             Self::Journal => wait_nanos * 5,
@@ -193,8 +195,8 @@ impl Routing {
         }
     }
 
-    /// Whether a log that just journaled `bytes` is to be written to its segment: because it has enough for a large write, or
-    /// so that its next write can go there.
+    /// Whether a log that has just journaled `bytes` should be written to its segment now. That is
+    /// so if it has enough for a large write, or if its next write should go to the segment.
     pub fn wants_write_back(&self, bytes: u64, unwritten_bytes: u64) -> bool {
         unwritten_bytes >= WRITE_BACK_BYTES
             || (self.is_medium(bytes) && self.current == Route::Segments)
@@ -259,7 +261,7 @@ impl Router {
         }
     }
 
-    /// Ends the window if it is long enough.
+    /// Ends the current measurement if it has lasted long enough, and updates the choice of route.
     fn measure(&mut self, limits: &RouteLimits, now: Instant) {
         let elapsed = now.since(self.window.began);
         if elapsed < limits.window {

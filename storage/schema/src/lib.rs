@@ -61,7 +61,8 @@ pub trait Message: Field + Default {
     const VERSION_MIN: i16;
     /// Newest version that can be read and written.
     const VERSION_MAX: i16;
-    /// First version in the compact notation with tagged fields (KIP-482); [`NEVER`] where none is.
+    /// First version in the compact notation with tagged fields (KIP-482). [`NEVER`] if no version
+    /// has it.
     const FLEXIBLE_SINCE: i16;
 
     /// Appends this message in `version`. On an error `out` holds part of it.
@@ -72,7 +73,7 @@ pub trait Message: Field + Default {
         result
     }
 
-    /// The same, without a copy of long byte fields.
+    /// As `encode`, but without copying long byte fields.
     fn encode_to(&self, version: i16, out: &mut Writer) -> Result<(), EncodeError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
             return Err(EncodeError::UnknownVersion { name: Self::NAME, version });
@@ -80,7 +81,7 @@ pub trait Message: Field + Default {
         self.write(Encoding::of::<Self>(version), out)
     }
 
-    /// This message in `version`, alone.
+    /// Encodes this message in `version` into a new vector.
     fn to_vec(&self, version: i16) -> Result<Vec<u8>, EncodeError> {
         let mut out = Vec::new();
         self.encode(version, &mut out)?;
@@ -95,7 +96,7 @@ pub trait Message: Field + Default {
         Ok(message)
     }
 
-    /// The same. Its byte fields share the memory of `bytes`.
+    /// As `decode`, but the message's byte fields share the memory of `bytes`.
     fn decode_sharing(version: i16, bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::sharing(bytes);
         let message = Self::decode_from(version, &mut reader)?;
@@ -117,7 +118,7 @@ pub trait Message: Field + Default {
 
 /// A request, and the message that answers it. Both have the same versions.
 pub trait Request: Message {
-    /// Its answer.
+    /// The type of the response.
     type Response: Message;
 }
 
@@ -131,7 +132,7 @@ macro_rules! answered {
     )+ };
 }
 
-/// What the macro's expansion names; not for other use.
+/// Items that the macro's expansion needs. They are not for other use.
 #[doc(hidden)]
 pub mod __private {
     pub use alloc::vec::Vec;

@@ -3,7 +3,7 @@
 //! Pure: nothing here reads a clock or draws random numbers. Callers pass both as values, so that a
 //! simulation can replay them.
 
-// Tests print and panic like any other: they have std.
+// Tests need std to print and to panic.
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;
@@ -45,7 +45,8 @@ impl fmt::Display for Offset {
     }
 }
 
-/// Count of leaderships of a partition (or of the metadata quorum); `NONE` (-1) where unknown.
+/// A number that grows with each change of the leader of a partition, or of the metadata quorum.
+/// `NONE` (-1) if it is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LeaderEpoch(pub i32);
 
@@ -96,7 +97,8 @@ impl ProducerId {
 /// Which tombstones and transaction markers a compacted log lacks. It is stored with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TombstoneState {
-    /// The offset after the last one that this log, or the log that it was copied from, has removed. `None` if that is unknown.
+    /// The offset after the last tombstone or marker that this log, or the log that it was copied
+    /// from, has removed. `None` if that is unknown.
     pub expired_below: Option<Offset>,
     /// The leader that the log is being copied from, until the log has all committed records.
     pub copying_from: Option<NodeId>,

@@ -9,11 +9,11 @@ use std::ops::Range;
 
 /// A record's header has its type, the TLS version, and the length of the rest.
 pub const HEADER_BYTES: usize = 5;
-/// The most content of a record.
+/// The most bytes of plaintext in a TLS record.
 pub const CONTENT_BYTES_MAX: usize = 16 << 10;
 /// The most bytes of a TLS record, with its header.
 pub const RECORD_BYTES_MAX: usize = HEADER_BYTES + CONTENT_BYTES_MAX + 256;
-/// The most that we add to the content of a record.
+/// The most bytes that we add to the content of a record.
 pub const OVERHEAD_MAX: usize = HEADER_BYTES + SENT_NONCE_BYTES + TAG_LEN;
 /// With AES-GCM in TLS 1.2, each record begins with the end of its nonce.
 const SENT_NONCE_BYTES: usize = 8;

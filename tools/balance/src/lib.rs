@@ -47,11 +47,11 @@ pub struct Tolerance {
     pub share: f64,
     /// A broker may always be this many bytes from its even share.
     pub bytes: u64,
-    /// The same for its traffic.
+    /// A broker's traffic may always be this far from its even share.
     pub traffic: u64,
 }
 
-/// What a broker carries.
+/// The load of one broker.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Load {
     /// The size of its replicas.
@@ -68,14 +68,14 @@ pub struct Load {
 #[derive(Clone, Debug)]
 struct Node {
     id: i32,
-    /// A number for its rack. Brokers without a rack have one each.
+    /// A number for the broker's rack. Each broker without a rack has a number of its own.
     rack: usize,
     disk_bytes: u64,
     is_active: bool,
     load: Load,
 }
 
-/// A plan in the making.
+/// A plan that is being built.
 #[derive(Clone, Debug)]
 pub struct Planner<'a> {
     partitions: &'a [Partition],
@@ -118,7 +118,7 @@ impl<'a> Planner<'a> {
         all.filter(|(at, new): &(usize, Vec<i32>)| *new != self.partitions[*at].replicas)
     }
 
-    /// What each broker carries with this plan.
+    /// The load of each broker with this plan.
     pub fn loads(&self) -> BTreeMap<i32, Load> {
         self.nodes.iter().map(|node| (node.id, node.load)).collect()
     }
@@ -127,7 +127,7 @@ impl<'a> Planner<'a> {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].is_active)
     }
 
-    /// The replicas of a partition in the rack of `node`, without the one on `leaving`.
+    /// How many replicas of a partition are in the rack of `node`, without the one on `leaving`.
     fn in_rack(&self, partition: usize, node: usize, leaving: usize) -> usize {
         let others = self.planned[partition].iter().filter(|other| **other != leaving);
         others.filter(|other| self.nodes[**other].rack == self.nodes[node].rack).count()
@@ -169,7 +169,8 @@ struct Band {
 }
 
 impl Band {
-    /// Includes at least `even` plus and minus `slack`, and the whole numbers next to `even`.
+    /// The band from `even` minus to `even` plus the larger of `even * share` and `slack`. It
+    /// always includes the whole numbers next to `even`.
     fn around(even: f64, share: f64, slack: u64) -> Self {
         let (width, below) = ((even * share).max(slack as f64), even as u64);
         let ceiling = |value: f64| value as u64 + u64::from(((value as u64) as f64) < value);

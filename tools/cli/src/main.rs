@@ -3,7 +3,7 @@
 //! Each subcommand is one file in `commands`. `client` talks to brokers, `dump` reads a node's
 //! files, `bench` is the load generator, and `failure` has the exit statuses.
 
-// It comes first, so that its macros apply to all other modules.
+// This module comes first, so that its macros apply to all other modules.
 #[macro_use]
 mod streams;
 
@@ -50,10 +50,11 @@ const VERSION: &str = match option_env!("FLOWSTONE_VERSION") {
     None => env!("CARGO_PKG_VERSION"),
 };
 
-/// Where a broker is if nobody says anything else.
+/// The bootstrap address if the user names none.
 const BOOTSTRAP: &str = "127.0.0.1:9092";
 
-/// Help is wrapped at this width, whatever the terminal has. An example with a line break in it could not be pasted.
+/// Help is wrapped at this width, whatever the terminal's width is. In a narrower wrap, examples
+/// would get line breaks, and could not be pasted.
 const HELP_COLUMNS: usize = 132;
 
 /// What every command takes.
@@ -98,7 +99,8 @@ impl Common {
         self.stated_bootstrap().or(own).unwrap_or(BOOTSTRAP)
     }
 
-    /// The same, if the user has named any.
+    /// The bootstrap brokers that the user has named, with `-b` or in the file of
+    /// `--command-config`.
     fn stated_bootstrap(&self) -> Option<&str> {
         self.bootstrap_server.as_deref().or(self.bootstrap_of_file.as_deref())
     }
@@ -300,7 +302,8 @@ fn main() -> ExitCode {
         eprintln!("flowstone: {why}");
         return ExitCode::from(Failure::Fips(why).status());
     }
-    // The console would lend the node's permissions to each visitor. `doctor` must also work with a wrong file.
+    // The console must not use the node's credentials, because each visitor would get the node's
+    // permissions. `doctor` must also work with an invalid `server.properties`.
     let may_be_node = !matches!(command, Command::Console(_) | Command::Doctor(_));
     if may_be_node && let Err(error) = common.find_own_node() {
         eprintln!("flowstone: {error:#}");

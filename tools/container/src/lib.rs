@@ -51,7 +51,7 @@ pub struct Plan {
     pub initial_controllers: Option<String>,
     /// The users that a new cluster starts with.
     pub users: Vec<ScramUser>,
-    /// Is set if the node replaces a broker with ZooKeeper.
+    /// Set if the variables describe a broker that uses ZooKeeper.
     pub zookeeper: Option<zookeeper::Broker>,
     /// The Kerberos configuration that the options of the JVM name.
     pub krb5_config: Option<String>,
@@ -60,7 +60,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Warnings about the variables that would only count for a new volume. The volume belongs to `cluster_id`.
+    /// Warnings about the variables that have an effect only on a new volume. The existing volume
+    /// belongs to `cluster_id`.
     pub fn ignored_after_first_start(&self, cluster_id: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         let stated = self.new_cluster_id.as_deref().filter(|id| *id != SHARED_CLUSTER_ID);
@@ -96,7 +97,7 @@ pub fn plan(
     let (mut variables, mut warnings) = (Variables::new(environment), Vec::new());
     let mut settings = files::mounted(files)?;
     let is_bitnami = variables.are_bitnamis();
-    // The image sets it, for commands that format or edit that file.
+    // The image itself sets this variable, for commands that format or edit that file.
     variables.take("KAFKA_CONF_FILE");
     variables.take_keys(&mut settings);
     files::apply_edits(&mut settings, files)?;

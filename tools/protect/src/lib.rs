@@ -2,12 +2,13 @@
 //!
 //! Bytes in, bytes out: no file, socket or clock. flowstone-tls draws the random numbers of the encryption.
 //!
-//! [`Rules`] has one [`Rule`] for some topics. [`Rule::apply`] writes a batch again. For each value, the reader of the
-//! format (`json`, `avro`, `protobuf`) walks the fields beside a tree of the rule's paths (`paths`), and `fields` changes
-//! single fields. [`decrypt`] is the same walk with a tree that matches every field. [`decode`] writes a key or a value as
-//! JSON, with the same schemas.
+//! [`Rules`] maps topics to their [`Rule`]. [`Rule::apply`] rewrites a batch. For each value, the
+//! reader of the format (`json`, `avro`, `protobuf`) walks the fields beside a tree of the rule's
+//! paths (`paths`), and `fields` changes single fields. [`decrypt`] is the same walk with a tree
+//! that matches every field. [`decode`] writes a key or a value as JSON, with the same schemas.
 //!
-//! Invariants of the rules: a byte of a record is written only if a rule names its field. No error has a byte of a record.
+//! Invariants of the rules: a byte of a record is written only if a rule names its field. No error
+//! message quotes a record.
 
 mod avro;
 mod batch;
@@ -39,5 +40,6 @@ pub use rules::{InvalidRules, Rule, Rules};
 pub use schemas::{SchemaText, Schemas};
 pub use value::decrypt;
 
-/// The most bytes of a value or a batch that the rules make. Encryption and the defaults of Avro make a record grow.
+/// The size limit of a value or a batch that the rules produce. Encryption and the defaults of Avro
+/// make a record grow.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;

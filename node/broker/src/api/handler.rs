@@ -56,8 +56,8 @@ pub type Changes<R> = fn(&R, &<R as ApiRequest>::Response) -> Vec<Change>;
 /// What the broker must know of an API besides its response: permissions, error codes and audit
 /// events. A *row* is the API's entry in the table of `flowstone_wire`.
 pub trait Handler: ApiRequest {
-    /// The response if the client lacks the permission on the cluster, or the active controller has
-    /// not answered. If the row allows either case, `None` is a compile error.
+    /// Makes the response if the client lacks the permission on the cluster, or the active
+    /// controller has not answered. If the API's row allows either case, `None` is a compile error.
     const REFUSED: Option<Refused<Self>>;
 
     /// The lines for the audit log. If the API changes the cluster, `None` is a compile error.
@@ -74,7 +74,7 @@ pub trait Handler: ApiRequest {
     /// All error codes in a response, for the metrics. The code 0 may be among them.
     fn errors(response: &Self::Response) -> impl Iterator<Item = i16>;
 
-    /// Whether the changes of this sender go to the audit log.
+    /// Whether the changes that this client makes go to the audit log.
     fn is_audited(_: Call<'_>) -> bool {
         true
     }
@@ -92,9 +92,9 @@ pub trait Respond: Handler {
     async fn respond(request: Self, call: Call<'_>) -> Self::Response;
 }
 
-/// Takes a permitted request to its reply. Every [`Respond`] implements this trait. An API
-/// implements it directly if it replies later, sends records without a copy, or uses the sessions
-/// of its connection.
+/// Handles a permitted request, and encodes its reply. Every [`Respond`] implements this trait. An
+/// API implements it directly if it replies later, sends records without a copy, or uses the
+/// sessions of its connection.
 pub trait Serve: Handler {
     /// Handles a request. The returned future gives the reply.
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending;
@@ -118,8 +118,8 @@ impl<R: Respond> Serve for R {
     }
 }
 
-/// Asks the policy for all permissions that a request may need. That takes several rounds, because
-/// some questions depend on earlier answers, and the topics may change meanwhile.
+/// Asks the OPA policy for all permissions that a request may need. That takes several rounds,
+/// because some questions depend on earlier answers, and the topics may change meanwhile.
 pub async fn foresee(call: Call<'_>, request: &dyn Asks) {
     const ROUNDS_MAX: usize = 5;
     for _ in 0..ROUNDS_MAX {
@@ -130,7 +130,7 @@ pub async fn foresee(call: Call<'_>, request: &dyn Asks) {
     }
 }
 
-/// The response to a request of type `R`.
+/// Wraps the response to a request of type `R`, so that the metrics can count its error codes.
 pub fn response_to<R: Handler>(response: R::Response) -> Response {
     Response::new(response, |response| without_successes(&mut R::errors(response)))
 }
@@ -162,7 +162,7 @@ impl<R: Handler> Asks for R {
     }
 }
 
-/// Collects the permissions that a handler may ask for.
+/// Collects the permissions that a handler may check. Each is a *question* to the OPA policy.
 pub struct Questions<'a> {
     /// The sender of the request.
     pub client: &'a Client,

@@ -1,6 +1,9 @@
-//! Tells all shards while other brokers may lead in this broker's place without its knowledge.
+//! Detects a *doubt*: other brokers may have taken over this broker's partitions, and this broker
+//! would not know. During a doubt, a leader refuses `acks=1` records unless its followers still
+//! fetch.
 //!
-//! Invariant: a doubt outlasts its cause until the broker has new metadata. Only that shows whether it was fenced meanwhile.
+//! Invariant: a doubt outlasts its cause until the broker has new metadata. Only new metadata shows
+//! whether the broker was fenced meanwhile.
 
 use super::health;
 use super::membership::{interval, session};
@@ -16,9 +19,9 @@ use tracing::warn;
 
 /// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
 const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
-/// How often the causes are checked.
+/// How often the causes of doubts are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while there is a doubt.
+/// How often the causes are checked during a doubt.
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One reason to doubt the leaderships of this broker.
@@ -26,7 +29,7 @@ struct Doubt {
     has_cause: fn(&Broker) -> bool,
     /// How long a follower may take for its next fetch before its leader refuses `acks=1`.
     fetch_timeout: Duration,
-    /// For the log.
+    /// The cause, as the log line names it.
     why: &'static str,
     /// When the cause was last seen. `None` once the broker has newer metadata.
     seen_at: Option<Instant>,
@@ -52,10 +55,11 @@ impl Doubt {
 pub async fn watch(broker: Rc<Broker>) {
     let (node, membership) = (&broker.node, broker.membership());
     let fetch_timeout = fetch_timeout(node);
-    // A cut that has cost the controller's answers for a session has cost the followers' fetches for at least this long.
+    // A network partition that has kept the controller's answers away for a whole session has
+    // stopped the followers' fetches for at least this long.
     let of_one = session(node).saturating_sub(interval(node)).max(fetch_timeout);
     let timeouts = FetchTimeouts { of_all: fetch_timeout, of_one };
-    // The first one that holds decides.
+    // If several doubts apply, the first one gives the timeout and the log line.
     let mut doubts = [
         Doubt::new(
             |broker| session_left(broker).is_zero(),
@@ -111,17 +115,19 @@ pub async fn watch(broker: Rc<Broker>) {
     }
 }
 
-/// How long a follower that works may take for its next fetch.
+/// The longest time between two fetches of a healthy follower.
 pub(super) fn fetch_timeout(node: &Node) -> Duration {
     millis(node.config.settings.replica_fetch_wait_ms_max) + FOLLOWER_LATE_MAX
 }
 
-/// The time until the controller has answered no heartbeat for a session.
+/// The time left until a whole `broker.session.timeout.ms` has passed without an answer to a
+/// heartbeat.
 fn session_left(broker: &Broker) -> Duration {
     session(&broker.node).saturating_sub(now().since(broker.membership().answered.get()))
 }
 
-/// Whether the other nodes may take this broker's process for ended, and fence it within `flowstone.broker.disconnect.grace.ms`.
+/// Whether the other nodes may assume that this broker was killed, and fence it within
+/// `flowstone.broker.disconnect.grace.ms`.
 fn is_cut_off(broker: &Broker) -> bool {
     let membership = broker.membership();
     membership.has_lost_all_neighbours()

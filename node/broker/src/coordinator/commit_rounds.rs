@@ -1,4 +1,4 @@
-//! Gathers offset commits, so that they share their writes and the fetches of the followers.
+//! Gathers offset commits, so that one write and one fetch of each follower replicate many of them.
 //!
 //! A consumer that commits after each poll causes as many replicated writes as the records do. So
 //! while records are produced, its commits wait for the shard's next *round*, which passes all
@@ -28,7 +28,7 @@ const WAITING_MAX: usize = 32;
 /// The future of a coordinator's answer.
 pub type Coming = Pin<Box<dyn Future<Output = Answer>>>;
 
-/// A commit on its way to the coordinator of a partition.
+/// An offset commit on its way to the coordinator. `id` is its partition of `__consumer_offsets`.
 pub struct Commit {
     pub id: PartitionId,
     pub request: Request,

@@ -36,7 +36,7 @@ use text::{Family, Kind, Series};
 /// A row of the table.
 struct Metric {
     family: Family,
-    /// Writes its series from the results of a scrape.
+    /// Writes the metric's series from the results of a scrape.
     read: fn(&Scrape, &mut Series<'_>),
 }
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
-/// Clients cannot use a quarter of the process's file descriptors. A new log that gets no
+/// Connections leave a quarter of the process's file descriptors free. A new log that gets no
 /// descriptor goes offline, while a client can wait for its connection.
 const OWN_FILES_SHARE: usize = 4;
 /// Connections to the controller listener leave only an eighth free, so that they are still
@@ -101,7 +101,7 @@ fn is_without_ipv6(error: &std::io::Error) -> bool {
     errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Tells the operator how to correct the error.
+/// A hint that tells the operator how to correct a failed bind.
 fn why_not_bound(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => ". Another program listens there: stop it, or change listeners",
@@ -160,9 +160,9 @@ pub async fn accept(broker: Rc<Broker>, listener: Bound, plan: ListenerPlan) {
     while !counts.is_closed() {
         match listener.socket.accept().await {
             Ok(socket) => {
-                // At the limit of all connections, the accepted one waits here until another ends, as in Kafka.
-                // Later ones wait in the kernel. The check follows the accept, because other listeners accept
-                // connections too.
+                // At the connection limit, the accepted connection waits here until another one
+                // ends, as in Kafka. Later connections wait in the kernel. The check follows the
+                // accept, because other listeners accept connections too.
                 let limit = || match broker.view.config().settings.connections_max as usize {
                     _ if is_protected => usize::MAX,
                     limit => limit,

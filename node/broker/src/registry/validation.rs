@@ -1,7 +1,7 @@
 //! Checks a producer's batch against its schemas: performs what `flowstone_registry::validation` decides.
 //!
-//! A check begins on the shard, with the table that the node has. It continues on another thread if it takes more than a moment,
-//! and on a newer table if a schema is unknown.
+//! A check begins on the shard, with the node's current table of schemas. A long check continues on
+//! another thread. If a schema is unknown, the check waits for a newer table.
 
 use super::{caught_up, compiled, table};
 use crate::broker::Broker;
@@ -20,14 +20,16 @@ use std::time::Duration;
 
 /// How long one batch is checked on the shard.
 const ON_SHARD_MAX: Duration = Duration::from_millis(1);
-/// How long one batch is checked on another thread. Only a schema that is made to be slow comes near it.
+/// How long one batch is checked on another thread. Only a schema that is made to be slow comes
+/// near this limit.
 const OFF_SHARD_MAX: Duration = Duration::from_secs(10);
-/// How long a topic that only reports waits for a newer table.
+/// How long a batch waits for a newer table of schemas, if its topic only reports invalid records.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// After such a wait has failed, it goes by the table that the node has for so long.
+/// After such a wait has failed, those topics use the node's current table for this long, without
+/// waiting.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
-/// Checks a batch of a topic.
+/// Checks the records of a batch against the schemas of their topic.
 pub async fn validate(
     broker: &Rc<Broker>,
     topic: Arc<str>,
@@ -93,7 +95,8 @@ async fn newer_table(broker: &Rc<Broker>, validation: Validation) -> Result<Arc<
     Ok(table(broker).unwrap_or_default())
 }
 
-/// librdkafka shows only the message of the batch, so that message repeats the first fault.
+/// The refusal for these invalid records. librdkafka shows only the batch's error message, so that
+/// message repeats the first record's fault.
 fn invalid_records(refused: Vec<(i32, String)>) -> Option<Refusal> {
     let refusal = Refusal::new(ErrorCode::InvalidRecord, &refused.first()?.1);
     let record_errors = refused.into_iter().map(|(index, why)| (index, Some(why))).collect();

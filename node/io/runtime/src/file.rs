@@ -131,8 +131,8 @@ pub mod fs {
 
     use super::{Buffer, Bytes, DirEntry, File, OpenOptions, PAGE_BYTES, Path, Space, io, ring};
 
-    /// Paces the removal of a file. Gets the bytes that a step has freed and the time that it took,
-    /// and returns the pause before the next step. It is called on another thread.
+    /// Paces the removal of a file. The function gets the bytes that a step has freed and the
+    /// step's duration, and returns the pause before the next step. It is called on another thread.
     pub type Pause = dyn Fn(usize, Duration) -> Duration + Send;
 
     /// Creates a directory, and those above it.
@@ -244,6 +244,6 @@ pub mod fs {
         }
     }
 
-    /// The most that [`read`] reads at once.
+    /// The most bytes that [`read`] reads at once.
     const READ_BYTES: usize = 256 * PAGE_BYTES;
 }

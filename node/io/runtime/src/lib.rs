@@ -1,5 +1,5 @@
-//! Shards, tasks, timers, files, sockets and mailboxes, on io_uring or epoll. A simulated back end offers
-//! the same.
+//! Shards, tasks, timers, files, sockets and mailboxes, on io_uring or epoll. A simulated back end
+//! has the same interface.
 //!
 //! This is the only crate that touches the outside world. Everything above it is the same code in production
 //! and in the simulator. Two back ends have the same interface:
@@ -9,7 +9,7 @@
 //!
 //! Invariants of both:
 //!
-//! - A shard is one thread. What belongs to it leaves it only by [`mailbox`] or [`Connection::detach`].
+//! - A shard is one thread. Values leave a shard only by [`mailbox`] or [`Connection::detach`].
 //! - An operation owns its buffer until the kernel is done with it, even if the future is dropped.
 //! - Bytes that were sent never change, however long the kernel refers to their pages.
 //! - A write that was begun is completed.

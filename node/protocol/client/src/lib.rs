@@ -51,7 +51,7 @@ pub trait Socket {
     fn exchange(&self, frame: Bytes) -> impl Future<Output = Result<Bytes, String>>;
 }
 
-/// New connections, and time.
+/// Opens connections, and provides the clock.
 pub trait Network {
     /// The sockets of its connections.
     type Socket: Socket;
@@ -63,20 +63,20 @@ pub trait Network {
         timeout: Duration,
     ) -> impl Future<Output = Result<Connection<Self::Socket>, Error>>;
 
-    /// Waits.
+    /// Waits for `duration`.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
 
     /// The monotonic clock.
     fn now(&self) -> Instant;
 
-    /// The principals that a broker may make of the credentials of these connections, the likeliest first. It fails while
-    /// the credentials cannot be got.
+    /// The principals that a broker may derive from this client's credentials, the likeliest first.
+    /// Fails while the credentials are unavailable.
     fn likely_principals(&self) -> impl Future<Output = Result<Vec<String>, Error>> {
         std::future::ready(Ok(vec!["User:ANONYMOUS".to_owned()]))
     }
 }
 
-/// The result of a call whose I/O never waits, such as that of a test.
+/// Runs a future whose I/O never waits, as in a test, and returns its result.
 pub fn at_once<T>(call: impl Future<Output = T>) -> T {
     use std::task::{Context, Poll, Waker};
     match std::pin::pin!(call).poll(&mut Context::from_waker(Waker::noop())) {

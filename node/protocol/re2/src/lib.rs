@@ -18,7 +18,8 @@ const REPEATS_MAX: u32 = 1000;
 /// The characters of the texts that are matched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Alphabet {
-    /// ASCII without NUL, as in topic names. A Unicode class is cut down to these, because the whole class is too large to be repeated.
+    /// ASCII without NUL, as in topic names. A Unicode class is reduced to its ASCII characters,
+    /// because the whole class is too large to be repeated.
     Ascii,
     /// All characters.
     Unicode,
@@ -102,7 +103,8 @@ const PERL_CLASSES: [(&str, &str); 6] = [
     (r"\W", "[^0-9A-Za-z_]"),
 ];
 
-/// Takes an operator such as `*?` or `{2,3}`. A brace that starts no count is a literal.
+/// Consumes a repetition operator such as `*?` or `{2,3}`. A brace that starts no count is a
+/// literal.
 fn repetition<'a>(rest: &mut &'a str) -> Result<Option<&'a str>> {
     let counted =
         rest.strip_prefix('{').and_then(|it| it.split_once('}')).and_then(|(inside, _)| {
@@ -121,7 +123,8 @@ fn repetition<'a>(rest: &mut &'a str) -> Result<Option<&'a str>> {
     Ok(Some(operator))
 }
 
-/// Takes a class behind its opening bracket. RE2 has no nested classes, and no operators such as `&&`.
+/// Consumes a character class after its opening bracket. RE2 has no nested classes, and no
+/// operators such as `&&`.
 fn bracketed(rest: &mut &str, alphabet: Alphabet) -> Result<String> {
     let mut out = String::from(if eat(rest, "^") { "[^" } else { "[" });
     let empty = out.len();
@@ -141,7 +144,7 @@ fn bracketed(rest: &mut &str, alphabet: Alphabet) -> Result<String> {
     Ok(out + "]")
 }
 
-/// Takes a class such as `\d`, `\pN` or `\p{^Lu}`.
+/// Consumes a named class such as `\d`, `\pN` or `\p{^Lu}`.
 fn named_class(rest: &mut &str, alphabet: Alphabet) -> Option<String> {
     if let Some((_, same)) = PERL_CLASSES.iter().find(|(class, _)| eat(rest, class)) {
         return Some((*same).to_owned());
@@ -167,7 +170,7 @@ fn ascii_ranges(class: &str) -> Option<String> {
     Some(ranges)
 }
 
-/// Takes one character, which may be escaped.
+/// Consumes one character, which may be escaped.
 fn character(rest: &mut &str) -> Result<char> {
     let is_escaped = eat(rest, "\\");
     let first = rest.chars().next().ok_or(SyntaxError::Incomplete)?;
@@ -184,7 +187,7 @@ fn character(rest: &mut &str) -> Result<char> {
         }
         '0'..='7' => {
             let count = rest.bytes().take(3).take_while(|it| matches!(it, b'0'..=b'7')).count();
-            // One digit would be a back reference.
+            // A single digit other than 0 would be a back reference, which RE2 refuses.
             number(&rest[..count], 8).filter(|_| first == '0' || count > 1).zip(rest.get(count..))
         }
         _ => "afnrtv".find(first).map(|at| (char::from(b"\x07\x0c\n\r\t\x0b"[at]), behind)),

@@ -20,9 +20,9 @@ use flowstone_wire::tombstones::ExpiredBelow;
 pub struct PartitionRead {
     /// Whole batches, as they are on disk.
     pub parts: Vec<Bytes>,
-    /// Their length.
+    /// The total length of `parts`.
     pub bytes: usize,
-    /// Whether a limit kept further records out.
+    /// Whether the partition has further records that a limit kept out of this read.
     pub has_more: bool,
     /// Whether those records are on their way from tiered storage. The reader then calls [`tiered::wake_later`].
     pub awaits_store: bool,
@@ -40,11 +40,14 @@ pub struct PartitionRead {
     pub elsewhere: Option<NodeId>,
     /// Whether a follower gets OFFSET_MOVED_TO_TIERED_STORAGE. Apache Kafka needs the log start offset with that error.
     pub is_moved: bool,
-    /// For a follower of a compacted partition that is behind, and for a repair.
+    /// The offset after the last tombstone or marker that this log has removed. It is set for a
+    /// repair, and for a follower of a compacted partition that is behind.
     pub expired: Option<ExpiredBelow>,
-    /// Whether the follower is answered without records, too.
+    /// Whether the follower must get a response even without records, for example to learn a new
+    /// high watermark.
     pub has_news: bool,
-    /// Whether the same read finds nothing to tell until the partition changes.
+    /// Whether the partition is *at rest*: repeating this read finds nothing new until the
+    /// partition changes.
     pub is_at_rest: bool,
     /// How many nanoseconds the read has waited, and for what.
     pub wait: Option<(u64, Cause)>,
@@ -78,12 +81,12 @@ impl PartitionRead {
         self.has_more && self.bytes == 0
     }
 
-    /// What a response would say of the partition.
+    /// The offsets that a response would report for the partition.
     pub const fn said(&self) -> Said {
         Said { high_watermark: self.high_watermark.0, log_start: self.log_start.0 }
     }
 
-    /// The same for a partition at rest. `None` if it is not at rest.
+    /// The offsets of a partition that is at rest. `None` if it is not at rest.
     pub fn resting(&self) -> Option<Said> {
         self.is_at_rest.then_some(self.said())
     }
@@ -98,7 +101,7 @@ impl PartitionRead {
     }
 }
 
-/// The same, or the reason why nothing can be read.
+/// What was read from one partition, or the reason why nothing can be read.
 pub type ReadResult = Result<PartitionRead, Refusal>;
 
 /// The room that a response has for one partition.
@@ -106,9 +109,10 @@ pub type ReadResult = Result<PartitionRead, Refusal>;
 pub struct Room {
     /// Bytes that are left of the response's limit.
     pub bytes: usize,
-    /// Whether nothing was found yet. The next batch may then be larger than the room.
+    /// Whether the response has no records yet. The next batch may then exceed the limit (KIP-74).
     pub is_empty: bool,
-    /// Whether all partitions before it were served. Until then, it is served only if all of its records fit.
+    /// Whether all earlier partitions of the request were served. Until then, this partition is
+    /// served only if all of its records fit.
     pub is_its_turn: bool,
 }
 
@@ -122,16 +126,17 @@ pub struct Attempt {
 
 /// When to read a partition again.
 pub enum Again {
-    /// Not in this response.
+    /// The partition is not read again for this response.
     No,
-    /// After the partitions before it have been served. It has about this many bytes.
+    /// After the earlier partitions have been served. The partition has about this many bytes to
+    /// return.
     InTurn(usize),
     /// Once the response has this much memory for its first batch, which is sent whatever the limits are.
     WithMemory(usize),
 }
 
 impl Attempt {
-    /// An attempt that needs no other.
+    /// The final attempt for this response.
     pub fn last(result: ReadResult) -> Self {
         Self { result, again: Again::No }
     }
@@ -178,7 +183,8 @@ pub async fn read_partition<K>(
         }
     }
     if reader.is_replica() && wanted.offset < read.high_watermark.0 {
-        // After the read, because compaction may have removed a tombstone meanwhile. It may also have done so under an earlier policy.
+        // This is looked up after the read, because compaction may have removed a tombstone
+        // meanwhile. A topic that is not compacted now may have been compacted earlier.
         let matters = |offset: &Offset| {
             *offset > partition.log.log_start() || partition.replica().rules().is_compacted
         };
@@ -191,7 +197,7 @@ pub async fn read_partition<K>(
     Attempt { result: Ok(read), again }
 }
 
-/// Counts a read at its last attempt.
+/// Counts a read in the metrics. Only its last attempt is counted.
 fn count(partition: &Partition, reader: &Reader, bytes: usize) {
     let traffic = &partition.traffic;
     add(&traffic.fetch_requests, 1);
@@ -204,7 +210,7 @@ fn count(partition: &Partition, reader: &Reader, bytes: usize) {
     }
 }
 
-/// Counts a read that has failed.
+/// Counts a failed read in the metrics, and returns it as the final attempt.
 #[cold]
 fn refused(partition: &Partition, refusal: Refusal) -> Attempt {
     add(&partition.traffic.fetch_requests, 1);
@@ -212,7 +218,8 @@ fn refused(partition: &Partition, refusal: Refusal) -> Attempt {
     Attempt::last(Err(refusal))
 }
 
-/// Adds the records to `read` that the room, the request and the memory allow, below the end for the reader.
+/// Adds records below the offset `end` to `read`, as many as the response, the request's limit and
+/// the memory allow.
 async fn read_records<K>(
     partition: &Partition,
     wanted: &Wanted<K>,
@@ -272,7 +279,7 @@ async fn read_records<K>(
             Ok(first) if first.left_out > 0 && room.is_empty => {
                 (next, bytes_max) = (first.next, first.left_out);
             }
-            // The remote records end with a gap.
+            // The remote records end with a gap in the offsets. Continue after the gap.
             Ok(gap)
                 if gap.bytes == 0
                     && next < local_start

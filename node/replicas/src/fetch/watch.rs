@@ -1,25 +1,28 @@
 //! Tells a fetch which of its partitions have changed, whichever shards own them.
 //!
-//! A fetch that finds no records leaves a watch at the partition. The watch stays there, from request to request, until the
-//! partition changes. So neither side looks at a partition without traffic, and no message has to remove a watch.
+//! A fetch that finds no records leaves a watch at the partition. The watch stays there, from
+//! request to request, until the partition changes. So a partition without traffic costs neither
+//! shard any work, and no message has to remove a watch.
 //!
-//! A follower's session notes when its latest request arrived. That one time counts for all partitions that it watches.
+//! A follower's session notes when its latest request arrived. That arrival counts as a fetch of
+//! all partitions that the session watches.
 
 use flowstone_types::{Instant, NodeId};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Finds a waiting fetch from any shard.
+/// Identifies a waiting fetch, so that any shard can wake it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchKey {
-    /// The shard on which it waits.
+    /// The shard on which the fetch waits.
     pub shard: usize,
-    /// Its number there.
+    /// The fetch's number on that shard.
     pub number: u64,
 }
 
-/// What the fetches of one connection share with their partitions.
+/// The changed partitions of one connection. The partitions' shards add to this list, and the
+/// connection's fetches empty it.
 #[derive(Default)]
 pub struct ChangeList {
     changed: Mutex<Changed>,
@@ -29,21 +32,24 @@ pub struct ChangeList {
 
 #[derive(Default)]
 struct Changed {
-    /// The slots whose partitions have changed. A watch adds its slot once for each time that it was left.
+    /// The changed partitions, by their *slots*: the numbers by which the connection knows them. A
+    /// watch adds its slot once for each time that it was placed at its partition.
     slots: Vec<u32>,
     /// The fetch to wake at the next change.
     waiting: Option<FetchKey>,
 }
 
 impl ChangeList {
-    /// Calls `changed` with each slot whose partition has changed since the last call. No fetch waits any more.
+    /// Calls `changed` with each slot whose partition has changed since the last call. Later
+    /// changes wake no fetch until `wake_at_next` is called again.
     pub fn take(&self, changed: impl FnMut(u32)) {
         let mut list = self.lock();
         list.waiting = None;
         list.slots.drain(..).for_each(changed);
     }
 
-    /// Has the next change wake this fetch. Returns `false` if there is a change already.
+    /// Arranges that the next change wakes this fetch. Returns `false` if there is a change
+    /// already.
     pub fn wake_at_next(&self, fetch: FetchKey) -> bool {
         let mut list = self.lock();
         let is_empty = list.slots.is_empty();
@@ -51,13 +57,14 @@ impl ChangeList {
         is_empty
     }
 
-    /// A follower has repeated its fetch of all partitions that it watches.
+    /// Notes when a follower's latest request has arrived. That request counts as a fetch of all
+    /// watched partitions.
     pub fn heard(&self, at: Instant) {
         self.heard.store(at.0, Release);
     }
 
     fn lock(&self) -> MutexGuard<'_, Changed> {
-        // A panic ends the process.
+        // The mutex is never poisoned, because a panic ends the process.
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,7 +81,8 @@ struct Shared {
     slot: u32,
     at_high_watermark: AtomicBool,
     at_log_end: AtomicBool,
-    /// When the last request arrived that had this partition. [`Instant::NEVER`] until the watch ends.
+    /// When the last request that included this partition arrived. [`Instant::NEVER`] until the
+    /// watch ends.
     ended: AtomicU64,
 }
 
@@ -90,7 +98,7 @@ impl Watch {
         })))
     }
 
-    /// What is left at the partition.
+    /// The handle that the partition keeps.
     pub const fn as_ref(&self) -> &WatchRef {
         &self.0
     }
@@ -108,7 +116,7 @@ impl WatchRef {
         self.0.ended.load(Acquire) != Instant::NEVER.0
     }
 
-    /// When the latest request arrived that had this partition.
+    /// When the latest request that included this partition arrived.
     fn heard(&self) -> Instant {
         let latest = self.0.list.heard.load(Acquire);
         Instant(latest.min(self.0.ended.load(Acquire)))
@@ -128,14 +136,16 @@ impl WatchRef {
 /// The watches at one partition.
 #[derive(Default)]
 pub struct Watches {
-    /// Of consumers, and of followers that tell their high watermark.
+    /// The watches for the high watermark: those of consumers, and of followers that report their
+    /// own high watermark.
     high_watermark: Vec<WatchRef>,
-    /// Of followers.
+    /// The watches for the log end, each with its follower.
     log_end: Vec<(NodeId, WatchRef)>,
 }
 
 impl Watches {
-    /// Leaves a watch until the next change of the high watermark, unless it is here already.
+    /// Keeps a watch until the next change of the high watermark. A watch that is already here is
+    /// not added again.
     pub fn add_for_high_watermark(&mut self, watch: &WatchRef) {
         if !watch.0.at_high_watermark.swap(true, AcqRel) {
             make_room(&mut self.high_watermark, WatchRef::has_ended);
@@ -143,7 +153,8 @@ impl Watches {
         }
     }
 
-    /// The same for a follower, until the next append. `heard` is called for watches that have ended, as by [`Self::hear`].
+    /// Keeps a follower's watch until the next append. Before ended watches are removed, `heard` is
+    /// called as by [`Self::hear`], so that their last fetch still counts.
     pub fn add_for_log_end(
         &mut self,
         follower: NodeId,
@@ -164,7 +175,7 @@ impl Watches {
         self.log_end.iter().for_each(|(node, watch)| heard(*node, watch.heard()));
     }
 
-    /// Tells the watches of the high watermark of a change, and removes them.
+    /// Fires and removes the watches for the high watermark.
     pub fn high_watermark_changed(&mut self, mut wake: impl FnMut(FetchKey)) {
         for watch in self.high_watermark.drain(..) {
             watch.0.at_high_watermark.store(false, Release);
@@ -172,7 +183,7 @@ impl Watches {
         }
     }
 
-    /// The same for the log end.
+    /// Fires and removes the watches for the log end.
     pub fn log_end_changed(&mut self, mut wake: impl FnMut(FetchKey)) {
         for (_, watch) in self.log_end.drain(..) {
             watch.0.at_log_end.store(false, Release);
@@ -186,7 +197,7 @@ impl Watches {
 fn make_room<T>(list: &mut Vec<T>, mut has_ended: impl FnMut(&T) -> bool) {
     if list.len() == list.capacity() {
         list.retain(|watch| !has_ended(watch));
-        list.reserve(list.len()); // The next look comes after as many watches as this one saw.
+        list.reserve(list.len()); // Keeps these scans rare.
     }
 }
 

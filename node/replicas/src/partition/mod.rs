@@ -1,8 +1,9 @@
 //! One partition on the shard that owns it: its log, its replica, and what requests ask of them.
 //!
-//! `flowstone_partition` decides whether this broker leads, what is committed, and who waits. This file passes it the
-//! questions of clients. `shell.rs` performs its effects, `following.rs` has what only followers do, `leading.rs` what the
-//! leader does for followers and for the controller, `throttled.rs` slows replication.
+//! `flowstone_partition` decides whether this broker leads, what is committed, and which requests
+//! wait. This file passes the clients' requests to that crate. `shell.rs` performs its effects,
+//! `following.rs` has what only followers do, `leading.rs` what the leader does for followers and
+//! for the controller, `throttled.rs` slows replication.
 
 mod acks;
 mod following;
@@ -53,16 +54,16 @@ pub enum Uncommitted {
 /// Why a batch was not appended.
 #[derive(Clone, Debug)]
 pub enum NotAppended {
-    /// The replica does not allow it.
+    /// The replica refuses the append, for example because it is not the leader.
     Refused(Refused),
-    /// The log may not continue what tiered storage has.
+    /// The log is not known to continue the records in tiered storage.
     Tiered(Box<Refusal>),
-    /// The log did not take it.
+    /// The log refuses the batch.
     Log(AppendError),
 }
 
 impl NotAppended {
-    /// Whether the same batch may be taken later.
+    /// Whether the refusal is temporary, so that a retry of the same batch may succeed.
     const fn is_for_the_moment(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::Tiered(_) | Self::Log(AppendError::DiskFull))
     }
@@ -84,12 +85,14 @@ pub struct Partition {
     pub id: PartitionId,
     /// The topic's name.
     pub topic: Arc<str>,
-    /// Its log. It is counted here, so that its watcher can refer to it without keeping it.
+    /// The partition's log. The `Rc` lets the log's watcher hold a weak reference, which does not
+    /// keep the log open.
     pub log: Rc<Log>,
     /// Counters for metrics.
     pub traffic: Traffic,
     shell: Rc<Shell>,
-    /// The last leader epoch whose leader did not know of it, and since when.
+    /// On a follower: the last leader epoch whose leader did not know yet that it leads, and when
+    /// that leader first refused a fetch.
     refused: Cell<(LeaderEpoch, Instant)>,
     throttled: Cell<Throttled>,
 }
@@ -145,7 +148,7 @@ impl Partition {
     /// Applies changed brokers. They decide which replicas may join the ISR.
     pub fn brokers_changed(&self, image: &Arc<Image>) {
         self.shell.wake_remote(); // The last broker of Apache Kafka may have left.
-        // During a truncation, the metadata that makes it the leader may wait.
+        // During a truncation, the metadata that makes this replica the leader may still be queued.
         if !self.is_led() && !self.is_truncating() {
             return;
         }
@@ -163,12 +166,12 @@ impl Partition {
         }
     }
 
-    /// Whether this broker leads it.
+    /// Whether this broker leads the partition.
     pub fn is_led(&self) -> bool {
         matches!(self.shell.replica().role(), Role::Leader(_))
     }
 
-    /// Its replica, for questions.
+    /// The replica's state, for reading.
     pub fn replica(&self) -> Ref<'_, shell::Core> {
         self.shell.replica()
     }
@@ -183,7 +186,8 @@ impl Partition {
         self.shell.replica().leader_epoch()
     }
 
-    /// Whether it can take records. A leader cannot while its log has a later leader epoch than the metadata.
+    /// Whether the partition can take records. A leader cannot while its log has a later leader
+    /// epoch than the metadata.
     pub fn is_writable(&self) -> bool {
         let is_fenced = self.is_led() && self.log.latest_epoch() > Some(self.leader_epoch());
         matches!(self.log.state(), LogState::Online) && !is_fenced
@@ -195,7 +199,8 @@ impl Partition {
         self.shell.replica().high_watermark()
     }
 
-    /// Appends a batch as the leader. `acks` is what its producer will wait for. `None` if it does not wait.
+    /// Appends a batch as the leader. `acks` is what the producer waits for, or `None` for
+    /// `acks=0`.
     pub fn append(
         &self,
         batch: Checked,
@@ -203,7 +208,8 @@ impl Partition {
         acks: Option<Acks>,
     ) -> Result<Appended, NotAppended> {
         let header = batch.header;
-        // A coordinator's records do no harm if they are stored twice, and it would not try again.
+        // A hand-over refuses only clients that retry. A coordinator would not retry, and its
+        // records do no harm if they are stored twice.
         if origin == Origin::Client && acks.is_some() {
             let checked = self.replica().check_not_handing_over();
             checked.inspect_err(|_| self.note_refusal(&header)).map_err(NotAppended::Refused)?;
@@ -222,7 +228,8 @@ impl Partition {
                 LogState::Failed(error) => AppendError::Offline(error),
                 LogState::Online | LogState::Full | LogState::Closed => AppendError::Closed,
             })),
-            // A retry of what is in the log already is no new append. Its producer must not take it for refused.
+            // A retry of a batch that the log already has needs no append. Its producer must not
+            // conclude that the batch was refused.
             Err(refused @ Refused::NotEnoughReplicas) => {
                 self.log.find(&batch, origin).ok_or(NotAppended::Refused(refused))
             }
@@ -259,7 +266,8 @@ impl Partition {
         }
     }
 
-    /// Notes that a client's batch is refused for the moment, so that no later batch of its producer overtakes it.
+    /// Notes that a client's batch is refused temporarily, so that no later batch of its producer
+    /// overtakes it.
     #[cold]
     pub fn note_refusal(&self, header: &BatchHeader) {
         if self.is_led() {
@@ -267,8 +275,9 @@ impl Partition {
         }
     }
 
-    /// Resolves once the records below `end` are as safe as `acks` says, or may never be. Other replicas have until
-    /// `until`. The own disk is not limited by that.
+    /// Resolves once the records below `end` are as safe as `acks` requires, or once that has
+    /// failed. The wait for other replicas ends at `until`. The wait for this broker's own disk has
+    /// no such limit.
     pub fn acknowledged(&self, acks: Acks, end: Offset, until: Instant) -> Acknowledged {
         let shell = Rc::downgrade(&self.shell);
         let (ack, acknowledged) = acks::Ack::new(Some(shell), end);
@@ -284,7 +293,8 @@ impl Partition {
         acknowledged
     }
 
-    /// Resolves once everything below `end` is committed, or may never be.
+    /// Resolves once all records below `end` are committed, or with the reason why they may never
+    /// be.
     pub fn committed(
         &self,
         end: Offset,
@@ -305,7 +315,7 @@ impl Partition {
         }
     }
 
-    /// Whether this broker leads it, and it has other replicas.
+    /// Whether this broker leads the partition, and the partition has other replicas.
     #[inline]
     pub fn has_followers(&self) -> bool {
         acks::has_followers(&self.shell.replica())
@@ -316,8 +326,8 @@ impl Partition {
         flowstone_store::Watcher::may_be_repaired(&*self.shell)
     }
 
-    /// What a client is told of a read that has failed. Kafka's consumers give up after CORRUPT_MESSAGE, so damage that may be
-    /// repaired gets an error after which they try again.
+    /// The error that a client gets for a failed read. Kafka's consumers give up after
+    /// CORRUPT_MESSAGE, so damage that may be repaired gets a retriable error.
     pub fn for_client(&self, mut refusal: Refusal) -> Refusal {
         if refusal.code == ErrorCode::CorruptMessage && self.may_be_repaired() {
             refusal.code = ErrorCode::KafkaStorageError;
@@ -325,7 +335,8 @@ impl Partition {
         refusal
     }
 
-    /// Asks the replica. It is told the log start first, because retention moves it.
+    /// Runs `question` on the replica. The replica first learns the current log start offset,
+    /// because retention moves that offset.
     fn ask<T>(
         &self,
         question: impl FnOnce(&mut shell::Core, &mut shell::Effects) -> Result<T, Refused>,
@@ -356,7 +367,8 @@ impl Partition {
         let answer = self.ask(|replica, _| {
             replica.consumer_reads(read, &EpochsOf(&self.log), self.log.first_undecided())
         });
-        // Tiered storage may have the offset, so the consumer must not reset it.
+        // Tiered storage may have an offset beyond the local log's end, so the consumer must not
+        // reset its position.
         if !matches!(answer, Ok(ConsumerAnswer::Next(_))) && read.offset > self.log.log_end() {
             self.admit(true)?;
         }
@@ -400,13 +412,14 @@ impl Partition {
         self.ask(|replica, _| replica.latest_offset(current, isolation, undecided))
     }
 
-    /// The same, whoever leads: the high watermark or the last stable offset.
+    /// The high watermark or the last stable offset, by the isolation level. Followers answer this
+    /// too.
     #[inline]
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         self.shell.replica().readable_end(isolation, self.log.first_undecided())
     }
 
-    /// Whether it was deleted, or removed from this broker.
+    /// Whether the partition was deleted, or removed from this broker.
     fn is_closed(&self) -> bool {
         matches!(
             self.shell.replica().role(),
@@ -420,24 +433,26 @@ impl Partition {
         self.shell.waits(|replica| replica.await_move(on, Instant::NEVER, wake)).ok()
     }
 
-    /// Leaves a watch until the high watermark or the log start offset changes, or the replica's role.
+    /// Registers a fetch's watch. It fires once, when the high watermark, the log start offset or
+    /// the replica's role changes.
     pub fn watch_high_watermark(&self, watch: &WatchRef) {
         self.shell.watches.borrow_mut().add_for_high_watermark(watch);
     }
 
-    /// Returns a function that tells this watch alone of a change.
+    /// Returns a function that fires only this watch, and no other watch of the partition.
     pub fn waker_of(&self, watch: &WatchRef) -> impl FnOnce() + use<> {
         let (watch, work) = (watch.clone(), Rc::clone(&self.shell.work));
         move || watch.changed().into_iter().for_each(|fetch| work.waiting.wake(fetch))
     }
 
-    /// Leaves a follower's watch until the next append, or until the ISR, the log start offset or the replica's role changes.
+    /// Registers a follower's watch. It fires once, at the next append, or when the ISR, the log
+    /// start offset or the replica's role changes.
     pub fn watch_log_end(&self, follower: NodeId, watch: &WatchRef) {
         let heard = |node, at| self.shell.waits(|replica| replica.follower_repeated(node, at));
         self.shell.watches.borrow_mut().add_for_log_end(follower, watch, heard);
     }
 
-    /// Removes the wake-up with this key.
+    /// Cancels a wake-up that `await_change` has registered.
     pub fn forget(&self, key: WaitKey) {
         self.shell.waits(|replica| replica.forget(key));
     }
@@ -469,8 +484,9 @@ fn metadata<'a>(me: NodeId, told: &'a Told, image: &Image) -> Metadata<'a> {
     }
 }
 
-/// The brokers of an image, as the replicas of a partition know them. One whose replica is in a lost or offline directory takes no
-/// records, and counts as fenced: nobody waits for it, and it does not join the ISR.
+/// Looks up the brokers of an image for one partition. A broker whose replica is in a lost or
+/// offline directory takes no records, and so counts as fenced: the leader does not wait for it,
+/// and it does not join the ISR.
 fn brokers(image: &Image, id: PartitionId) -> impl Fn(NodeId) -> Option<Broker> {
     let told = image.topics.partition(id);
     let is_lost = move |node: NodeId| {

@@ -1,10 +1,11 @@
-//! The replica of a partition, and what performs its effects.
+//! Holds the replica of a partition, and performs its effects.
 //!
 //! `flowstone_partition` decides. Its inputs come from the store's committer, from requests, from other nodes and from
 //! the clock.
 //!
-//! Invariant: the replica gets no input before the effects of the last one are done. An effect that needs the disk takes time.
-//! Until it is done, all inputs that change the replica wait.
+//! Invariant: the replica gets no input before the effects of the previous input are done. An
+//! effect that needs the disk takes time. Until it is done, all inputs that change the replica
+//! wait.
 
 use super::acks::{Awaited, CommitWait, Replication, Wanted};
 use super::truncated;
@@ -28,14 +29,15 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use tracing::{info, warn};
 
-/// A follower with so many bytes that are not durable stops fetching, and leaves the directory's write buffer to other logs.
+/// A follower stops fetching while this many of its bytes are not durable. That leaves the
+/// directory's write buffer to other logs.
 const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 
 pub use super::acks::Ack;
 
-/// The replica itself.
+/// The pure state of a replica, which makes the decisions.
 pub type Core = Replica<Ack, Wake>;
-/// What it wants to have done.
+/// The actions that the replica asks its shell to perform.
 pub type Effects = Vec<Effect<Ack, Wake>>;
 type Input = Box<dyn FnOnce(&mut Core, &mut Effects)>;
 
@@ -44,15 +46,17 @@ pub struct Shell {
     this: Weak<Self>,
     id: PartitionId,
     replica: RefCell<Core>,
-    /// Empty between two inputs. It is kept to reuse its memory.
+    /// The effects of the current input. The list is empty between two inputs, and is kept to reuse
+    /// its memory.
     effects: RefCell<Effects>,
-    /// The log, while the partition exists. The log itself holds its watcher.
+    /// The log, while the partition exists. The reference is weak, because the log holds this shell
+    /// as its watcher.
     log: OnceCell<Weak<Log>>,
-    /// Inputs that wait for the end of disk work. `None` if there is none.
+    /// Inputs that wait for the end of disk work. `None` if no disk work is under way.
     held: RefCell<Option<Vec<Input>>>,
     /// When the shard's clock calls [`Shell::tick`].
     alarm: Cell<Instant>,
-    /// Whether the partition is on the list of those that wait for followers.
+    /// Whether the partition is on the shard's list of partitions that wait for followers.
     pub(super) is_listed: Cell<bool>,
     /// The fetcher that was last asked to fetch this replica.
     source: Cell<Option<Source>>,
@@ -65,7 +69,8 @@ pub struct Shell {
     pub(super) work: Rc<Work>,
 }
 
-/// Batches to append, and the leader epoch that they may have.
+/// A leader epoch, and batches from the leader that this follower is to append. No batch may have a
+/// later epoch.
 type Copying = (LeaderEpoch, Bytes);
 
 /// An effect that needs the disk.
@@ -86,7 +91,8 @@ impl EpochCache for EpochsOf<'_> {
 }
 
 impl Shell {
-    /// The replica of broker `me`, before its log is open. What it needs of others is noted in `work`.
+    /// Creates the replica of broker `me`, before its log is open. The replica queues its requests
+    /// to other tasks, such as fetches and ISR changes, in `work`.
     pub fn new(me: NodeId, id: PartitionId, rules: Rules, work: Rc<Work>) -> Rc<Self> {
         Rc::new_cyclic(|this| Self {
             this: Weak::clone(this),
@@ -106,7 +112,7 @@ impl Shell {
         })
     }
 
-    /// The log that this replica watches is open.
+    /// Attaches the log once it is open, and tells the replica its offsets.
     pub fn opened(&self, log: &Rc<Log>) {
         let ends =
             LogEnds { start: log.log_start(), end: log.log_end(), durable: log.durable_end() };
@@ -117,13 +123,13 @@ impl Shell {
         assert!(self.log.set(Rc::downgrade(log)).is_ok(), "a log is opened once");
     }
 
-    /// The same for a log and a replica that come from another shard.
+    /// Attaches a log and a replica that have moved here from another shard.
     pub fn continues(&self, log: &Rc<Log>, replica: Core) {
         self.replica.replace(replica);
         assert!(self.log.set(Rc::downgrade(log)).is_ok(), "a shell has one log");
     }
 
-    /// The replica, for questions.
+    /// The replica's state, for reading.
     #[inline]
     pub fn replica(&self) -> Ref<'_, Core> {
         self.replica.borrow()
@@ -140,31 +146,33 @@ impl Shell {
         }
     }
 
-    /// Whether the confirmation of the in-sync replicas shows that this broker leads.
+    /// Whether fetches of the in-sync followers can prove that this broker still leads. They cannot
+    /// if the broker may have been fenced, and the ISR is below its minimum.
     pub fn may_trust_confirmation(&self) -> Result<(), Refused> {
         self.work.unconfirmed.get().map_or(Ok(()), |_| self.replica().may_read_unconfirmed())
     }
 
-    /// Tells the replica when the sessions of its followers last asked for it.
+    /// Tells the replica when each follower's fetch session last asked for this partition.
     pub fn hear_sessions(&self) {
         let mut replica = self.replica.borrow_mut();
         self.watches.borrow().hear(|node, at| replica.follower_repeated(node, at));
     }
 
-    /// Tells the fetches that watch this partition.
+    /// Wakes the fetches that watch this partition for these changes.
     fn changed(&self, changes: Changes) {
         let wake = |fetch| self.work.waiting.wake(fetch);
         if changes.has(On::LogEnd) {
-            self.hear_sessions(); // Their later requests say nothing about the new records.
+            self.hear_sessions(); // Only fetches before this append show a follower as caught up.
             self.watches.borrow_mut().log_end_changed(wake);
-            self.set_alarm(); // At rest, the ISR was not checked.
+            self.set_alarm(); // An idle partition had no timer to check its ISR.
         }
         if changes.has(On::HighWatermark) {
             self.watches.borrow_mut().high_watermark_changed(wake);
         }
     }
 
-    /// Changes what waits at the replica. That has no effects.
+    /// Changes the requests that wait at the replica. Such a change has no effects, so it is also
+    /// allowed during disk work.
     pub fn waits<T>(&self, change: impl FnOnce(&mut Core) -> T) -> T {
         change(&mut self.replica.borrow_mut())
     }
@@ -183,13 +191,14 @@ impl Shell {
         self.run(input);
     }
 
-    /// Gives the replica an input whose answer is needed at once, and performs its effects. Whoever is notified may call
-    /// this again. During disk work, only questions may come this way.
+    /// Gives the replica an input whose answer is needed at once, and performs its effects. Code
+    /// that an effect notifies may call this again. During disk work, the input must not change the
+    /// replica.
     pub fn run<T>(&self, input: impl FnOnce(&mut Core, &mut Effects) -> T) -> T {
         self.run_with(None, input)
     }
 
-    /// The same, for the response to a fetch. `records` has its batches.
+    /// As [`Shell::run`], for the response to a fetch. `records` has the response's batches.
     pub fn run_with<T>(
         &self,
         records: Option<Bytes>,
@@ -256,7 +265,7 @@ impl Shell {
         &self.work.throttles
     }
 
-    /// A closed partition has no log any more.
+    /// The partition's log. `None` once the partition is closed.
     fn log(&self) -> Option<Rc<Log>> {
         self.log.get()?.upgrade()
     }
@@ -278,7 +287,8 @@ impl Shell {
         });
     }
 
-    /// A follower deletes what its leader has deleted. On the leader, the request that deletes records does it.
+    /// Deletes the records on a follower that its leader has deleted. On the leader, the
+    /// `DeleteRecords` request does that itself.
     pub fn raise_log_start(&self, to: Offset) {
         if matches!(self.replica().role(), Role::Leader(_)) {
             return;
@@ -296,7 +306,7 @@ impl Shell {
         });
     }
 
-    /// Appends batches of the leader.
+    /// Appends batches that this follower has fetched from the leader.
     fn copy(&self, leader_epoch: LeaderEpoch, records: Bytes) {
         let Some(log) = self.log() else { return };
         match log.append_as_follower(records, leader_epoch, wall_clock()) {
@@ -339,7 +349,7 @@ impl Shell {
         });
     }
 
-    /// `None` if the partition is closed.
+    /// Turns `perform` into a future on this partition's log. `None` if the partition is closed.
     fn disk_work(
         &self,
         perform: impl AsyncFnOnce(&Work, &Log) -> Result<(), StorageError> + 'static,
@@ -372,7 +382,7 @@ impl Shell {
         });
     }
 
-    /// The disk work is done. Gives the replica the inputs that came meanwhile.
+    /// Continues after disk work, and gives the replica the inputs that came meanwhile.
     fn go_on(&self, done: Option<(Rc<Log>, Option<Copying>)>) {
         let held = self.held.take();
         let is_offline = matches!(self.replica().role(), Role::Offline(_));
@@ -384,21 +394,21 @@ impl Shell {
             }
             None => {}
         }
-        // They wait again if that began more disk work.
+        // These inputs are held again if further disk work has begun.
         for input in held.into_iter().flatten() {
             self.tell(input);
         }
         self.set_alarm();
     }
 
-    /// Notes that time has passed.
+    /// Tells the replica that time has passed, so that it checks its deadlines.
     pub fn tick(&self) {
-        self.alarm.set(Instant::NEVER); // It has just rung.
+        self.alarm.set(Instant::NEVER); // The alarm has just fired.
         self.tell(|replica, effects| replica.tick(now(), effects));
         self.set_alarm();
     }
 
-    /// Sees to it that [`Shell::tick`] is called in time.
+    /// Schedules [`Shell::tick`] for the replica's next deadline.
     pub fn set_alarm(&self) {
         if !self.holds_inputs() {
             let next = self.replica().next_deadline();
@@ -410,7 +420,7 @@ impl Shell {
         }
     }
 
-    /// The same, for a deadline that was just set.
+    /// Schedules [`Shell::tick`] for `at`, unless it is due earlier.
     pub fn ring_by(&self, at: Instant) {
         let before = self.alarm.get();
         if at < before {
@@ -443,7 +453,8 @@ impl Shell {
         self.tell_fetcher();
     }
 
-    /// Has its fetcher look at this replica before the next request. A session keeps fetching a replica until then.
+    /// Makes the fetcher check this replica before its next request. Until then, the fetch session
+    /// keeps the replica's old position.
     pub fn tell_fetcher(&self) {
         if let Some(source) = self.source.get() {
             self.work.fetch(source, self.id);
@@ -463,12 +474,12 @@ impl Shell {
         }
     }
 
-    /// This broker has begun or ceased to lead the partition.
+    /// Notes that this broker has begun or ceased to lead the partition.
     pub fn leadership_changed(&self) {
         self.work.leadership_changed(self.id);
     }
 
-    /// Has tiered storage look at this replica.
+    /// Wakes this replica's work on tiered storage, if the replica is tiered.
     pub fn wake_remote(&self) {
         if let Some(remote) = self.remote.get() {
             remote.wake();

@@ -1,10 +1,14 @@
-//! Copies the logs of other leaders.
+//! Fetches the records of this shard's followers from their leaders.
 //!
-//! Each source has one connection and one fetch session. A replica stays in the session until it has an error or another source, so a
-//! round costs what has changed. Each request has a task, which starts the task of the next request before it waits for its response.
+//! A *source* is a leader together with a class of replicas, such as those that are far behind.
+//! Each source has one connection and one fetch session. A replica stays in the session until it
+//! has an error or another source, so a request has work only for the replicas that have changed.
+//! Each request has a task, which starts the task of the next request before it waits for its
+//! response.
 //!
-//! Invariant: before a request is sent, the replicas that no longer follow this leader in this epoch have left. The leader takes
-//! each request as a fetch of all replicas in the session.
+//! Invariant: before a request is sent, the replicas that no longer follow this leader in this
+//! epoch have left the session. That matters because the leader counts each request as a fetch of
+//! all replicas in the session.
 
 use super::answers::take;
 use super::broker_address;
@@ -32,14 +36,15 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// Other tasks get their turn after this many copied bytes.
+/// The fetcher lets other tasks run after it has appended this many bytes.
 const COPIED_AT_ONCE: usize = 1 << 20;
-/// The high watermark of a follower that does not tell it.
+/// The high watermark in the request of a follower that does not report its own.
 const UNTOLD: Offset = Offset(i64::MAX);
 /// Replicas in other log directories wait at most this long for a directory that finishes no write.
 const HANGS_AFTER: Duration = Duration::from_secs(1);
 
-/// Starts a fetcher for each source, until the node stops. `links` are for requests that do not wait.
+/// Starts a fetcher for each source, until the node stops. `links` carry the short requests besides
+/// fetches, such as those for a leader's offsets.
 pub async fn run(context: Rc<Context>, links: Rc<Links>) {
     let work = &context.replicas.work;
     let mut started = BTreeSet::new();
@@ -53,7 +58,7 @@ pub async fn run(context: Rc<Context>, links: Rc<Links>) {
             }
         }
         more.await;
-        yield_now().await; // The questions of many replicas go into one request.
+        yield_now().await; // So one request serves many replicas.
     }
 }
 
@@ -64,18 +69,18 @@ struct Fetcher {
     link: RefCell<Option<Link>>,
     session: RefCell<Session>,
     size: RefCell<ResponseSize>,
-    /// A replica has changed, or a request has ended.
+    /// Notified when a replica has changed, or a request has ended.
     changed: Rc<Notify>,
     /// The last list of changed replicas. It is kept to reuse its memory.
     spare_ids: Cell<Vec<PartitionId>>,
-    /// The replicas whose throttle must be asked again after the next response.
+    /// The replicas whose replication throttle must be checked again after the next response.
     throttled: RefCell<Vec<PartitionId>>,
     /// Whether the last request failed.
     is_failing: Cell<bool>,
 }
 
 impl Fetcher {
-    /// Its tasks hold it until the node stops.
+    /// Starts a fetcher. Its tasks keep it alive until the node stops.
     fn start(context: &Rc<Context>, source: Source, changed: Rc<Notify>) {
         let fetcher = Self {
             context: Rc::clone(context),
@@ -131,7 +136,7 @@ impl Fetcher {
         None
     }
 
-    /// Looks at the replicas that have changed.
+    /// Updates the fetch session with the replicas that have changed.
     fn update_session(&self) {
         let Context { base, replicas, .. } = &*self.context;
         let mut ids = replicas.work.take_fetches(self.source, self.spare_ids.take());
@@ -141,7 +146,8 @@ impl Fetcher {
         }
         ids.sort_unstable();
         ids.dedup();
-        // If consumers read here, the leader tells a new high watermark at once.
+        // If consumers read from followers, this follower reports its high watermark, so that the
+        // leader sends a newer one at once.
         let tells_high_watermark = base.view.config().settings.reads_from_near_replicas();
         for &id in &ids {
             let mut position = replicas.find(id).and_then(|it| self.position(&it));
@@ -151,7 +157,8 @@ impl Fetcher {
             self.session.borrow_mut().set(id, position);
         }
         self.spare_ids.set(ids);
-        // A replica that returns to this broker must not wait for a request from before the broker's failure.
+        // Close the link to a leader that has failed. Otherwise, a replica that fetches from that
+        // broker again would wait for a request from before the failure.
         if self.session.borrow().counts().replicas == 0
             && !base.view.image().is_active(self.source.leader)
             && let Some(link) = self.link.take()
@@ -162,7 +169,7 @@ impl Fetcher {
         }
     }
 
-    /// What a replica asks this source for. `None` if it does not fetch from this source now.
+    /// The position from which a replica fetches. `None` if it does not fetch from this source now.
     fn position(&self, partition: &Partition) -> Option<FetchPosition> {
         let base = &self.context.base;
         let is_in_isr = || {
@@ -184,7 +191,8 @@ impl Fetcher {
         Some(position)
     }
 
-    /// Until when a response waits for the directory of this log. `None` if the directory has room.
+    /// When this log's directory counts as hanging, so that a response stops waiting for it. `None`
+    /// if the directory takes more records now. A broker's only directory never counts as hanging.
     fn hangs_at(&self, log: &Log) -> Option<Instant> {
         let has_others = self.context.base.node.dirs.len() > 1;
         log.no_room_since()
@@ -207,7 +215,7 @@ impl Fetcher {
         let timeout = millis(settings.replica_socket_timeout_ms);
         let usual = millis(settings.replica_fetch_wait_ms_max);
         let lag = millis(settings.replica_lag_time_ms_max);
-        // With `replica.fetch.min.bytes`, records wait for this time too.
+        // With `replica.fetch.min.bytes` above 1, a longer wait would also delay records.
         let limit = if settings.replica_fetch_bytes_min > 1 { usual } else { lag.min(timeout) / 2 };
         let wait = self.session.borrow().wait(usual, limit);
         let max_bytes =
@@ -216,7 +224,7 @@ impl Fetcher {
         link.fetch(&request, timeout).await.map_err(|why| why.to_string())
     }
 
-    /// The link to the leader. There is a new one if the leader has moved.
+    /// The link to the leader. A new link is made if the leader's address has changed.
     fn link(&self) -> Result<Link, String> {
         let Context { base, to_brokers, .. } = &*self.context;
         let listener = &base.view.config().inter_broker_listener;
@@ -262,7 +270,8 @@ impl Fetcher {
             }
             copied += self.give(asking, answer).await;
         }
-        // A response that has crossed one with records is empty, however far the replicas are behind.
+        // An empty response says nothing about the backlog if it overlapped with a response that
+        // had records. So it does not change the size of the next response.
         if had_records || leader.is_none_or(|it| it.has_waited) {
             let config = self.context.base.view.config();
             self.size

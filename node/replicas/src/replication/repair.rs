@@ -24,9 +24,11 @@ const VERSIONS: RangeInclusive<i16> = 13..=14;
 const RESPONSE_BYTES: i32 = 256 << 10;
 /// How long a replica may wait for records, such as from tiered storage.
 const WAIT_MS: i32 = 500;
-/// The most damaged bytes in a row that are repaired, unless the topic's batches may be large.
+/// The most consecutive damaged bytes that are repaired. The limit is higher for a topic with a
+/// large `max.message.bytes`.
 const HOLE_BYTES_MAX: usize = 8 << 20;
-/// Damage may span two batches, and the two behind it show where it ends.
+/// A repair must be able to hold this many of the topic's largest batches: damage may span two
+/// batches, and the next two show where it ends.
 const HOLE_BATCHES: usize = 4;
 
 /// Repairs the logs that ask for it, until the node stops.

@@ -33,7 +33,7 @@ pub enum Acks {
     All,
 }
 
-/// What only a leader has.
+/// The state that a replica has only while it is the leader.
 #[derive(Clone, Debug)]
 pub struct Leader {
     pub(crate) epoch_start: Offset,
@@ -53,11 +53,11 @@ pub struct Leader {
     began: Instant,
     /// Set while this leader sends its clients away.
     pub(crate) cut_off: Option<CutOff>,
-    /// Set while it tries to give up the partition.
+    /// Set while this leader tries to give up the partition.
     pub(crate) step_down: Option<StepDown>,
     /// The controller's last request to hand over in this epoch.
     pub(crate) hand_over: HandOverRequest,
-    /// Whether it has taken a record with `acks=0` since this broker became the leader.
+    /// Whether the partition has taken a record with `acks=0` since this broker became the leader.
     pub(crate) has_acks_0: bool,
 }
 
@@ -70,11 +70,11 @@ pub struct FollowerFetch {
     pub broker_epoch: i64,
     /// CurrentLeaderEpoch. `None` if the request has none.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The end of its log. It reads from here.
+    /// The follower's log end offset, from which it reads.
     pub offset: Offset,
-    /// The end of its durable records. It is not above `offset`.
+    /// The end of the follower's durable records. It is not above `offset`.
     pub durable: Offset,
-    /// How many of its earlier fetches had no response when it sent this one.
+    /// How many of the follower's earlier fetches had no response when it sent this one.
     pub unanswered: u8,
     /// The epoch of its last batch. `None` if it has none.
     pub last_fetched_epoch: Option<LeaderEpoch>,
@@ -89,7 +89,7 @@ pub struct FollowerFetch {
 pub enum FollowerAnswer {
     /// The follower's log diverges from ours: DivergingEpoch (KIP-595).
     Diverging(EpochEnd),
-    /// It may read more records.
+    /// The follower may read more records.
     Next(NextData),
 }
 
@@ -104,7 +104,8 @@ pub struct NextData {
     pub high_watermark: Offset,
     /// The log start offset for the answer.
     pub log_start: Offset,
-    /// Whether to answer even without records, because the follower's high watermark is outdated or its next fetch is awaited.
+    /// Whether to answer even without records: the follower's high watermark is outdated, or the
+    /// leader needs another fetch from it.
     pub has_news: bool,
 }
 
@@ -176,7 +177,9 @@ impl Leader {
         self.isr.commit(isr);
     }
 
-    /// The log has never had a record. A follower lacks nothing then, however long it takes to open its log.
+    /// Counts the in-sync followers that have not fetched yet as caught up. This is for a log that
+    /// has never had a record: a follower lacks nothing then, however long it takes to open its
+    /// log.
     fn await_first_fetches(&mut self, now: Instant) {
         for follower in &mut self.followers {
             let is_awaited = follower.last.is_none() && !follower.rounds.owes(self.round);
@@ -241,8 +244,8 @@ impl Leader {
         Some(lowest)
     }
 
-    /// Whether a record is committed only once this follower has it. That includes a follower that is about to join. Otherwise it
-    /// would never catch up with the high watermark.
+    /// Whether a record is committed only once this follower has it. That includes a follower that
+    /// is about to join the ISR, which would otherwise never catch up with the high watermark.
     pub(crate) fn counts(
         &self,
         follower: &Progress,
@@ -307,10 +310,12 @@ impl<A, W> Replica<A, W> {
         Ok(self.leader_epoch)
     }
 
-    /// The same on a broker that has not heard the controller for a session. Either the quorum is lost, and the followers
-    /// go on fetching; or this broker is fenced, and they have another leader. Records with `acks=1` would be
-    /// lost then, so they are refused if no in-sync follower has fetched within `patience`. If the ISR has other racks, only
-    /// their followers count: a whole rack may be cut off. That needs `flowstone.silence.ms` or `flowstone.two.racks`.
+    /// As `may_append`, on a broker that has not heard the controller for a session. Either the
+    /// quorum is lost, and the followers go on fetching; or this broker is fenced, and they have
+    /// another leader. Records with `acks=1` would be lost then, so they are refused if no in-sync
+    /// follower has fetched within `patience`. If the ISR has other racks, only their followers
+    /// count, because a whole rack may be cut off. That rule needs `flowstone.silence.ms` or
+    /// `flowstone.two.racks`.
     ///
     /// Records with `acks=0` are taken: this broker may still lead, and their producer would not send them again.
     pub fn may_append_unconfirmed(
@@ -332,7 +337,7 @@ impl<A, W> Replica<A, W> {
         self.may_append(acks)
     }
 
-    /// The batch that `may_append` allowed is in the log, which now ends at `end`.
+    /// Notes that the batch that `may_append` allowed is in the log, which now ends at `end`.
     pub fn appended(&mut self, epoch: LeaderEpoch, end: Offset, effects: &mut Vec<Effect<A, W>>) {
         assert!(matches!(self.role, Role::Leader(_)), "only a leader appends");
         assert!(epoch == self.leader_epoch, "appends are made under the current leader epoch");
@@ -341,8 +346,8 @@ impl<A, W> Replica<A, W> {
         self.waits.ring(On::LogEnd, effects);
     }
 
-    /// What a follower's fetch may read now. Use this for a fetch that has waited: its position was noted when
-    /// it arrived, and says nothing about the present.
+    /// What a follower's fetch may read now. Use this for a fetch that has waited. Its position was
+    /// noted when it arrived, and must not count as a new fetch.
     pub fn follower_reads(
         &self,
         fetch: &FollowerFetch,
@@ -351,8 +356,8 @@ impl<A, W> Replica<A, W> {
         self.check_leader_epoch(fetch.leader_epoch)?;
         let (leader, log) = (self.leader_or_refused()?, &self.log);
         let Some(follower) = leader.follower(fetch.node) else {
-            // The request has our leader epoch, so the follower knows an assignment that will still arrive
-            // here.
+            // The follower is not in our assignment. If its request has our leader epoch, it knows
+            // a newer assignment that will still arrive here.
             return Err(match fetch.leader_epoch {
                 Some(_) => Refused::UnknownLeaderEpoch,
                 None => self.not_leader(),
@@ -376,7 +381,8 @@ impl<A, W> Replica<A, W> {
             log_start: log.start,
             has_news: fetch.high_watermark.is_some_and(|known| known < reachable)
                 || follower.rounds.owes(leader.round)
-                // A late fetch of another connection has replaced this one.
+                // A delayed fetch of another connection has set the follower's position back, so
+                // the follower must fetch again.
                 || follower.end().is_some_and(|end| end < fetch.durable),
         }))
     }
@@ -392,7 +398,8 @@ impl<A, W> Replica<A, W> {
         self.now = self.now.max(now);
         let answer = self.follower_reads(fetch, epochs)?;
         let (Role::Leader(leader), FollowerAnswer::Next(_)) = (&mut self.role, answer) else {
-            // The records that it has beyond ours say nothing about which of ours it has.
+            // The follower's log diverges, so its fetch offset does not show which of our records
+            // it has.
             return Ok(answer);
         };
         let follower = leader.followers.iter_mut().find(|known| known.node == fetch.node);
@@ -417,7 +424,7 @@ impl<A, W> Replica<A, W> {
         }
         self.expand_isr(fetch.node, effects);
         if before.is_some_and(|last| fetch.durable < last.end) {
-            self.waits.ring(On::LogEnd, effects); // After a late fetch, a session that rests must repeat its own.
+            self.waits.ring(On::LogEnd, effects); // A delayed fetch set the position back: fetch again.
         }
         if before.map(|last| last.end) != Some(fetch.durable) {
             self.raise_high_watermark(effects);
@@ -514,7 +521,7 @@ impl<A, W> Replica<A, W> {
         self.now = self.now.max(now);
         let Role::Leader(leader) = &mut self.role else { return };
         if !leader.isr.awaits(id) {
-            return; // The metadata log was faster.
+            return; // The metadata log has delivered the result first.
         }
         match answer {
             Ok(altered) => {
@@ -537,7 +544,7 @@ impl<A, W> Replica<A, W> {
         self.waits.ring(On::Confirmation, effects);
     }
 
-    /// Applies new metadata within the same leadership.
+    /// Applies new metadata that keeps the leader and the leader epoch.
     pub(crate) fn lead_on(
         &mut self,
         told: &Metadata<'_>,
@@ -547,8 +554,8 @@ impl<A, W> Replica<A, W> {
         let (me, now) = (self.me, self.now);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.assign(told, me, brokers, &self.rules, now);
-        // With an unchanged partition epoch, this is what the controller has already answered. A change
-        // proposed since then is still in progress, and may be applied.
+        // Metadata with an unchanged partition epoch only repeats the controller's last answer. It
+        // must not cancel an ISR change that was proposed since then, which may still be applied.
         if told.partition_epoch > self.partition_epoch {
             self.partition_epoch = told.partition_epoch;
             leader.must_report_recovery = told.recovering;
@@ -560,7 +567,7 @@ impl<A, W> Replica<A, W> {
         self.report_recovery(effects);
     }
 
-    /// This replica becomes the leader.
+    /// Makes this replica the leader.
     pub(crate) fn begin_to_lead(
         &mut self,
         told: &Metadata<'_>,

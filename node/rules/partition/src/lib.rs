@@ -4,9 +4,10 @@
 //! Separate because produce, fetch, the replica fetchers, the group commit and the metadata all need the same
 //! answers.
 //!
-//! Pure: inputs are methods of [`Replica`]. Actions are [`Effect`]s, which are appended in order to the
-//! caller's list. Time arrives as a value. Waiting requests are opaque values of the shell (`A` for an
-//! acknowledgement, `W` for a wake-up). They are kept here and returned when their time has come.
+//! Pure: inputs are methods of [`Replica`]. Actions are [`Effect`]s, which are appended in order to
+//! the caller's list. Time arrives as a value. Waiting requests are opaque values of the shell (`A`
+//! for an acknowledgement, `W` for a wake-up). They are kept here, and returned in an effect when
+//! their wait ends.
 //!
 //! The shell must perform the effects of an input, in order, before it gives the next input. Results from a
 //! disk or the network come back as separate inputs. Results from the network may come late, twice or never.
@@ -17,13 +18,13 @@
 //! | `leader.rs` | appends, followers' fetches, the high watermark, DeleteRecords |
 //! | `isr.rs` | the ISR, and the AlterPartition in progress |
 //! | `progress.rs` | what the leader knows about one follower |
-//! | `stalls/` | what happens before Kafka's timeouts: silent followers, slow disks, a leader that is cut off |
+//! | `stalls/` | what happens before Kafka's timeouts: unresponsive followers, slow disks, a leader that is cut off |
 //! | `step_down.rs` | how a leader gives up its partition without losing or doubling a record |
 //! | `racks.rs` | what a leader does for replicas in other racks |
 //! | `follower.rs` | fetching, truncation, the follower's high watermark |
 //! | `tombstones.rs` | whether a follower may continue its compacted log |
 //! | `reads.rs` | what a consumer may read, epochs, the preferred read replica |
-//! | `rest.rs` | when a partition without traffic needs no look |
+//! | `rest.rs` | when fetches and timers may skip a partition without traffic |
 //! | `waits.rs` | waiting requests and their deadlines |
 //! | `hand_over.rs` | whether a replica may change its shard |
 //! | `throttle.rs` | replication throttles |

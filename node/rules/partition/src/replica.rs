@@ -27,12 +27,12 @@ pub struct Replica<A, W> {
     pub(crate) leader: Option<NodeId>,
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) partition_epoch: i32,
-    /// The controller has answered that this leader epoch is over. Its metadata is ignored.
+    /// The leader epoch that the controller has declared over. Metadata with this epoch is ignored.
     pub(crate) stepped_down_in: Option<LeaderEpoch>,
     pub(crate) waits: Waits<A, W>,
     pub(crate) next_change: u64,
-    /// The latest time that was given as an input. If it is late, a follower counts as caught up for a little
-    /// longer. That only holds back the high watermark, which is safe.
+    /// The latest time that an input has given. If this is behind the clock, a follower counts as
+    /// caught up for a little longer. That only holds back the high watermark, which is safe.
     pub(crate) now: Instant,
 }
 
@@ -93,8 +93,8 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// The log is open. `high_watermark` is the stored one. Until metadata is applied, the replica follows no
-    /// leader.
+    /// Notes that the log is open. `high_watermark` is the stored one. Until metadata is applied,
+    /// the replica follows no leader.
     pub fn opened(&mut self, log: LogEnds, high_watermark: Offset) {
         assert!(matches!(self.role, Role::Offline(WhyOffline::NotOpen)), "a log is opened once");
         assert!(log.start <= log.durable);
@@ -198,8 +198,8 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// Everything below `end` is durable, as the log's durability mode requires. `end` only grows, unless the
-    /// log is truncated in between.
+    /// Notes that everything below `end` is durable, as the log's durability mode requires. `end`
+    /// only grows, unless the log is truncated in between.
     pub fn durable(&mut self, end: Offset, effects: &mut Vec<Effect<A, W>>) {
         if end <= self.log.durable {
             return;
@@ -216,7 +216,8 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// Raises the high watermark to what is committed. Every change that a leader who steps down may wait for comes this way.
+    /// Raises the high watermark to what is committed. It also advances a leader's step-down,
+    /// because every change that a step-down waits for calls this function.
     pub(crate) fn raise_high_watermark(&mut self, effects: &mut Vec<Effect<A, W>>) {
         let Role::Leader(leader) = &self.role else { return };
         let steps_down = leader.step_down.is_some();
@@ -232,9 +233,9 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// Makes `ack` wait until the records up to `end` are as safe as the producer requires, or until
-    /// `deadline`. If there is nothing to wait for, returns it with its outcome. Records that are committed already stay
-    /// so, however small the ISR is now.
+    /// Makes `ack` wait until the records up to `end` are as safe as the producer requires, or
+    /// until `deadline`. If there is nothing to wait for, returns `ack` with its outcome. Records
+    /// that are committed already stay so, however small the ISR is now.
     pub fn await_acks(
         &mut self,
         acks: Acks,
@@ -267,7 +268,7 @@ impl<A, W> Replica<A, W> {
         Ok(self.waits.wait(on, deadline, wake))
     }
 
-    /// Removes the wake-up with this key. Its request has been answered.
+    /// Cancels the wake-up with this key, because its request has been answered.
     pub fn forget(&mut self, key: WaitKey) {
         self.waits.forget(key);
     }
@@ -280,7 +281,7 @@ impl<A, W> Replica<A, W> {
         self.tick_follower(effects);
     }
 
-    /// When `tick` must be called at the latest. Any input may make that earlier.
+    /// When `tick` must be called at the latest. Any input may make this deadline earlier.
     pub fn next_deadline(&self) -> Instant {
         let own = match &self.role {
             Role::Offline(_) => Instant::NEVER,
@@ -302,7 +303,7 @@ impl<A, W> Replica<A, W> {
         own.min(self.waits.next_deadline())
     }
 
-    /// Retention has raised the log start offset.
+    /// Notes that retention has raised the log start offset.
     pub fn log_start_raised(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
         assert!(to <= self.high_watermark, "nothing is deleted that is not committed");
         if to > self.log.start {
@@ -311,23 +312,24 @@ impl<A, W> Replica<A, W> {
         }
     }
 
-    /// The disk is full. Appended records may be committed later, but their producers should not wait.
+    /// Notes that the disk is full, and fails the waiting producers. Their records may still be
+    /// committed later.
     pub fn stalled(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.waits.dismiss(NotCommitted::Stalled, effects);
         self.await_flush();
     }
 
-    /// The log failed permanently. All requests that wait, now or later, fail.
+    /// Notes that the log has failed permanently. All requests that wait, now or later, fail.
     pub fn failed(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.go_offline(WhyOffline::Failed, effects);
     }
 
-    /// The topic was deleted.
+    /// Takes the replica offline, because its topic was deleted.
     pub fn delete(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.go_offline(WhyOffline::Deleted, effects);
     }
 
-    /// The replica was removed from this broker.
+    /// Takes the replica offline, because it was removed from this broker.
     pub fn close(&mut self, effects: &mut Vec<Effect<A, W>>) {
         self.go_offline(WhyOffline::Closed, effects);
     }

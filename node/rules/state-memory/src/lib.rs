@@ -19,12 +19,15 @@ use alloc::sync::Arc;
 use core::net::{IpAddr, SocketAddr};
 use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Accounts are found by a hash, so that invented names take no memory. Few owners share the account of a large one by chance.
+/// The number of accounts. An account is found by a hash, so that invented names take no memory.
+/// With this many, a small owner rarely shares the account of a large one.
 const ACCOUNTS: usize = 1 << 14;
-/// The multiple of the free memory that similar names, a connection, and a user at one address may hold. Alone, they reach
-/// 80 %, 89 % and 97 % of the limit.
+/// The multiple of the free memory that each account may hold: that of similar names, of a
+/// connection, and of a user at one address. Without other owners, they can reach 80 %, 89 % and 97
+/// % of the limit.
 const MULTIPLES: [usize; 3] = [4, 8, 32];
-/// The limit divided by this stays free after a coordinator has loaded.
+/// After a coordinator has loaded its state, at least an eighth of the limit is free. The limit in
+/// force rises if necessary.
 const HEADROOM_DIVISOR: usize = 8;
 
 /// One limit, and what counts against it. The default has no limit, and counts nothing.
@@ -41,7 +44,7 @@ struct Counters {
     reserve: Option<StateMemory>,
 }
 
-/// What metrics tell of a [`StateMemory`].
+/// The figures of a [`StateMemory`] for the metrics.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Usage {
     /// The bytes in use.
@@ -52,7 +55,8 @@ pub struct Usage {
     pub refusals: usize,
 }
 
-/// The kinds of items. Each has its own accounts, so a client with too many transactional ids can still use those that it has.
+/// The kinds of items. Each kind has its own accounts, so a client with too many transactional ids
+/// can still open transactions with the ids that it has.
 #[derive(Clone, Copy, Debug)]
 pub enum ItemKind {
     /// A group with its offsets.
@@ -70,10 +74,11 @@ pub enum ItemKind {
 pub struct Sender([u16; 2]);
 
 impl Sender {
-    /// The brokers themselves. State that was loaded is theirs too.
+    /// The sender of the brokers' own requests. State that a coordinator has loaded is charged to
+    /// it too.
     pub const BROKER: Self = Self([0; 2]);
 
-    /// A client.
+    /// The sender for a client with this principal and address.
     pub fn client(principal: &str, address: SocketAddr) -> Self {
         let ip = match address.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
@@ -84,19 +89,20 @@ impl Sender {
     }
 }
 
-/// Whose memory an item is.
+/// Identifies the accounts to which an item is charged.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner<'a> {
     /// The kind of the item.
     pub kind: ItemKind,
     /// The group id or the transactional id.
     pub name: &'a str,
-    /// Who enlarges the item.
+    /// The sender of the request that enlarges the item.
     pub sender: Sender,
 }
 
 impl Owner<'_> {
-    /// Names are similar if they differ only in hexadecimal digits, as those with a counter or a UUID do.
+    /// The three accounts of an item. Names are similar if they differ only in hexadecimal digits,
+    /// as those with a counter or a UUID do.
     fn accounts(&self) -> [u16; 3] {
         let similar = hash(self.name.bytes().filter(|byte| !byte.is_ascii_hexdigit()));
         let Sender([connection, user]) = self.sender;
@@ -139,12 +145,12 @@ impl Drop for Charge {
 }
 
 impl StateMemory {
-    /// Nothing is in use yet.
+    /// Creates an empty memory of `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Self::with_reserve(limit, 0)
     }
 
-    /// The same, with `reserve` more bytes for the growth of existing items.
+    /// As `new`, with `reserve` more bytes for the growth of existing items.
     pub fn with_reserve(limit: usize, reserve: usize) -> Self {
         Self(Some(Arc::new(Counters {
             limit,
@@ -166,7 +172,8 @@ impl StateMemory {
         fits
     }
 
-    /// The same for an item that may use the reserve, and has `borrowed` of its bytes from there.
+    /// As `admits`, for an item that may use the reserve. `borrowed` of its bytes are from the
+    /// reserve already.
     pub fn admits_with_reserve(
         &self,
         owner: Owner<'_>,
@@ -209,7 +216,8 @@ impl StateMemory {
         *charge = Charge { memory: self.clone(), bytes, accounts, sender };
     }
 
-    /// The same for an item that may use the reserve. It returns what it has `borrowed` as soon as it fits without.
+    /// As `count`, for an item that may use the reserve. The item gives the `borrowed` bytes back
+    /// as soon as it fits without them.
     pub fn count_with_reserve(
         &self,
         charge: &mut Charge,
@@ -226,15 +234,16 @@ impl StateMemory {
         }
     }
 
-    /// A coordinator has loaded its state, perhaps beyond the limit. Small accounts must still be able to grow, or a failover
-    /// would stop all new consumers.
+    /// Raises the limit in force after a coordinator has loaded its state, perhaps beyond the
+    /// limit. Small accounts must still be able to grow, or a failover would stop all new
+    /// consumers.
     pub fn keep_headroom(&self) {
         if let Some(counters) = &self.0 {
             counters.ceiling.fetch_max(counters.with_headroom(), Relaxed);
         }
     }
 
-    /// The figures now.
+    /// The current usage, for the metrics.
     pub fn usage(&self) -> Usage {
         self.0.as_ref().map_or_else(Usage::default, |counters| Usage {
             bytes: counters.used.load(Relaxed) + self.reserve().map_or(0, |it| it.usage().bytes),

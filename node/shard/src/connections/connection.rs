@@ -1,7 +1,8 @@
 //! One client connection, from its arrival on a shard to its end.
 //!
-//! One task reads its requests (`requests.rs`) and sends its replies (`replies.rs`). A connection moves to the shard that owns
-//! most of the partitions that it uses, unless its own work is costly.
+//! One task reads its requests (`requests.rs`) and sends its replies (`replies.rs`). A connection
+//! moves to the shard that owns most of the partitions that it uses, unless the connection itself
+//! causes much work, such as TLS.
 
 use super::client::{Client, ConnectionState};
 use super::end::End;
@@ -24,7 +25,8 @@ use std::sync::Arc;
 /// A connection on its way to a shard.
 pub struct Moving {
     socket: Detached,
-    /// For a TLS connection that was just accepted: what makes a principal of its client's certificate.
+    /// For a TLS connection that was just accepted: the rules that map the client's certificate to
+    /// a principal.
     rules: Option<Arc<PrincipalRules>>,
     /// Received bytes of its next requests.
     staged: Bytes,
@@ -55,7 +57,8 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
     let Moving { socket, rules, staged, mut state, from } = arrived;
     let here = shard.index;
     if let Some(from) = from {
-        // The new shard sends this, so that the listener's shard counts the move before the connection's end.
+        // The new shard reports the move, so that the listener's shard counts the move before it
+        // counts the connection's end.
         let moved = move |shard: &Rc<Shard>| shard.connections.counts.moved(from, here);
         shard.mail.send(LISTENER_SHARD, Box::new(moved)).await;
     }
@@ -86,9 +89,11 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
     let Connections { fetched, storage, .. } = &shard.connections;
     let sending =
         handle.replies.send_all(&socket, &memory.responses, fetched, (storage, &locate), sent);
-    // In this order: `sending` finds a new reply only because it is polled after `reading`.
+    // `reading` must come first: it queues replies without a wake-up, and `sending` finds them only
+    // because it is polled next.
     let (ended, ()) = zip(reading, sending).await;
-    // If a reply failed, that is the reason. The read error only followed from it.
+    // If a reply could not be sent, that is why the connection ends. The read error only followed
+    // from it.
     let ended = handle.replies.check().map_err(End::Replies).and(ended);
     shard.connections.leave(entry);
     if ended.is_ok() {
@@ -125,7 +130,8 @@ fn locate(shard: Rc<Shard>, id: PartitionId, from: Offset) -> Locating {
     Box::pin(async move { shard.call(shard.owners.of(id), of_owner).await })
 }
 
-/// Performs the TLS handshake. The client's certificate says who it is, unless a login follows.
+/// Performs the TLS handshake. The client's certificate gives its principal, unless a SASL login
+/// follows.
 async fn identify(
     shard: &Shard,
     socket: &Stream,

@@ -3,7 +3,7 @@
 //! Small frames are cut out of one receive, several at a time. A large frame gets a buffer that grows as its
 //! bytes arrive, so a length alone allocates nothing. If it is parked (`parking.rs`), it arrives in the spill file instead.
 //!
-//! Invariant: a connection holds no more than a page, or memory that a budget counts.
+//! Invariant: all memory that a connection holds beyond one page counts in a memory pool.
 
 use super::partial_frames::{Arrival, ArrivingFrame, ArrivingMemory};
 use super::shares::HEAD_BYTES;
@@ -29,9 +29,10 @@ const GROWTH: usize = 4;
 /// Smallest buffer of a large frame once its first bytes have come. Most such frames fit.
 const LARGE_BYTES_MIN: usize = 1024 * 1024;
 
-/// A parked frame is written in pieces of this size. Its connection holds one, as part of what each connection has.
+/// A parked frame is written to the spill file in pieces of this size. No memory pool counts such a
+/// piece.
 const PARKED_BYTES_MIN: usize = 8 * 1024;
-/// The largest such piece, for bytes that are already there.
+/// The largest piece of a parked frame. It is used if the socket already has more bytes.
 const PARKED_BYTES_MAX: usize = 64 * 1024;
 
 /// The first bytes of a request, which hold the API key. The size limit of the API is known after them.
@@ -53,16 +54,16 @@ pub enum FrameError {
 
 /// Cuts frames out of what a connection receives.
 pub struct Frames {
-    /// Received and not yet used.
+    /// Bytes that were received, and are not yet part of a returned frame.
     staged: Bytes,
-    /// The memory of their buffer, beyond a page.
+    /// The memory of the buffer of `staged`, beyond a page.
     held: Held,
     limit: usize,
     /// Buffer size of the next receive if bytes are already there.
     size: usize,
     /// Length of the last frame with its prefix; 0 before the first.
     last: usize,
-    /// The same for the frame before it.
+    /// Length of the frame before the last one.
     before_last: usize,
     arrival: Rc<Arrival>,
 }
@@ -71,21 +72,23 @@ pub struct Frames {
 pub struct Frame {
     /// The bytes.
     pub bytes: Bytes,
-    /// The memory of their own buffer. `None` if they were cut out of a receive, which counts until the next one.
+    /// The memory of the frame's own buffer. `None` if the frame was cut out of a shared receive
+    /// buffer, which stays counted until the next receive.
     pub memory: Option<Growing>,
 }
 
 /// The next frame of a connection.
 pub enum Next {
-    /// It was cut out of a receive. The bytes are without the length prefix.
+    /// A complete frame without its length prefix, cut out of a receive.
     Whole(Bytes),
-    /// It needs a buffer of its own. [`Frames::rest`] must follow.
+    /// The frame needs a buffer of its own. The caller must call [`Frames::rest`] next.
     Begun,
 }
 
 impl Frames {
-    /// Reads frames of up to `limit` bytes. `staged` holds bytes that were received before. A receive of
-    /// more than a page counts in `receives`. `arrival` tells which frame holds other memory.
+    /// Reads frames of up to `limit` bytes. `staged` holds bytes that were received before. A
+    /// receive of more than a page counts in `receives`. `arrival` tracks the memory of a large
+    /// frame while that frame arrives.
     pub fn new(staged: Bytes, limit: usize, receives: &Rc<Budget>, arrival: Rc<Arrival>) -> Self {
         let held = Held::none(receives);
         Self { staged, held, limit, size: RECEIVE_BYTES_MIN, last: 0, before_last: 0, arrival }
@@ -96,13 +99,14 @@ impl Frames {
         self.staged
     }
 
-    /// The same, for another reader of this connection.
+    /// Takes the bytes that were received and not yet used, for another reader of this connection.
     pub fn take_staged(&mut self) -> Bytes {
         std::mem::take(&mut self.staged)
     }
 
-    /// Whether the connection can wait before its next frame without holding memory. If not, what has arrived has to be
-    /// handled first; then no more is received than that needs.
+    /// Prepares a wait before the next frame, and returns whether the connection holds no counted
+    /// memory meanwhile. If it does, the caller must first handle the frames that have arrived.
+    /// Further receives are small, so that those frames run out.
     pub fn can_wait(&mut self) -> bool {
         self.size = RECEIVE_BYTES_MIN;
         let is_little = self.staged.len() <= RECEIVE_BYTES_MIN;
@@ -113,13 +117,15 @@ impl Frames {
         is_little
     }
 
-    /// Gives back what [`Frames::take_staged`] took, or what came after it.
+    /// Returns unused bytes after [`Frames::take_staged`]: those that were taken, or those that the
+    /// other reader has received since.
     pub fn put_back(&mut self, staged: Bytes) {
         assert!(self.staged.is_empty(), "nothing was read meanwhile");
         self.staged = staged;
     }
 
-    /// Waits for the next message of a login that has no request around it: a length, and that many bytes.
+    /// Waits for the next raw SASL message, which has no request header: a length, and that many
+    /// bytes.
     pub async fn next_bare(&mut self, connection: &Stream) -> Result<Next, FrameError> {
         while self.staged.len() < PREFIX_LEN {
             self.receive(connection, 0).await?;
@@ -154,7 +160,8 @@ impl Frames {
         self.body(connection, wanted).await
     }
 
-    /// Waits for the `wanted` bytes of a frame behind its length, unless it needs a buffer of its own.
+    /// Waits for the `wanted` bytes that follow a frame's length, unless the frame needs a buffer
+    /// of its own.
     async fn body(&mut self, connection: &Stream, wanted: usize) -> Result<Next, FrameError> {
         while self.staged.len() < wanted {
             // A frame that fits into the next receive is received there, with the frames behind it. A frame
@@ -178,9 +185,9 @@ impl Frames {
         if connection.has_more() && has_memory() { self.size } else { RECEIVE_BYTES_MIN }
     }
 
-    /// Receives once. `this` is the length of the frame that is staged in part, as far as it is known. If the
-    /// frames behind it are as long as the last one, the receive ends at the end of a frame, and no part of a
-    /// frame has to be copied.
+    /// Receives once. `this` is the length of the partly received frame, as far as it is known. The
+    /// receive is sized to end at a frame boundary if the following frames are as long as the last
+    /// one. Then no partial frame has to be copied.
     async fn receive(&mut self, connection: &Stream, this: usize) -> Result<(), FrameError> {
         let size = self.next_size(connection);
         self.held.set((size - RECEIVE_BYTES_MIN) as u64);
@@ -253,13 +260,15 @@ impl Frames {
     }
 }
 
-/// The size of the next buffer for a frame of `wanted` bytes, of which so many are `received`.
+/// The size of the next buffer for a frame of `wanted` bytes, of which `received` have arrived.
 fn size_after(received: usize, wanted: usize) -> usize {
     wanted.min((received * GROWTH).max(LARGE_BYTES_MIN))
 }
 
-/// Gives up the memory of a frame, and receives it into the spill file until it is complete or the file takes no more. `buffer`
-/// has its first bytes, and memory for `size`. Returns the same two for all that has arrived. Pieces count in `receives`.
+/// Gives up the memory of a frame, and receives the frame into the spill file until it is complete
+/// or the file takes no more. `buffer` has the frame's first bytes, and `size` bytes of memory are
+/// counted for it. Returns a buffer with all bytes that have arrived, and its counted size. The
+/// pieces on their way to the file count in `receives`.
 async fn park(
     arriving: &mut ArrivingFrame<'_>,
     connection: &Stream,

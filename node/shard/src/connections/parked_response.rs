@@ -4,8 +4,9 @@
 //! partition do not change what it sends. All other bytes go to the spill file: records from tiered storage or not yet in their
 //! segment, TLS records that were begun, and responses of other APIs. Whenever the link has room, one piece is read and sent.
 //!
-//! Invariant: the client gets the bytes of the original response, or the connection is closed. A piece leaves the memory only if
-//! the segment has its checksum, and that checksum is compared again before the piece is sent.
+//! Invariant: the client gets the bytes of the original response, or the connection is closed. A
+//! piece is dropped from memory only if the segment's bytes have the same checksum. The checksum is
+//! compared again before the piece is sent.
 
 use super::parking::must_park;
 use super::spill::{BLOCK_BYTES, Spill, Spilled, in_time};
@@ -29,25 +30,28 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The most that is read and sent at a time.
+/// The most bytes that are read and sent at a time.
 const PIECE_BYTES: usize = BLOCK_BYTES;
-/// Fewer records of a partition are not worth an open file.
+/// With fewer bytes than this, a partition's records go to the spill file, because they are not
+/// worth an open segment.
 pub const ORIGIN_BYTES_MIN: usize = 32 << 10;
-/// So many bytes may stay in memory, as part of what each connection has. They are the fields between the records.
+/// This many bytes of a parked response may stay in memory without counting in a pool. That is
+/// enough for the fields between the records.
 const OWN_BYTES_MAX: usize = 8 << 10;
 /// An open file keeps the space of a deleted segment. So a response looks for such files in this interval, which is the default
 /// of `file.delete.delay.ms`, and moves their pieces to the spill file.
 const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_mins(1);
-/// An interruption that has missed its send is repeated after this time.
+/// An interruption may miss a send that makes progress at that moment. So it is repeated after this
+/// time.
 const INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where some records of a response are from.
+/// The partition and offset from which some records of a response were read.
 pub struct Origin {
     /// Their partition.
     pub id: PartitionId,
     /// The offset from which they were read.
     pub from: Offset,
-    /// Their position in the send.
+    /// The position of their first byte in the bytes that are sent.
     pub start: usize,
     /// Their length.
     pub bytes: usize,
@@ -56,7 +60,7 @@ pub struct Origin {
 /// The future of [`flowstone_store::Log::locate`], on the shard that owns a partition.
 pub type Locating = Pin<Box<dyn Future<Output = Option<(PathBuf, u64)>>>>;
 
-/// Where the parked transfers of one shard keep their bytes.
+/// Where the parked requests and responses of one shard keep their bytes.
 pub struct Storage {
     /// For bytes that no segment has.
     pub spill: Spill,
@@ -66,7 +70,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// That of a shard of `node`.
+    /// Creates the storage of one shard of `node`.
     pub fn new(node: &Node) -> Self {
         let open_segments = Semaphore::new(segment_files(open_files_max(), node.shards));
         Self { spill: Spill::new(node), open_segments, direct_io: node.direct_io }
@@ -78,12 +82,12 @@ impl Storage {
 pub struct LinkWait(RefCell<Option<(Held, Instant)>>);
 
 impl LinkWait {
-    /// A send begins.
+    /// Notes that a send begins, and holds its memory.
     pub fn begin(&self, memory: Held, now: Instant) {
         *self.0.borrow_mut() = Some((memory, now));
     }
 
-    /// The send has ended, or was interrupted.
+    /// Notes that the send has ended or was interrupted, and returns its memory.
     pub fn end(&self) -> Held {
         self.0.take().expect("it has begun").0
     }
@@ -107,21 +111,21 @@ pub struct ParkedResponse<'a> {
     storage: &'a Storage,
     wait: &'a LinkWait,
     pieces: VecDeque<Piece>,
-    /// When it next looks for deleted segments.
+    /// When the response next checks whether its segments were deleted.
     check_at: Instant,
 }
 
 struct Piece {
     place: Place,
     bytes: usize,
-    /// How many of them were sent.
+    /// How many of the piece's bytes were sent.
     sent: usize,
-    /// Whether they are TLS records.
+    /// Whether the bytes are TLS records, which must not be encrypted again.
     is_encrypted: bool,
 }
 
 enum Place {
-    /// A copy, which keeps no larger buffer.
+    /// A copy of the bytes. A slice would keep a larger buffer in memory.
     Memory(Bytes),
     Spill(Spilled),
     Segment(Extent),
@@ -142,13 +146,14 @@ struct Segment {
 }
 
 impl<'a> ParkedResponse<'a> {
-    /// One without bytes. `wait` is that of its connection.
+    /// Creates an empty response. `wait` belongs to the response's connection.
     pub fn new(socket: &'a Stream, storage: &'a Storage, wait: &'a LinkWait) -> Self {
         let check_at = now().after(SEGMENT_CHECK_INTERVAL);
         Self { socket, storage, wait, pieces: VecDeque::new(), check_at }
     }
 
-    /// Takes the `rest` of a send of `total` bytes out of memory. `origins` are in the order of their records.
+    /// Moves the unsent `rest` of a send of `total` bytes out of memory. `origins` are in the order
+    /// of their records.
     pub async fn park(
         &mut self,
         rest: Rest,
@@ -210,14 +215,15 @@ impl<'a> ParkedResponse<'a> {
         Ok(())
     }
 
-    /// The memory to read and send the first piece. Responses that hold memory do not wait for more: they could wait for each other.
+    /// The memory to read and send the first piece. A response that already holds memory does not
+    /// wait for more, because such responses could wait for each other.
     async fn memory_for_first(&self, budget: &Rc<Budget>) -> Held {
         let bytes = self.pieces[0].bytes;
         let bytes = (bytes + 2 * PAGE_BYTES + self.socket.memory_to_send(bytes)) as u64;
         if self.bytes_to_count() > 0 { budget.hold(bytes) } else { budget.take(bytes).await }
     }
 
-    /// Returns false if the send was interrupted.
+    /// Sends the first piece. Returns `false` if the send was interrupted.
     async fn send_first(&mut self, memory: Held) -> io::Result<(bool, Held)> {
         let mut piece = self.pieces.pop_front().expect("a piece is left");
         let parts = vec![piece.read().await?.slice(piece.sent..)];
@@ -236,7 +242,8 @@ impl<'a> ParkedResponse<'a> {
         Ok((false, memory))
     }
 
-    /// Waits for the link, until the next look for deleted segments at most.
+    /// Runs an operation that waits for the link. Interrupts it when the next check for deleted
+    /// segments is due.
     async fn on_link<T>(&self, memory: Held, operation: impl Future<Output = T>) -> (T, Held) {
         self.wait.begin(memory, now());
         let interrupt = async {
@@ -260,7 +267,8 @@ impl<'a> ParkedResponse<'a> {
         .await
     }
 
-    /// Adds the first `bytes` of `parts`. Fields between records stay in memory, and so does what the spill file refuses.
+    /// Moves the first `bytes` of `parts` to the spill file. Short pieces, such as the fields
+    /// between records, stay in memory, and so do pieces that the file refuses.
     async fn push_spilled(&mut self, parts: &mut VecDeque<Bytes>, mut bytes: usize) {
         while bytes > 0 {
             let len = bytes.min(PIECE_BYTES);
@@ -273,7 +281,8 @@ impl<'a> ParkedResponse<'a> {
         }
     }
 
-    /// Moves pieces from memory to the spill file, until few enough are left or it refuses one.
+    /// Moves pieces from memory to the spill file, until few enough are left or the file refuses
+    /// one.
     async fn spill_memory(&mut self) {
         let mut bytes = self.bytes_to_count();
         for piece in self.pieces.iter_mut().filter(|piece| piece.is_in_memory()) {
@@ -284,13 +293,14 @@ impl<'a> ParkedResponse<'a> {
         }
     }
 
-    /// The bytes in memory, unless they are few.
+    /// The bytes in memory that must count in a pool. Up to `OWN_BYTES_MAX` count as 0.
     fn bytes_to_count(&self) -> usize {
         let bytes = self.pieces.iter().filter(|it| it.is_in_memory()).map(|it| it.bytes).sum();
         if bytes > OWN_BYTES_MAX { bytes } else { 0 }
     }
 
-    /// Fails if the spill file refuses a piece: the disk needs the segment's space then.
+    /// Moves the pieces of deleted segments to the spill file. Fails if the file refuses a piece,
+    /// because the full disk then needs the segment's space.
     async fn leave_deleted_segments(&mut self) -> io::Result<()> {
         let mut live: Option<Rc<Segment>> = None;
         for piece in &mut self.pieces {
@@ -324,7 +334,7 @@ impl Piece {
         matches!(self.place, Place::Memory(_))
     }
 
-    /// Moves it from memory to the spill file. Returns false if that refuses.
+    /// Moves the piece from memory to the spill file. Returns `false` if the file refuses it.
     async fn spill(&mut self, spill: &Spill) -> bool {
         let Place::Memory(bytes) = &self.place else { return true };
         let mut spilled = Spilled::default();
@@ -348,7 +358,8 @@ impl Piece {
 }
 
 impl Extent {
-    /// Fails if the segment has other bytes there, as it may after a truncation.
+    /// Reads the bytes. Fails if the segment has other bytes there now, as it may after a
+    /// truncation.
     async fn read(&self, bytes: usize) -> io::Result<Bytes> {
         let skip = self.position as usize % PAGE_BYTES;
         let (buffer, page) = (Buffer::for_read(skip + bytes), self.position - skip as u64);
@@ -362,14 +373,15 @@ impl Extent {
 }
 
 impl Segment {
-    /// Whether its name is gone, or belongs to a file of another size. Compaction reuses the name.
+    /// Whether the segment's path is gone, or names a file of another size. Compaction reuses the
+    /// path for a new file.
     async fn is_deleted(&self) -> bool {
         let lengths = async {
             let named = File::open(&self.path, OpenOptions::default()).await?;
             io::Result::Ok([self.file.len().await?, named.len().await?, self.file.len().await?])
         };
         match lengths.await {
-            // The same file may grow meanwhile.
+            // The open file may grow meanwhile, so the sizes are compared only if it has not grown.
             Ok([before, named, after]) => before == after && named != after,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }

@@ -1,4 +1,5 @@
-//! Decides what happens to a request or a response that waits for its link while memory is short.
+//! Decides what happens to a request or a response that waits for a slow network link while memory
+//! is short.
 //!
 //! A clock cannot tell a slow link from a dead one, so no transfer has a deadline. A transfer that holds memory which others need
 //! is *parked*: its bytes leave the memory, and it goes on at the pace of its link. `frames.rs` parks requests, and
@@ -12,24 +13,26 @@ use std::time::Duration;
 /// How long a transfer may keep its memory while others wait for that memory. Parking costs disk operations, and a fast link
 /// takes a batch of 1 MiB in much less time.
 const HOLD_MAX: Duration = Duration::from_millis(100);
-/// The same while nobody waits, but less than one in [`FREE_SHARE`] bytes is free. Others get smaller responses then.
+/// The limit on that time while nobody waits, but less than one in [`FREE_SHARE`] bytes of the pool
+/// is free. Other clients get smaller responses then.
 const HOLD_WHILE_LOW_MAX: Duration = Duration::from_secs(1);
 const FREE_SHARE: u64 = 4;
 
 /// A parked transfer is closed once no byte has moved for this long, because it holds files and disk space. Kafka's clients
 /// have given up by then: this is the default of `request.timeout.ms`.
 const PARKED_SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The same for a transfer that holds what others need, and cannot be parked.
+/// A transfer that holds memory which others need, and that cannot be parked, is closed once no
+/// byte has moved for this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Whether a transfer must be parked that has held memory of `budget` for this time.
+/// Whether a transfer must be parked after it has held memory of `budget` for `held_for`.
 pub fn must_park(budget: &Budget, held_for: Duration) -> bool {
     held_for >= HOLD_MAX && budget.is_awaited()
         || held_for >= HOLD_WHILE_LOW_MAX && budget.free() < budget.limit() / FREE_SHARE
 }
 
-/// After which time without a byte a transfer is closed. `is_stuck` says that memory is short, and that no spill file takes
-/// bytes.
+/// How long a transfer may go without moving a byte before it is closed. `is_stuck` says that
+/// memory is short, and that no spill file takes bytes.
 pub fn silence_max(is_parked: bool, is_stuck: bool) -> Option<Duration> {
     is_stuck.then_some(SILENCE_MAX).or(is_parked.then_some(PARKED_SILENCE_MAX))
 }

@@ -26,7 +26,8 @@ use thiserror::Error;
 pub enum Reply {
     /// The response, as slices of its frame.
     Parts(Vec<Bytes>),
-    /// The response to a fetch, the memory that its records hold, and where they are from.
+    /// The response to a fetch, the memory that its records hold, and the partitions from which
+    /// they were read.
     Fetched(Vec<Bytes>, Held, Vec<Origin>),
     /// The client asked for no response (acks=0).
     Nothing,
@@ -51,17 +52,19 @@ pub type Pending = Pin<Box<dyn Future<Output = Reply>>>;
 /// One send gathers about this many bytes. Waiting for more replies gains nothing.
 const SEND_BYTES_MAX: usize = 1024 * 1024;
 
-/// What a produce counts besides its frame until its reply is sent.
+/// The bytes that an unanswered produce counts in addition to its frame.
 const REPLY_BYTES: u64 = 1024;
-/// Within its window, a connection may always have so many requests: the default of `max.in.flight.requests.per.connection`.
+/// Within its window (`window.rs`), a connection may always have this many unanswered requests: the
+/// default of `max.in.flight.requests.per.connection`.
 const REQUESTS_MIN: usize = 5;
-/// For further ones, it may have one in this many of the shard's free bytes. So they take a fifth of the budget at most, and a
-/// newcomer finds as much as the others have.
+/// Beyond `REQUESTS_MIN`, a connection's unanswered bytes must stay below a quarter of the pool's
+/// free bytes. So one connection takes at most a fifth of the pool, and a new connection finds as
+/// much as the others have.
 const FREE_SHARE: u64 = 4;
 
 struct Queued {
     pending: Pending,
-    /// What its request counts in `Replies::unanswered`.
+    /// The bytes that the request counts in `Replies::unanswered`.
     bytes: u64,
     /// When its request was handled.
     since: Instant,
@@ -70,7 +73,8 @@ struct Queued {
 /// The replies of one connection that are not yet sent.
 pub struct Replies {
     queue: RefCell<VecDeque<Queued>>,
-    /// The produces among their requests. Whole frames count, which also limits how far followers can fall behind.
+    /// The bytes of the unanswered produces. Whole frames count, which also limits how far
+    /// followers can fall behind.
     unanswered: RefCell<Held>,
     window: Cell<Window>,
     /// Replies queued or being sent.
@@ -82,14 +86,14 @@ pub struct Replies {
     pub link_wait: LinkWait,
     /// Whether the current send was parked.
     is_parked: Cell<bool>,
-    /// No more requests follow.
+    /// Whether the connection has read its last request.
     complete: Cell<bool>,
     /// Why no more replies are sent.
     broken: RefCell<Option<Broken>>,
 }
 
 impl Replies {
-    /// No replies yet. Their produces count in `unanswered`.
+    /// Creates an empty queue. Its produces count in the pool `unanswered`.
     pub fn new(unanswered: &Rc<Budget>) -> Self {
         Self {
             queue: RefCell::default(),
@@ -113,7 +117,7 @@ impl Replies {
                 || unanswered.bytes() < unanswered.budget().free() / FREE_SHARE)
     }
 
-    /// Waits until it may.
+    /// Waits until the connection may read another request.
     pub async fn capacity(&self) {
         while !self.has_capacity(turn_began()) {
             self.changed.notified().await;
@@ -122,7 +126,7 @@ impl Replies {
 
     /// Queues the reply to the request that was read last. `request_bytes` is the size of a produce, and 0 for other requests.
     ///
-    /// It wakes nobody. The caller's task polls [`Replies::send_all`] next.
+    /// No wake-up is needed, because the caller's task polls [`Replies::send_all`] next.
     pub fn push(&self, pending: Pending, request_bytes: usize, now: Instant) {
         let bytes = if request_bytes > 0 { request_bytes as u64 + REPLY_BYTES } else { 0 };
         self.count_unanswered(|before| before + bytes);
@@ -136,7 +140,7 @@ impl Replies {
         unanswered.set(bytes);
     }
 
-    /// When the current send began. The peer has not taken all of it yet.
+    /// When the current send began. `None` if no send is waiting for the peer.
     pub fn sending_since(&self) -> Option<Instant> {
         self.sending.get()
     }
@@ -151,7 +155,8 @@ impl Replies {
         !self.queue.borrow().is_empty()
     }
 
-    /// Whether there is a reply that the client cannot have yet. It may have those of the current send.
+    /// Whether there is a reply that the client cannot have received yet. The replies of the
+    /// current send may have arrived, so they do not count.
     pub fn has_unsent(&self) -> bool {
         self.has_queued() || (self.open.get() > 0 && self.sending.get().is_none())
     }
@@ -179,14 +184,17 @@ impl Replies {
         self.broken.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Notes that no more requests follow. Sending ends with the queue. As [`Replies::push`], it wakes nobody.
+    /// Notes that no more requests follow, so that sending ends once the queue is empty. Like
+    /// [`Replies::push`], this needs no wake-up.
     pub fn complete(&self) {
         self.complete.set(true);
     }
 
-    /// Sends replies until no more follow. If one cannot be sent, the socket is shut down, which also ends the
-    /// reading. Queued requests are still completed. `fetched` counts the bytes of fetch responses.
-    /// Other responses count in `budget`. After each send, `sent` gets the number of its replies and its beginning.
+    /// Sends replies until no more follow. If a reply cannot be sent, the socket is shut down,
+    /// which also ends the reading. Queued requests are still completed. `fetched` counts the sent
+    /// bytes of fetch responses, for the metrics. The memory of other responses counts in `budget`.
+    /// After each send, `sent` is called with the number of replies and the time at which the send
+    /// began.
     pub async fn send_all(
         &self,
         socket: &Stream,
@@ -238,7 +246,8 @@ impl Replies {
         }
     }
 
-    /// Parks and completes a send that has ended with `error`, if that is an interruption.
+    /// If `error` is an interruption, parks the rest of the send and completes it. Any other error
+    /// is returned.
     async fn send_rest(
         &self,
         socket: &Stream,
@@ -270,7 +279,7 @@ impl Replies {
     /// The next reply, if it is ready now.
     fn pop_ready(&self) -> Option<(Reply, u64)> {
         let mut next = self.queue.borrow_mut().pop_front()?;
-        // Whoever awaits the reply later registers a waker, so this poll needs none.
+        // This poll needs no waker, because `send_all` registers one when it awaits the reply.
         match next.pending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(reply) => Some((reply, next.bytes)),
             Poll::Pending => {
@@ -287,7 +296,7 @@ struct Batch {
     parts: Vec<Bytes>,
     bytes: usize,
     count: usize,
-    /// What their requests count in `Replies::unanswered`.
+    /// The bytes that their requests count in `Replies::unanswered`.
     request_bytes: u64,
     memory: Option<Held>,
     origins: Vec<Origin>,
@@ -327,7 +336,8 @@ impl Batch {
         self.bytes < SEND_BYTES_MAX && self.hang_up.is_none()
     }
 
-    /// `fetched` is there if the batch has a fetch response.
+    /// Sends the replies. `fetched` is `Some` if one of them is a fetch response, and counts its
+    /// bytes.
     async fn send(&mut self, socket: &Stream, fetched: Option<&Cell<Sent>>) -> io::Result<()> {
         let parts = std::mem::take(&mut self.parts);
         match fetched {

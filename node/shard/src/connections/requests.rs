@@ -40,15 +40,16 @@ pub struct Requests<'a> {
     handle: &'a Handle,
     frames: &'a mut Frames,
     state: &'a mut ConnectionState,
-    /// Overlapping requests since other tasks last ran for certain.
+    /// How many overlapping requests were handled since this task last yielded.
     in_a_row: usize,
-    /// The API of the last request, if that API overlaps.
+    /// The API of the last request, if requests of that API may overlap: Produce or `OffsetCommit`.
     overlapping: Option<Api>,
 }
 
 /// A request that may be handled now.
 enum Admitted {
-    /// A request of the API table. It has 400 bytes, which each step would copy without the box.
+    /// A request of the API table. It is boxed, because each step would otherwise copy its 400
+    /// bytes.
     Request(Box<Request>, RequestMemory),
     /// The SaslHandshake with which the client authenticates again (KIP-368).
     Login(Bytes),
@@ -56,10 +57,10 @@ enum Admitted {
     OfNode(Bytes),
 }
 
-/// What a request holds until it is handled.
+/// The memory that a request holds until it is handled.
 struct RequestMemory {
     _buffer: Option<Growing>,
-    /// For the partitions of a full fetch.
+    /// The memory for the partitions of a full fetch, which no fetch session counts.
     _partitions: Option<Held>,
 }
 
@@ -73,19 +74,21 @@ impl<'a> Requests<'a> {
         Self { shard, handle, frames, state, in_a_row: 0, overlapping: None }
     }
 
-    /// Reads requests and has them answered. Returns the shard that the connection should move to.
+    /// Reads and answers requests, until the connection ends or should move. Returns the shard that
+    /// it should move to.
     pub async fn serve(mut self) -> Result<usize, End> {
         if self.state.login.as_ref().is_some_and(|login| !login.is_done()) {
             self.shard
                 .services()
                 .log_in(&self.handle.socket, self.frames, self.state, None)
                 .await?;
-            // The login has answered this request.
+            // The SASL login has already answered the client's ApiVersions request.
             self.handle.may_hang.update(|it| it.after(Api::ApiVersions, &self.state.client));
         }
         loop {
             let admitted = self.admit().await?;
-            // The quorum is needed until the node has stopped.
+            // Requests of other nodes are also served during a shutdown, because the quorum is
+            // needed until the node has stopped.
             let is_of_node = matches!(admitted, Admitted::OfNode(_));
             self.dispatch(admitted).await?;
             if let Some(to) =
@@ -97,7 +100,8 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Waits until the connection may go on, and for its next request with all the memory that it needs.
+    /// Waits until the connection may read another request, then for that request, and then for the
+    /// memory that it needs.
     async fn admit(&mut self) -> Result<Admitted, End> {
         let Self { shard, handle, .. } = *self;
         if self.state.client.limits.is_throttled() && self.frames.can_wait() {
@@ -144,12 +148,13 @@ impl<'a> Requests<'a> {
             }
         }
         self.note(&request, frame.len());
-        // A request that waits for others has dropped its frame by then.
+        // A request that may wait long, such as a fetch, drops its frame first. So it does not hold
+        // the frame's memory.
         let buffer = buffer.filter(|_| request.header.api.row().wait == Wait::Short);
         Ok(Admitted::Request(request, RequestMemory { _buffer: buffer, _partitions: partitions }))
     }
 
-    /// Has a request handled, and queues its reply.
+    /// Passes a request to its handler, and queues its reply.
     async fn dispatch(&mut self, admitted: Admitted) -> Result<(), End> {
         let Self { shard, handle, .. } = *self;
         let (request, _memory) = match admitted {
@@ -184,8 +189,8 @@ impl<'a> Requests<'a> {
         queued
     }
 
-    /// Decides whether the connection ends after a request, which it does from the stage `last` on. Returns the shard that it
-    /// should move to.
+    /// Decides what follows a request. The connection ends if the shard has reached the stage
+    /// `last` of its shutdown. Returns the shard that the connection should move to, if any.
     fn finish(&self, last: Stage) -> Result<Option<usize>, End> {
         let client = &self.state.client;
         if self.shard.life.stage() >= last {
@@ -197,7 +202,8 @@ impl<'a> Requests<'a> {
         Ok(client.preferred_shard(self.shard.index))
     }
 
-    /// Receives a request that needs a buffer of its own, within its share of the memory.
+    /// Receives a request that needs a buffer of its own, with memory from the pool for its kind of
+    /// request.
     async fn receive_large(&mut self) -> Result<Frame, End> {
         let client = &self.state.client;
         let head = self.frames.head();
@@ -216,7 +222,8 @@ impl<'a> Requests<'a> {
         let spill = &self.shard.connections.storage.spill;
         let mut frame = self.frames.rest(&self.handle.socket, memory, spill).await?;
         if share == Share::Nodes {
-            // It may wait for other requests of this share. Nodes have few connections.
+            // Release the memory now, because this request may wait for others that need the same
+            // pool. Nodes have few connections, so little memory goes uncounted.
             frame.memory = None;
         }
         Ok(frame)
@@ -232,7 +239,7 @@ impl<'a> Requests<'a> {
         })
     }
 
-    /// Notes a request of this API that is handled now.
+    /// Notes the API of the request that is handled now, for the next call of `may_overlap`.
     fn note_overlap(&mut self, api: Option<Api>) {
         if api == Some(Api::OffsetCommit) {
             let overlaps = api == self.overlapping && self.handle.replies.has_unsent();
@@ -253,13 +260,15 @@ impl<'a> Requests<'a> {
     async fn log_in_again(&mut self, handshake: Bytes) -> Result<(), End> {
         let socket = &self.handle.socket;
         self.shard.services().log_in(socket, self.frames, self.state, Some(handshake)).await?;
-        // Another token may allow other topics.
+        // The new credentials may allow other topics, so the fetch sessions must check their
+        // permissions again.
         self.state.sessions.outdate();
         self.handle.rests();
         Ok(())
     }
 
-    /// Counts an overlapping request, and returns whether other tasks should run first. Fails if its reply could not be sent.
+    /// Counts an overlapping request, and returns whether other tasks should run first. Fails if
+    /// the connection can send no more replies.
     fn has_had_its_time_slice(&mut self) -> Result<bool, End> {
         self.handle.replies.check()?;
         self.in_a_row = (self.in_a_row + 1) % REQUESTS_IN_A_ROW_MAX;
@@ -272,7 +281,8 @@ impl<'a> Requests<'a> {
             .inspect_err(|why| note_refused_version(self.shard, &mut self.state.client, why))
     }
 
-    /// Notes what a request of so many bytes tells about its client.
+    /// Notes what a request of this size shows about its client, for quotas and for the choice of
+    /// the connection's shard.
     fn note(&mut self, request: &Request, bytes: usize) {
         let client = &mut self.state.client;
         client.limits.request_bytes = bytes;
@@ -298,7 +308,8 @@ async fn has_cluster_action(shard: &Shard, client: &Client) -> bool {
     permissions.allows_cluster(AclOperation::ClusterAction)
 }
 
-/// `unanswered` is the size of a request that others may overlap.
+/// Queues a reply. `unanswered` is the request's size if later requests may overlap it, and
+/// otherwise 0.
 fn queue_reply(handle: &Handle, reply: Pending, unanswered: usize) -> Result<(), End> {
     if handle.waiting.is_over() {
         return Err(End::Closed);

@@ -1,23 +1,27 @@
-//! Which share of the memory a request draws on. Its first bytes decide, before its body is received.
+//! Chooses the memory pool (`Share`) for a request. Its first bytes decide, before its body is
+//! received.
 //!
 //! A request holds the buffer in which it arrives until it is handled. One that fits into a receive needs no buffer of its own,
 //! and so waits for no memory.
 //!
-//! Invariant: no request waits for a share whose holders wait for it. A produce may wait for a disk and for a transaction
-//! coordinator, and a request to a coordinator for followers. What other nodes send holds its share only while it arrives.
+//! Invariant: no request waits for a pool that is held by requests which depend on it. A produce
+//! may wait for a disk and for a transaction coordinator, and a request to a coordinator may wait
+//! for followers. A request of another node holds its memory only while it arrives.
 
 use flowstone_wire::{Api, Listener};
 
-/// So many of a request's first bytes decide: API key, version, correlation id, and the beginning of the client id.
+/// How many of a request's first bytes decide its pool: API key, version, correlation id, and the
+/// beginning of the client id.
 pub const HEAD_BYTES: usize = CLIENT_ID_AT + BROKER_ID_PREFIX.len() + 1;
 
 const CLIENT_ID_AT: usize = 10;
-/// The client id of a follower begins with this and its node id, also in Apache Kafka. The replica id of a fetch is in its last bytes.
+/// The client id of a follower begins with this prefix and its node id, also in Apache Kafka. The
+/// replica id cannot be used, because it is in the last bytes of a fetch.
 const BROKER_ID_PREFIX: &[u8] = b"broker-";
 /// From this version on, only brokers send AddPartitionsToTxn (KIP-890).
 const VERIFIES_SINCE_VERSION: i16 = 4;
 
-/// A share of the memory for requests.
+/// A memory pool for requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Share {
     /// Produce requests.
@@ -33,15 +37,16 @@ pub enum Share {
 /// What is known about the sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Peer {
-    /// It lacks ClusterAction on the cluster.
+    /// The sender lacks `ClusterAction` on the cluster.
     Client,
-    /// It has that permission. Without an authorizer, every client has.
+    /// The sender has `ClusterAction` on the cluster. Without an authorizer, every client has that
+    /// permission.
     Permitted,
-    /// It has connected to a controller listener.
+    /// The sender has connected to a controller listener.
     OfController,
 }
 
-/// The share for a request that begins with `head`.
+/// The pool for a request that begins with `head`.
 pub fn share_of(head: &[u8; HEAD_BYTES], peer: Peer) -> Share {
     let version = i16::from_be_bytes([head[2], head[3]]);
     let node_id = head[CLIENT_ID_AT..].strip_prefix(BROKER_ID_PREFIX);
@@ -79,7 +84,8 @@ pub fn api_of(frame: &[u8]) -> Option<Api> {
     Api::from_key(i16::from_be_bytes(*frame.first_chunk()?))
 }
 
-/// Whether clients may send this API to a controller listener. All else comes from other nodes there.
+/// Whether clients may send this API to a controller listener. All other requests on that listener
+/// come from nodes.
 pub fn is_for_admin_clients(api: Option<Api>) -> bool {
     api.is_some_and(|api| api.row().listener == Listener::BrokerAndController)
 }

@@ -1,7 +1,8 @@
 //! How many bytes of produce requests one connection may have unanswered.
 //!
-//! Followers copy the records of all partitions in turn, so each appended batch delays the commits of all others. More requests in
-//! flight raise the rate only while commits are quick. Beyond that, the requests must wait at their producer.
+//! Followers copy the records of all partitions in turn, so each appended batch delays the commits
+//! of all others. More requests in flight raise the rate only while commits are quick. Once commits
+//! are slow, further requests should wait at their producer.
 
 use flowstone_types::Instant;
 use std::time::Duration;
@@ -13,34 +14,37 @@ const BYTES_MIN: u64 = 128 << 10;
 /// A produce that is unanswered for this long is late.
 const LATE_AFTER: Duration = Duration::from_millis(250);
 
-/// The window of one connection. Each late reply halves it, and each quick one adds its request.
+/// The window of one connection: its limit on unanswered bytes. Each late reply halves the window,
+/// and each quick reply enlarges it by the size of its request.
 #[derive(Clone, Copy)]
 pub struct Window {
     bytes: u64,
-    /// From when the oldest unanswered produce is late.
+    /// The time from which the oldest unanswered produce counts as late.
     late_at: Instant,
 }
 
 impl Window {
-    /// That of a new connection. Many producers that start at once would otherwise append for seconds before one reply is late.
+    /// The window of a new connection. It starts small, because many producers that start at once
+    /// would otherwise append for seconds before the first reply is late.
     pub const NEW: Self = Self { bytes: BYTES_MIN, late_at: Instant::NEVER };
-    /// That of a connection whose commits are quick.
+    /// The window of a connection whose commits are quick.
     #[cfg(test)]
     pub const OPEN: Self = Self { bytes: BYTES_MAX, ..Self::NEW };
 
-    /// Whether a connection with so many `unanswered` bytes may read another request.
+    /// Whether a connection with this many `unanswered` bytes may read another request.
     #[inline]
     pub fn admits(self, unanswered: u64, now: Instant) -> bool {
         unanswered < if now < self.late_at { self.bytes } else { BYTES_MIN }
     }
 
-    /// The oldest unanswered produce is one that was read at `read_at`.
+    /// Notes that the oldest unanswered produce was read at `read_at`.
     #[must_use]
     pub fn awaiting(self, read_at: Instant) -> Self {
         Self { late_at: read_at.after(LATE_AFTER), ..self }
     }
 
-    /// The oldest produces have their replies. They are `answered` of the connection's `unanswered` bytes.
+    /// Adapts the window after the oldest produces have got their replies. Those produces had
+    /// `answered` of the connection's `unanswered` bytes.
     #[must_use]
     pub fn after_replies(self, answered: u64, unanswered: u64, now: Instant) -> Self {
         let bytes =

@@ -1,20 +1,21 @@
 //! Divides the bytes of one fetch response among its partitions.
 //!
-//! A pass reads the partitions in the order of the request, but does not wait for those of other shards. Each of those claims
-//! what it may take, and a later partition is read only if it fits beside the claims. Otherwise it is deferred to the next pass.
+//! A pass reads the partitions in the order of the request, but does not wait for those of other
+//! shards. Each partition of another shard *claims* the bytes that it may return, and a later
+//! partition is read only if it fits beside the claims. Otherwise it is deferred to the next pass.
 //!
 //! Invariant: the bytes go to the partitions in the order of the request. Only the first batch may exceed the limits (KIP-74).
 //!
-//! Pure: a partition is its index in the response.
+//! Pure. A partition is identified by its index in the response.
 
 use flowstone_replicas::fetch::memory::memory_for;
 use flowstone_replicas::fetch::partition_read::Room;
 
-/// A partition that waits for those before it.
+/// A partition that is read in a later pass, after the partitions before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Deferred {
     pub index: usize,
-    /// The bytes that it has.
+    /// The bytes that the partition has to return.
     pub bytes: usize,
     /// Its `partition_max_bytes`.
     pub limit: usize,
@@ -52,7 +53,8 @@ impl Division {
         self.found
     }
 
-    /// Begins a pass. One that only counts defers each partition that has records.
+    /// Begins a pass. With `only_counts`, the pass reads no records, and defers each partition that
+    /// has some.
     pub fn begin_pass(&mut self, only_counts: bool) {
         self.claimed = 0;
         if only_counts {
@@ -60,7 +62,7 @@ impl Division {
         }
     }
 
-    /// What the next partition of the pass may take.
+    /// The bytes that the next partition of the pass may take.
     pub fn room(&self, index: usize) -> Room {
         Room {
             bytes: self.max_bytes.saturating_sub(self.found).saturating_sub(self.claimed),
@@ -71,12 +73,14 @@ impl Division {
 
     /// The memory for reading up to `bytes` of the next partition, if the response may take `left` more.
     pub fn memory(&self, bytes: usize, left: usize) -> usize {
-        // A quarter is enough for a consumer at the tail, which so needs one pass only.
+        // The partition gets at least a quarter of the memory. That is enough for a consumer at the
+        // log's end, which then needs only one pass.
         let unclaimed = left.saturating_sub(self.claimed.saturating_mul(2)).max(left / 4);
         memory_for(bytes).min(unclaimed)
     }
 
-    /// Keeps bytes for a partition that is not read yet. Even with a limit of 0, it may have the response's first batch.
+    /// Reserves bytes for a partition that is not read yet. The claim is at least 1, because even a
+    /// partition with a limit of 0 may have the response's first batch.
     pub fn claim(&mut self, bytes: usize) {
         self.claimed = self.claimed.saturating_add(bytes.max(1));
     }
@@ -110,7 +114,8 @@ impl Division {
         self.deferred.is_empty() && self.shortage.is_none()
     }
 
-    /// Whether the deferred partitions have `min_bytes`, or one has as many as it may return.
+    /// Whether the deferred partitions have `min_bytes` together, or one of them has reached its
+    /// `partition_max_bytes`.
     pub fn has_enough(&self, min_bytes: usize) -> bool {
         self.deferred.iter().map(|it| it.bytes).sum::<usize>() >= min_bytes
             || self.deferred.iter().any(|it| it.bytes >= it.limit)
@@ -126,15 +131,17 @@ impl Division {
         Some(std::mem::take(&mut self.deferred))
     }
 
-    /// The partition that lacks memory. The response then begins anew, with that partition.
+    /// Takes the partition that lacks memory. The response is emptied, and begins again with that
+    /// partition.
     pub fn take_shortage(&mut self) -> Option<Shortage> {
         let shortage = self.shortage?;
         *self = Self::new(self.max_bytes);
         Some(shortage)
     }
 
-    /// The index from which on the partitions must give up their records, because the first batch has turned out to exceed the
-    /// limit with them.
+    /// If the response exceeds its limit: the index of the first partition that must drop its
+    /// records. Only the first partition with records keeps them, because only the first batch may
+    /// exceed the limit.
     pub fn excess_from(&self) -> Option<usize> {
         self.first.filter(|_| self.found > self.max_bytes).map(|first| first + 1)
     }

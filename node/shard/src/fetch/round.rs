@@ -1,4 +1,5 @@
-//! One round over the partitions of a fetch that are due. It performs the reads that `division.rs` allows.
+//! One round of a fetch reads the partitions that are *due*: those that the request names, and
+//! those of its session that have changed. It performs the reads that `division.rs` allows.
 //!
 //! Partitions of this shard are read directly. The other shards that own a partition are asked at the same time.
 
@@ -29,10 +30,10 @@ pub struct Round<'a> {
     limits: &'a FetchLimits,
     budgets: &'a ResponseBudgets,
     division: Division,
-    /// In the order of the partitions.
+    /// One result for each partition, in the order of the partitions.
     results: Vec<ReadResult>,
     memory: ResponseMemory,
-    /// Whether the response is due now, however few bytes there are.
+    /// Whether the response must be sent after this round, however few bytes it has.
     is_due: bool,
     /// Whether records are on their way from tiered storage.
     awaits_store: bool,
@@ -94,8 +95,8 @@ impl<'a> Round<'a> {
     /// Reads the partitions that the first pass has left.
     async fn read_rest(&mut self, reader: &Reader) {
         self.read_deferred(reader).await;
-        // A response gets its first batch, however long the memory takes. It gives up the records of later partitions meanwhile, or
-        // fetches could wait for each other.
+        // A response always gets its first batch, however long it waits for the memory. It drops
+        // the records of later partitions first, or fetches could wait for each other's memory.
         while let Some(Shortage { index, bytes }) = self.division.take_shortage() {
             self.leave_out(0).await;
             self.is_due = true;
@@ -112,7 +113,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Reads the partitions that have waited for those before them.
+    /// Reads the deferred partitions, in further passes.
     async fn read_deferred(&mut self, reader: &Reader) {
         while let Some(deferred) = self.division.take_deferred() {
             let before = self.division.found();
@@ -124,7 +125,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Reads these partitions, in order. The second value of each is the number of bytes that it has, if that is known.
+    /// Reads these partitions, in order. Each comes with the number of bytes that it has to return,
+    /// if that is known.
     async fn pass(
         &mut self,
         reader: &Reader,
@@ -186,7 +188,8 @@ impl<'a> Round<'a> {
         self.take(index, attempt);
     }
 
-    /// Prepares the read of a partition of another shard, and keeps its bytes from later partitions.
+    /// Prepares the read of a partition of another shard, and reserves its bytes, so that later
+    /// partitions do not take them.
     fn remote_read(&mut self, index: usize, id: PartitionId, has: Option<usize>) -> RemoteRead {
         let place = self.places.at(index);
         let watch = self.needs_watch().then(|| place.watch().clone());
@@ -219,7 +222,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Gives up the records of the partitions from the index `first` on.
+    /// Drops the records of the partitions from the index `first` on.
     async fn leave_out(&mut self, first: usize) {
         if !self.limits.reader.is_follower() {
             take_back(self.shard, self.places, &self.results, first).await;

@@ -22,10 +22,12 @@ pub fn answer<'a>(
     waiting: &'a Rc<FetchWait>,
     request: Box<Request>,
 ) -> Answering<'a> {
-    // The header is dropped here. It holds the frame, and a request may wait long.
+    // The header is dropped here, because it keeps the frame in memory, and a request may wait
+    // long.
     let reply_to = request.header.reply_to();
     match request.body {
-        // node/broker knows what a policy must be asked first.
+        // With an OPA policy, a produce goes to node/broker, which first asks the policy for its
+        // permissions.
         RequestBody::Produce(request) if shard.security.policy.get().is_none() => {
             let client = &state.client;
             pin_in_place(move || async move {
@@ -46,7 +48,7 @@ pub fn answer<'a>(
     }
 }
 
-/// The kind of a request, if its stages are measured.
+/// The kind of a request for the metrics of stage times. `None` if its stages are not measured.
 #[inline]
 pub fn timed(request: &RequestBody) -> Option<Timed> {
     match request {

@@ -36,7 +36,7 @@ pub use super::fetch_response::errors;
 const SESSIONS_SINCE_VERSION: i16 = 7;
 /// From this version on, consumers may read from followers (KIP-392).
 const FOLLOWERS_ANSWER_SINCE_VERSION: i16 = 11;
-/// So much memory for the partitions of a fetch is part of what each connection has.
+/// The partitions of a fetch may take this much memory without counting in a pool.
 const OWN_BYTES_MAX: u64 = 8 << 10;
 
 /// Handles a request.
@@ -62,7 +62,7 @@ pub(super) async fn answer(
     };
     let limits = limits(shard, client, &plan, &request);
     let isolation = limits.reader.isolation();
-    // The request holds its frame, and a fetch at the tail waits.
+    // The request keeps its frame in memory, and a fetch at the log's end may wait long.
     drop(request);
     let read = fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
     let Some(Reads { results: mut reads, memory, has_waited, waited_nanos }) = read else {
@@ -80,7 +80,7 @@ pub(super) async fn answer(
     if !is_follower && !enforce::admit_fetch(shard, client, || bytes) {
         Box::pin(fetch::take_back(shard, plan.places, &reads, 0)).await;
         plan.places.unanswered(is_session);
-        // As in Kafka: no partitions, and no new session.
+        // The client is over its quota. As in Kafka, it gets no partitions, and no new session.
         let session_id = if plan.incremental { plan.session_id } else { 0 };
         let response = FetchResponse::default().with_session_id(session_id);
         return without_partitions(call, is_follower, response);
@@ -121,8 +121,9 @@ pub(super) async fn answer(
     Box::pin(ready(reply))
 }
 
-/// The reads for which a parked response keeps a position in the log. Each comes with the address of its longest slice, which the
-/// encoder does not copy. Its `start` is the position of that slice in the read.
+/// The reads that are large enough for a parked response to send them from their segments. Each
+/// comes with the address of its longest slice, by which `origins` finds it in the encoded
+/// response. Its `start` is the position of that slice in the read.
 fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*const u8, Origin)> {
     let large = places.due().zip(reads).filter_map(|(place, read)| {
         let parts = &read.as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?.parts;
@@ -134,7 +135,7 @@ fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*con
     large.collect()
 }
 
-/// Finds those reads in the `parts` of their response.
+/// Finds the positions of the results of `large_reads` in the `parts` of the encoded response.
 fn origins(large: Vec<(*const u8, Origin)>, parts: &[Bytes]) -> Vec<Origin> {
     let (mut parts, mut end) = (parts.iter(), 0);
     let found = large.into_iter().map_while(|(address, origin)| {
@@ -200,8 +201,8 @@ fn limits(
     }
 }
 
-/// The memory that the partitions of a request take until it is answered. It is 0 if they are few, or if a session counts them.
-/// Followers never wait for it: there are few of them.
+/// The memory that the partitions of a request must count until it is answered. It is 0 if they are
+/// few, or if a session counts them. It is also 0 for followers, which are few and must not wait.
 pub fn partition_memory(request: &FetchRequest) -> u64 {
     if request.session_epoch > 0 || follower(request).is_some() {
         return 0;
@@ -214,7 +215,7 @@ pub fn partition_memory(request: &FetchRequest) -> u64 {
 
 /// The follower that has sent a request. `None` if it is from a consumer.
 pub fn follower(request: &FetchRequest) -> Option<NodeId> {
-    // The id has moved in version 15.
+    // From version 15 on, the id is in `replica_state`.
     let id = request.replica_id.0.max(request.replica_state.replica_id.0);
     (id >= 0).then_some(NodeId(id))
 }
@@ -231,7 +232,7 @@ fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
     Reader::Consumer {
         id: ConsumerId::Connection(client.connection.0),
         isolation: isolation(request.isolation_level),
-        // A copy: a slice would keep the request's frame in memory.
+        // The rack is copied, because a slice would keep the request's frame in memory.
         rack: (client.version >= FOLLOWERS_ANSWER_SINCE_VERSION).then(|| string(&*request.rack_id)),
         racks: is_near_offered.then(|| shard.view.image()),
         is_repair: request.replica_id.0 == ANY_REPLICA.0,
@@ -285,7 +286,8 @@ fn outcome(read: &ReadResult) -> Outcome {
     }
 }
 
-/// The partitions that the response has: all of a full one, and those with news of an incremental one.
+/// The partitions to include in the response: all of them in a full response, and only those with
+/// records, errors or changed offsets in an incremental one.
 fn with_news(plan: &mut Plan<'_, PartitionKey>, reads: &[ReadResult]) -> Few<usize> {
     let mut told = Few::with_capacity(reads.len());
     for (at, read) in reads.iter().enumerate() {

@@ -32,18 +32,18 @@ use std::mem::take;
 /// From this version on, a broker that does not lead a partition tells who does (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 16;
 
-/// What a response says.
+/// The content of a Fetch response, before it is encoded.
 pub struct Fetched<'a> {
     /// The fetch session; 0 for none.
     pub session_id: i32,
     pub is_follower: bool,
     pub isolation: Isolation,
-    /// For a follower that pipelines its requests.
+    /// The tagged field for a follower that pipelines its requests.
     pub pipelining: Option<Pipelining>,
     pub places: &'a Places<PartitionKey>,
-    /// A result for each partition that is due. The response takes their records.
+    /// A result for each partition that was read. Encoding moves their records into the response.
     pub reads: &'a mut [ReadResult],
-    /// Which of them the response has, in order.
+    /// The indexes in `reads` of the partitions that the response includes, in order.
     pub told: &'a [usize],
 }
 
@@ -143,12 +143,12 @@ pub fn errors(response: &FetchResponse) -> impl Iterator<Item = i16> {
     once(response.error_code).chain(partitions.map(|partition| partition.error_code))
 }
 
-/// Counts the time of a consumer's request. Returns its throttle time.
+/// Charges the time of a consumer's request to its quota. Returns its throttle time.
 fn throttle(Call { shard, client, .. }: Call<'_>, is_follower: bool) -> i32 {
     if is_follower { 0 } else { enforce::charge(shard, client, &[Kind::Request], || 0) }
 }
 
-/// `records` has the slices of each partition, in the order of the response.
+/// Encodes a response. `records` has the slices of each partition, in the order of the response.
 fn encode(
     Call { shard, client, reply_to, began, .. }: Call<'_>,
     is_follower: bool,
@@ -186,7 +186,7 @@ fn partition_data(index: i32, read: &ReadResult, isolation: Isolation) -> Partit
         .with_high_watermark(read.high_watermark.0)
         .with_last_stable_offset(read.last_stable_offset.0)
         .with_log_start_offset(read.log_start.0)
-        // The records themselves are passed beside the response.
+        // The records are passed to the encoder separately, so that they are not copied.
         .with_records(Some(Bytes::new()));
     let aborted = read.aborted.iter().map(|aborted| {
         AbortedTransaction::default()

@@ -51,7 +51,8 @@ const ADDS_PARTITIONS_SINCE_VERSION: i16 = 12;
 /// other replicas, not for the broker's own disk. So clients send 0 and still expect an acknowledgement.
 const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// The batches of a request are appended as soon as a change of their codec has added this much. No share of the memory counts it.
+/// Once recompression has enlarged a request's batches by this much, they are appended before the
+/// rest is checked. No memory pool counts that growth.
 const GROWTH_BYTES_MAX: usize = 256 << 10;
 
 /// A request whose batches were appended or refused.
@@ -64,8 +65,8 @@ struct Begun {
     remote: Vec<crate::shard_mail::Answer<Outcomes>>,
     /// When the wait for the commits ends.
     until: Instant,
-    /// The client's listener, for the leaders of partitions that this broker does not lead. `None` if the client does not know
-    /// such hints.
+    /// The client's listener. The response names other leaders by their addresses on this listener
+    /// (KIP-951). `None` if the client's version has no such hints.
     hints: Option<&'static str>,
     timeline: Timeline,
 }
@@ -74,7 +75,7 @@ struct Begun {
 #[derive(Clone, Copy)]
 struct Acking {
     acks: Option<Acks>,
-    /// How long it waits for other replicas.
+    /// When the wait for other replicas ends.
     until: Instant,
 }
 
@@ -83,7 +84,8 @@ type Outcome = Result<Appended, Refusal>;
 /// The result of an append: the data for the answer, and what to wait for.
 type Appending = Result<(Appended, Acknowledged), Refusal>;
 
-/// The batch of a request that was acknowledged last, with the shard that owns its partition.
+/// The batch of a request that was acknowledged last, with the shard that owns its partition. Its
+/// wait explains a slow request.
 #[derive(Clone, Copy, Default)]
 struct LastBatch(Option<(usize, Position, CommitWait)>);
 
@@ -103,7 +105,8 @@ type Outcomes = (Vec<(Position, Outcome)>, LastBatch);
 struct Entry {
     position: Position,
     id: PartitionId,
-    /// It is looked up just before the batch is sent, because partitions move.
+    /// The shard that owns the partition. It is looked up just before the batch is sent, because
+    /// partitions move.
     owner: usize,
     batch: Checked,
 }
@@ -121,7 +124,8 @@ impl Entry {
         Producer { id: self.batch.header.producer_id, epoch: self.batch.header.producer_epoch }
     }
 
-    /// Appends on the shard that owns the partition, unless it is one of those whose disks are `hanging`.
+    /// Appends on the shard that owns the partition. Refuses the batch if its partition is in
+    /// `hanging`, the list of partitions whose disks hang.
     #[inline]
     fn append(self, owner: &Shard, acking: Acking, hanging: &[PartitionId]) -> Appending {
         if hanging.contains(&self.id) {
@@ -353,7 +357,8 @@ impl Begun {
             if !produce_room::is_at(shard, owner) {
                 let of_owner = &entries.as_slice()[..count];
                 let ids = of_owner.iter().map(|entry| entry.id);
-                // A producer with acks=0 would not send its batches again.
+                // A producer with acks=0 would not retry, so it is not refused early to free its
+                // memory.
                 let share = self.acking.acks.and(Some(Share::Produce));
                 let room = Box::pin(produce_room::wait(shard, owner, ids, share)).await;
                 if let Some((id, dir)) = room.last {
@@ -374,7 +379,8 @@ impl Begun {
         }
     }
 
-    /// Appends batches of this shard. The disks of the partitions in `hanging` take none.
+    /// Appends batches whose partitions this shard owns. Refuses those of the partitions in
+    /// `hanging`.
     fn append_here(
         &mut self,
         shard: &Shard,
@@ -391,7 +397,8 @@ impl Begun {
         }
     }
 
-    /// The same for batches of another shard. Returns once they are in its mailbox.
+    /// Sends batches to the shard `owner`, which appends them. Returns once they are in its
+    /// mailbox.
     async fn append_at(
         &mut self,
         shard: &Shard,
@@ -457,8 +464,8 @@ fn sort_by_owner(shard: &Shard, entries: &mut [Entry]) {
     entries.sort_by_key(|entry| entry.owner);
 }
 
-/// The error of a request that asked for no response. Closing the connection is the only way to tell the
-/// client.
+/// The error of a request with `acks=0`, if it has one. Closing the connection is the only way to
+/// tell the client.
 fn failure(response: &ProduceResponse) -> Option<String> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let code = partitions.find(|partition| partition.error_code != 0)?.error_code;
@@ -483,7 +490,8 @@ fn append(shard: &Shard, id: PartitionId, batch: Checked, acking: Acking) -> App
     shard.view.settings(id.topic)?.check_writable()?;
     let appended = partition.append(batch, Origin::Client, acking.acks)?;
     shard.replicas.room.tell(shard.index, shard.store.has_room());
-    // With acks=0, an error of the own disk still closes the connection.
+    // With acks=0, the batch is still awaited, so that an error of this broker's disk closes the
+    // connection.
     let acks = acking.acks.unwrap_or(Acks::Leader);
     let waits = partition.acknowledged(acks, appended.last_offset.plus(1), acking.until);
     Ok((appended, waits))

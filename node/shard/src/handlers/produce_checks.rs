@@ -24,17 +24,19 @@ const ZSTD_SINCE_VERSION: i16 = 7;
 /// If more bytes than this have to be recompressed, the batch is checked on another thread. gzip needs 1 ms for
 /// these bytes, and 17 ms for a batch of 1 MiB. The shard would serve nobody meanwhile.
 const CONVERTED_HERE_BYTES_MAX: usize = 64 << 10;
-/// The same limit for a batch that is only decompressed. gzip needs 2 ms for these bytes.
+/// If more bytes than this have to be decompressed, the batch is checked on another thread. gzip
+/// needs 2 ms for these bytes.
 const INFLATED_HERE_BYTES_MAX: usize = 1 << 20;
 /// How long the batches of one request are decompressed before other clients of the shard are served.
 const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
 
-/// When a request began to inflate or validate batches on the shard. Each may be small, and all together take long.
+/// When a request began to decompress or validate batches on the shard. Many small batches can take
+/// long together, so the request yields after `TIME_SLICE_MAX`.
 #[derive(Default)]
 pub struct TimeSlice(Option<Instant>);
 
 impl TimeSlice {
-    /// Lets the other tasks of the shard run if the request has had its time.
+    /// Lets the other tasks of the shard run if the request has used up its time slice.
     async fn yield_if_over(&mut self) {
         if now().since(*self.0.get_or_insert_with(now)) >= TIME_SLICE_MAX {
             yield_now().await;
@@ -140,7 +142,8 @@ fn is_plain(records: &[u8], rules: &Rules, now: Timestamp) -> bool {
     batch::conversion_bytes(records, rules) == 0 && batch::inflated_bytes(records, rules, now) == 0
 }
 
-/// Checks a batch that is not plain: a small one here, a large one on another thread.
+/// Checks a batch that must be decompressed or recompressed: a small one on this shard, a large one
+/// on another thread.
 pub async fn check_with_codec(
     shard: &Shard,
     records: Bytes,

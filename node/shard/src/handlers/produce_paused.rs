@@ -11,10 +11,12 @@ use std::time::Duration;
 
 /// How often a waiting request checks whether the controller has answered.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The suspicion ends much sooner, unless the shard that watches for pauses stands still itself.
+/// The longest wait. The broker stops suspecting a pause much sooner, unless the shard that watches
+/// for pauses is stalled itself.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Waits until each of these partitions has heard a follower, or the broker no longer suspects a pause.
+/// Waits until a follower has confirmed the leadership of each of these partitions, or the broker
+/// no longer suspects a pause.
 pub async fn wait(shard: &Rc<Shard>, ids: impl Iterator<Item = PartitionId>) {
     let until = now().after(WAIT_MAX);
     let wait = move |owner: &Rc<Shard>, id, ()| {

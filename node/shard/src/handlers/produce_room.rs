@@ -1,6 +1,8 @@
-//! Waits for room in a shard's store before the batches of a request go there.
+//! Holds a request until the disks of its partitions have *room*: the bytes that wait to be written
+//! are below their limit.
 //!
-//! A waiting request holds nothing of that shard, so the shard's writes can finish and make room.
+//! A waiting request holds nothing on the shard that owns the partitions, so that shard's writes
+//! can finish and make room.
 
 use crate::connections::shares::Share;
 use crate::shard::Shard;
@@ -12,10 +14,11 @@ use std::time::Duration;
 
 /// How often a waiting request checks whether this broker still leads, and whether others wait for its memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a disk may stall while requests wait for memory that may be for other log directories. Then its producers have to retry.
+/// How long a disk may stall while other requests, perhaps for other log directories, wait for the
+/// memory that its producers hold. After that, its producers are refused, and retry.
 const CROWDED_STALL_MAX: Duration = Duration::from_secs(1);
 
-/// The end of a wait for room.
+/// The result of a wait for room.
 #[derive(Default)]
 pub struct Waited {
     /// The partitions whose disk hangs.
@@ -24,13 +27,15 @@ pub struct Waited {
     pub last: Option<(PartitionId, usize)>,
 }
 
-/// Whether all disks of shard `owner` have room for more batches. It costs no hop.
+/// Whether all disks of shard `owner` have room for more batches. This needs no message to that
+/// shard.
 pub fn is_at(shard: &Shard, owner: usize) -> bool {
     if owner == shard.index { shard.store.has_room() } else { shard.replicas.room.is_at(owner) }
 }
 
-/// Waits until shard `owner` has room for more batches for these partitions.
-/// With a `share`, the request holds memory of it, and its client retries.
+/// Waits until shard `owner` has room for more batches for these partitions. `share` is the pool in
+/// which the request holds memory. It is `None` if the sender would not retry, and so must not be
+/// refused early.
 pub async fn wait(
     shard: &Rc<Shard>,
     owner: usize,
@@ -60,15 +65,16 @@ pub async fn wait(
         if is_over {
             return Waited { hanging, ..waited };
         }
-        // Check again after a wait: other requests waited too.
+        // Check again after a wait, because other waiting requests may have taken the room.
         if shard.replicas.room.is_at(owner) {
             return waited;
         }
     }
 }
 
-/// Finds those of these partitions of this shard whose disk has stalled for `stall_max`. If another one has no room, it waits
-/// a little for that, and returns `false`: the wait is not over.
+/// Finds the partitions among `ids` whose disk has stalled for `stall_max`. If a partition has
+/// lacked room for a shorter time, waits briefly for it, and returns `false`, which means that the
+/// caller must ask again.
 async fn wait_here(shard: &Shard, ids: Vec<PartitionId>, stall_max: Duration) -> (Waited, bool) {
     let mut waited = Waited::default();
     for id in ids {

@@ -9,16 +9,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A comparison takes longer only if the store answers, and has very many segments.
+/// The longest wait. A comparison takes longer only if the tiered store answers, and has very many
+/// segments.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Whether any leader of this broker compares. It costs no hop.
+/// Whether any leader on this broker is comparing its log with tiered storage. This needs no
+/// message to another shard.
 #[inline]
 pub fn is_needed(shard: &Shard) -> bool {
     shard.node.status.comparing_leaders.load(Relaxed) > 0
 }
 
-/// Waits until none of these partitions of shard `owner` compares.
+/// Waits until these partitions of shard `owner` have finished their comparisons.
 pub async fn wait(shard: &Rc<Shard>, owner: usize, ids: Vec<PartitionId>) {
     let wait = move |owner: &Rc<Shard>| {
         let mut remotes: Vec<_> =
@@ -26,7 +28,8 @@ pub async fn wait(shard: &Rc<Shard>, owner: usize, ids: Vec<PartitionId>) {
         async move {
             let until = now().after(WAIT_MAX);
             loop {
-                // All are asked each time, so that their waits for a store that hangs run together.
+                // All partitions are checked each time, so that their timeouts for a hanging store
+                // run at the same time.
                 remotes.retain(|remote| remote.is_comparing());
                 if remotes.is_empty() || now() >= until {
                     return;

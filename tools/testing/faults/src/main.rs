@@ -169,7 +169,7 @@ fn run(
             "no daemon at {shown}: build flowstone-broker (release), or name it with --flowstoned"
         );
     }
-    // One run's folder: two runs at once must not meet.
+    // Each run has its own folder, so that concurrent runs do not share files.
     let work = work.unwrap_or_else(|| beside.with_file_name("faults-work"));
     let work = work.join(std::process::id().to_string());
     let seed = seed.unwrap_or_else(seed_of_the_clock);
@@ -212,7 +212,7 @@ fn choose(ids: &[String], quick: bool) -> anyhow::Result<Vec<&'static Scenario>>
     Ok(chosen)
 }
 
-/// Plays one scenario to its end, whatever that is.
+/// Runs one scenario, and returns its outcome. A panic counts as a failure.
 fn play(scenario: &'static Scenario, options: Options) -> Run {
     let began = Instant::now();
     let folder = options.folder.clone();

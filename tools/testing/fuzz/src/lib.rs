@@ -27,16 +27,17 @@ pub use flowstone_held::{Counting, most_held};
 pub use flowstone_random::Random;
 pub use mutate::mutate;
 
-/// Something that reads bytes from outside.
+/// A fuzz target: a decoder of untrusted bytes, with its memory limit.
 #[derive(Debug)]
 pub struct Target {
-    /// Its name, and its corpus's folder.
+    /// The target's name, which is also the folder of its corpus.
     pub name: &'static str,
-    /// What it reads.
+    /// A description of the input.
     pub about: &'static str,
-    /// Most bytes that it may hold for each byte of input, the properties' own work included.
+    /// The most bytes that the target may hold for each byte of input, including the memory of its
+    /// checks.
     pub held_per_byte: usize,
-    /// Most bytes that it may hold besides.
+    /// The bytes that the target may hold in addition, whatever the input's size.
     pub held_always: usize,
     /// Largest input that is tried.
     pub bytes_max: usize,
@@ -44,7 +45,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Tries `data`: panics where a property does not hold, or more memory was taken than the bound.
+    /// Runs the target on `data`. Panics if a property does not hold, or the target exceeds its
+    /// memory limit.
     pub fn check(&self, data: &[u8]) {
         if data.len() > self.bytes_max {
             return;
@@ -77,7 +79,8 @@ const fn target_of(
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
-/// Where batches may be compressed: they are inflated in pieces, and a long record in a buffer that doubles.
+/// The additional memory for a target whose batches may be compressed. They are decompressed in
+/// pieces, and a long record in a buffer that doubles.
 const INFLATED: usize = 32 * MIB;
 
 /// All targets.

@@ -101,7 +101,8 @@ impl Process {
     ) -> Result<T> {
         let began = Instant::now();
         loop {
-            // In this order, so that the last line of a process is found.
+            // The process is checked before its log, so that the last line of a process that has
+            // just ended is found.
             let runs = self.must_run();
             if let Some(found) = find(self) {
                 return Ok(found);

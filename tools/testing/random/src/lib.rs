@@ -5,7 +5,7 @@
 pub struct Random(u64);
 
 impl Random {
-    /// The source of this seed.
+    /// Creates a source with this seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -18,13 +18,13 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// One of `from..to`, which is not empty.
+    /// A number in `from..to`, which must not be empty.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         assert!(from < to, "{from}..{to} is empty");
         from + self.bits() % (to - from)
     }
 
-    /// A number below `end`, which is at least 1.
+    /// A number below `end`, which must be at least 1.
     pub fn below(&mut self, end: usize) -> usize {
         self.between(0, end as u64) as usize
     }
@@ -34,12 +34,12 @@ impl Random {
         self.between(0, n) == 0
     }
 
-    /// One of these, which are some.
+    /// A random element of `from`, which must not be empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len())]
     }
 
-    /// A source of its own for another thread.
+    /// An independent source, for example for another thread.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.bits())

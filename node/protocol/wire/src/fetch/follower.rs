@@ -37,9 +37,9 @@ pub struct FollowerRequest<'a> {
     pub max_wait_ms: i32,
     /// How many bytes of records end the leader's wait.
     pub min_bytes: i32,
-    /// The most bytes of the response.
+    /// The size limit of the response.
     pub max_bytes: i32,
-    /// The most bytes of each partition.
+    /// The size limit of each partition's records.
     pub partition_max_bytes: i32,
     /// The fetch session.
     pub session_id: i32,
@@ -78,7 +78,8 @@ pub struct LeaderResponse {
     pub error_code: i16,
     /// The fetch session; 0 for none.
     pub session_id: i32,
-    /// `None` if the leader does not support overlapping fetches, as Apache Kafka does not.
+    /// `None` if the leader does not support overlapping fetches. Apache Kafka does not support
+    /// them.
     pub pipelining: Option<Pipelining>,
     /// The partitions of all topics.
     pub partitions: Vec<(PartitionId, LeaderAnswer)>,
@@ -230,7 +231,7 @@ impl LeaderResponse {
 }
 
 impl LeaderAnswer {
-    /// An answer with only these offsets. It does not tell the last stable offset.
+    /// An answer without records, and with an unknown last stable offset.
     pub const fn without_records(high_watermark: Offset, log_start: Offset) -> Self {
         Self {
             error_code: 0,
@@ -243,7 +244,7 @@ impl LeaderAnswer {
         }
     }
 
-    /// Reads the fields behind the partition's index.
+    /// Reads the fields that follow the partition's index.
     fn read(encoding: Encoding, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let error_code = i16::read(encoding, reader)?;
         let high_watermark = Offset(i64::read(encoding, reader)?);

@@ -17,7 +17,7 @@ use crate::{Api, EncodeError, ReplyTo, frame};
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The frame's size without partitions, if it has one topic with an id.
 const HEAD_BYTES: usize = 64;
-/// The most that a partition adds besides its records.
+/// The most bytes that a partition adds besides its records.
 const PARTITION_BYTES: usize = 42;
 
 /// A Fetch response of which all partitions are plain.
@@ -77,8 +77,8 @@ impl PlainResponse<'_> {
         Ok(parts)
     }
 
-    /// Writes the body. Without `copies`, `out` must already have the records as its next byte
-    /// fields.
+    /// Writes the body. If `copies` is false, the records are not copied, and `out` must already
+    /// have them from `replace_byte_fields`.
     fn write(
         &self,
         encoding: Encoding,

@@ -15,12 +15,14 @@ use crate::memory::is_zero_copy;
 use crate::net::Sent;
 use crate::ring::now;
 
-/// Fewer bytes in a row are copied. They would not pay for the system calls.
+/// Fewer consecutive bytes than this are copied, because the system calls for zero-copy would cost
+/// more than the copy.
 const STRETCH_BYTES_MIN: usize = 32 << 10;
-/// So are parts that are smaller on average. The kernel works on each part, and on each of its pages.
+/// Parts are also copied if they are smaller than this on average, because the kernel has work for
+/// each part and for each of its pages.
 const PART_BYTES_MIN: usize = 8 << 10;
 
-/// How long records are copied after the kernel has refused another way.
+/// How long records are copied after the kernel has refused a splice or `SEND_ZC`.
 const PAUSE: Duration = Duration::from_mins(1);
 
 impl Connection {
@@ -39,13 +41,13 @@ impl Connection {
     }
 }
 
-/// Whether it is cheaper to send these parts at once without a copy.
+/// Whether these parts are large enough that sending them without a copy is cheaper.
 pub(super) fn are_large(parts: &[Bytes]) -> bool {
     let bytes: usize = parts.iter().map(Bytes::len).sum();
     bytes >= STRETCH_BYTES_MIN && bytes / parts.len() >= PART_BYTES_MIN
 }
 
-/// Until when a way to send is not tried.
+/// The time until which a zero-copy method is not tried again, after the kernel has refused it.
 #[derive(Default)]
 pub(super) struct Pause(Cell<Option<Instant>>);
 
