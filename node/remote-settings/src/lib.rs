@@ -26,7 +26,7 @@ pub struct RemoteSettings {
     pub location: Location,
     /// The key pairs.
     pub keyring: Keyring,
-    /// The chunks of new segments.
+    /// How new segments are divided into chunks and compressed.
     pub encoding: Encoding,
     /// Whether a segment whose first batch is compressed is not compressed again.
     pub skips_compressed: bool,
@@ -39,7 +39,8 @@ impl RemoteSettings {
         read.transpose().map_err(|why| config.without_secrets(why))
     }
 
-    /// The bytes of a new segment that must be decoded together. A segment in clear and without compression has none.
+    /// How many bytes of a new segment must be decoded together. 0 for a segment that is neither
+    /// encrypted nor compressed.
     pub fn decoded_bytes(&self) -> u64 {
         let is_encoded = self.encoding.compress || self.keyring.active().is_some();
         if is_encoded { self.encoding.chunk_bytes.into() } else { 0 }
@@ -183,7 +184,8 @@ fn keyring(tiered: &Tiered) -> Result<Keyring, String> {
     for files in &tiered.key_pairs {
         match key_pair(files) {
             Ok(pair) => drop(pairs.insert(files.id.clone(), pair)),
-            // The plugin starts then, too. A read of an encrypted segment names the pair that it lacks.
+            // Without encryption, Aiven's plugin also starts with an unreadable key pair. A read of
+            // an encrypted segment then names the missing pair.
             Err(_) if !tiered.plugin.encrypts => {}
             Err(why) => return Err(format!("rsm.config.encryption.key.pairs.{}: {why}", files.id)),
         }

@@ -1,7 +1,8 @@
 //! What the kernel's files say of a host: its mounts, and the queues and the encryption of the disks below a directory. It also
 //! reads the files that a configuration names ([`read_regular_file`]).
 //!
-//! The kernel's files are read below a [`Root`], so that tests can hand in hosts that are made of files.
+//! The kernel's files are read below a [`Root`], so that a test can pass a directory that imitates
+//! a host.
 
 use rustix::thread::{CpuSet, sched_getaffinity};
 use std::fs;
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 pub struct Root(pub PathBuf);
 
 impl Root {
-    /// Where an absolute path is.
+    /// The location of an absolute path below this root.
     pub fn at(&self, path: &str) -> PathBuf {
         self.0.join(path.trim_start_matches('/'))
     }
@@ -64,12 +65,14 @@ impl Root {
     }
 }
 
-/// Reads a file whose path may come from a request. Anything else, such as a device or a pipe, may have no end.
+/// Reads a file whose path may come from a request. Refuses anything but a regular file, because a
+/// device or a pipe may have no end.
 pub fn read_regular_file(path: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    // Some files in /proc wait for data, and a pipe may have taken the place of the file meanwhile.
+    // Without blocking, because some files in /proc wait for data, and a pipe may have replaced the
+    // file meanwhile.
     let file = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     let mut content = Vec::new();
     file.take(bytes_max + 1).read_to_end(&mut content)?;
@@ -174,7 +177,8 @@ fn block_device(root: &Root, dir: &str) -> Result<String, String> {
     Ok(device)
 }
 
-/// The folder of a partition's disk; other devices are their own. Only that folder lists the devices below.
+/// The folder of a partition's whole disk, or `device` itself if it is no partition. Only that
+/// folder lists the devices below.
 fn whole(root: &Root, device: &str) -> String {
     let is_partition = root.at(&format!("{device}/partition")).exists();
     if is_partition { format!("{device}/..") } else { device.to_owned() }
@@ -196,7 +200,8 @@ pub fn drives(root: &Root, dir: &str) -> Result<Vec<String>, String> {
 
 /// The smallest queue of the drives below a directory: its number of requests, and the most bytes of one request.
 pub fn drive_queue(root: &Root, dir: &str) -> Option<(usize, usize)> {
-    /// In the worst case, each page of a buffer is a segment.
+    /// The size of one scatter-gather segment in the worst case, in which each page of a buffer
+    /// needs its own.
     const SEGMENT_BYTES: usize = 4096;
     let of_drive = |drive: &String| {
         let number = |name| {
@@ -223,9 +228,9 @@ pub fn is_dir_encrypted(root: &Root, dir: &str) -> Result<bool, String> {
     Ok(is_encrypted(root, &block_device(root, dir)?))
 }
 
-/// Whether dm-crypt is on each way from a block device to its disks.
+/// Whether every path from a block device to its disks passes through dm-crypt.
 fn is_encrypted(root: &Root, device: &str) -> bool {
-    // dm-verity and dm-integrity have such names too, and do not encrypt.
+    // dm-verity and dm-integrity also have a uuid that begins with `CRYPT-`, but do not encrypt.
     let uuid = root.text(&format!("{device}/dm/uuid")).unwrap_or_default();
     let kind = uuid.strip_prefix("CRYPT-").and_then(|rest| rest.split('-').next());
     if kind.is_some_and(|kind| !matches!(kind, "VERITY" | "INTEGRITY")) {

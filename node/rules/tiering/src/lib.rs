@@ -1,4 +1,5 @@
-//! Tiered storage (KIP-405), decided. The store is the catalogue: listings and manifests come in, and node/remote does the calls.
+//! The rules of tiered storage (KIP-405). Only the store records which segments exist, so the
+//! inputs are its listings and manifests. node/remote makes the calls.
 //!
 //! Invariants:
 //!

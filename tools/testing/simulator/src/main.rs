@@ -12,7 +12,7 @@ use flowstone_simulator::seeds::{TRACE_LINES, report_crashes};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Where all scenarios are played for many seeds, one in so many is a life whose moments are tried.
+/// In a run of all scenarios, `crash-points` plays one seed for this many seeds of the others.
 const CRASHING_EVERY: u64 = 25;
 
 /// Plays the broker's code in a simulated world: crashes, power cuts, torn writes, failing disks,

@@ -19,9 +19,9 @@ pub struct Bucket {
     pub objects: RefCell<BTreeMap<String, Stored>>,
     /// The parts of the unfinished uploads, by their ids and numbers.
     pub uploads: RefCell<BTreeMap<String, BTreeMap<u32, Bytes>>>,
-    /// Listings show a new object after a random part of this time.
+    /// A new object appears in listings after a random delay of at most this time.
     pub lists_late: Cell<Duration>,
-    /// The most keys of a page.
+    /// The most keys in one page of a listing.
     pub page_keys: Cell<usize>,
     /// How many connections were accepted.
     pub connections: Cell<usize>,
@@ -106,7 +106,7 @@ impl Bucket {
         *self.fault.borrow_mut() = Box::new(choose);
     }
 
-    /// Serves without end.
+    /// Serves requests on `address` forever.
     pub async fn serve(self: Rc<Self>, address: SocketAddr) {
         let listener = Listener::bind(address).await.expect("the port is free");
         while let Ok(socket) = listener.accept().await {
@@ -116,7 +116,7 @@ impl Bucket {
         }
     }
 
-    /// `None` closes the connection.
+    /// Receives and answers one request. `None` closes the connection.
     async fn answer(&self, socket: &Connection) -> Option<()> {
         let mut request = receive(socket).await?;
         let fault = self.fault.borrow_mut()(&request);
@@ -227,7 +227,7 @@ impl Bucket {
         plain(200, if method == "POST" { "<CompleteMultipartUploadResult/>" } else { "" })
     }
 
-    /// As Amazon's, a page may have few keys or none, although another follows.
+    /// Lists one page. As in Amazon S3, a page may have few keys or none, although another follows.
     fn list(&self, Request { key: prefix, values, .. }: &Request) -> String {
         let after = values.get("continuation-token").or(values.get("start-after"));
         let (objects, mut text) = (self.objects.borrow(), String::new());
