@@ -54,6 +54,7 @@ pub use providers::{Outside, References, resolve_references};
 pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use tiered::{AccessKey, Backend, KeyPairFiles, Tiered, TopicTiering, is_tiering_key};
+pub use topic::REGISTRY_OWNER_KEY;
 pub use validation::Validation;
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,

@@ -14,6 +14,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// The topic config that makes the schema registry the only writer of its topic, unless that is a mirror topic.
+pub const REGISTRY_OWNER_KEY: &str = "flowstone.registry.owner";
+
 impl Config {
     /// Checks all configs of a topic together (after an incremental change was applied). The error is the
     /// message for INVALID_CONFIG. The controller checks whether a topic may be compacted, because that is

@@ -4,13 +4,10 @@ use crate::error::{ApiError, ErrorKind};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+pub use flowstone_config::REGISTRY_OWNER_KEY;
 use flowstone_config::{CleanupPolicy, Durability, MirrorState, Value};
 use flowstone_metadata::{ConfigResource, Image, features};
-
-/// The topic of the schema registry.
-pub const SCHEMAS_TOPIC: &str = "_schemas";
-/// The topic config that makes the registry the only writer.
-pub const REGISTRY_OWNER_KEY: &str = "flowstone.registry.owner";
+pub use flowstone_types::SCHEMAS_TOPIC;
 
 /// Whether the registry is the only writer of this topic. A mirror topic belongs to its mirror until its promotion.
 pub fn is_owned_by_registry(image: &Image, topic: &str) -> bool {

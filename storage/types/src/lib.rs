@@ -16,8 +16,8 @@ mod uuid;
 pub use acls::{AclOperation, AclPattern, AclPermission, AclResource};
 pub use time::{Instant, Now, Timestamp, millis};
 pub use topics::{
-    CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_GROUP_STATE, TOPIC_NAME_BYTES_MAX, TRANSACTION_STATE,
-    is_compacted_internal_topic, is_internal_topic, valid_topic_name,
+    CLUSTER_METADATA, CONSUMER_OFFSETS, SCHEMAS_TOPIC, SHARE_GROUP_STATE, TOPIC_NAME_BYTES_MAX,
+    TRANSACTION_STATE, is_compacted_internal_topic, is_internal_topic, valid_topic_name,
 };
 pub use uuid::{ParseUuidError, Uuid};
 

@@ -9,6 +9,9 @@ pub const TRANSACTION_STATE: &str = "__transaction_state";
 /// The topic of the share coordinator.
 pub const SHARE_GROUP_STATE: &str = "__share_group_state";
 
+/// The topic of the schema registry. It is no internal topic, because another registry may write to it.
+pub const SCHEMAS_TOPIC: &str = "_schemas";
+
 /// The log of the metadata quorum: no topic to anyone.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 

@@ -168,11 +168,3 @@ pub async fn create(broker: &Rc<Broker>) -> Result<(), Refusal> {
     };
     auto_create::ensure_as_described(broker, topic).await
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_controller_protects_the_topic_of_the_registry() {
-        assert_eq!(super::SCHEMAS_TOPIC, flowstone_registry::TOPIC);
-    }
-}

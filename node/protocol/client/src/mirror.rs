@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-pub use flowstone_config::MirrorState;
 use flowstone_config::Value;
+pub use flowstone_config::{MirrorState, REGISTRY_OWNER_KEY as REGISTRY_OWNER};
 use flowstone_types::Offset;
+pub use flowstone_types::SCHEMAS_TOPIC as SCHEMAS;
 use flowstone_wire::messages::ProduceRequest;
 use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::mirror::{MirrorWrite, SINCE_VERSION};
@@ -15,10 +16,6 @@ use flowstone_wire::{ErrorCode, topic_name};
 
 use crate::{Cluster, Configs, Error, IsolationLevel, Network, Topic, check};
 
-/// The topic of a schema registry.
-pub const SCHEMAS: &str = "_schemas";
-/// With this config, the broker's registry is the only writer of that topic, unless it is a mirror topic.
-pub const REGISTRY_OWNER: &str = "flowstone.registry.owner";
 /// The timestamp of ListOffsets for the end of a log.
 const LATEST: i64 = -1;
 

@@ -32,11 +32,9 @@ pub use call::Call;
 pub use compiled::Compiled;
 pub use decide::{Change, Decision, Situation, Writer, decide, decide_quickly};
 pub use findings::{Finding, FindingKind};
+pub use flowstone_types::SCHEMAS_TOPIC as TOPIC;
 pub use ids::Origin;
 pub use limits::{BATCH_BYTES_MAX, BODY_BYTES_MAX};
 pub use response::{ApiError, Response};
 pub use stored::Stored;
 pub use table::{Counts, Table};
-
-/// The topic that holds the registry.
-pub const TOPIC: &str = "_schemas";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use flowstone_client::TopicConfigs;
-use flowstone_config::{CleanupPolicy, MirrorState, Value};
+use flowstone_config::{CleanupPolicy, MirrorState, REGISTRY_OWNER_KEY, Value};
 use flowstone_health::{by_urgency, judge};
 use flowstone_registry::{BATCH_BYTES_MAX, FindingKind, TOPIC, Table};
 use flowstone_wire::ErrorCode;
@@ -18,7 +18,6 @@ use crate::failure::Failure;
 use crate::finding::{self, Finding, State};
 use crate::output::{bytes_text, print_json, say};
 
-const OWNER: &str = "flowstone.registry.owner";
 const LISTENER: &str = "flowstone.registry.listener";
 const MEMORY: &str = "flowstone.registry.memory.bytes";
 /// With so many replicas, a write survives the loss of one broker, and continues.
@@ -59,10 +58,10 @@ impl Registry {
         }
         findings.extend(of_brokers(&mut cluster, topic.as_ref(), table.memory_bytes()));
         let mut findings = by_urgency(findings);
-        let is_owner = config(&configs, OWNER).eq_ignore_ascii_case("true");
+        let is_owner = config(&configs, REGISTRY_OWNER_KEY).eq_ignore_ascii_case("true");
         let is_mirrored = MirrorState::parse(config(&configs, MirrorState::KEY))
             .is_some_and(|it| !it.is_writable());
-        let set = format!("flowstone configs set --topic {TOPIC} {OWNER}");
+        let set = format!("flowstone configs set --topic {TOPIC} {REGISTRY_OWNER_KEY}");
         let next = if topic.is_none() {
             format!(
                 "There is no topic {TOPIC}. The brokers create it for the first schema. They cannot take over a topic of another name."

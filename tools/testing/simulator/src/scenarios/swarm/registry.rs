@@ -13,6 +13,7 @@ use flowstone_links::http::{Limits, Server};
 use flowstone_mirror::join_all;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{random_u64, sleep};
+use flowstone_types::SCHEMAS_TOPIC;
 
 use super::commands::{configs, elect, prefer_next};
 use super::history::History;
@@ -23,7 +24,7 @@ use crate::scenarios::cluster::Member;
 
 /// The name of the row.
 pub const ROW: &str = "registry";
-pub const SCHEMAS: TopicPartition = TopicPartition::first("_schemas");
+pub const SCHEMAS: TopicPartition = TopicPartition::first(SCHEMAS_TOPIC);
 const PORT: u16 = 8081;
 /// The pause between two races.
 const PAUSE: Duration = Duration::from_millis(700);
