@@ -218,7 +218,7 @@ metrics! {
         "Partitions whose clients this broker sends away, because it hears neither the controller nor an in-sync follower." =
         |all, out| out.put(&[], all.sum(|shard| shard.cut_off));
     Counter "flowstone_silent_follower_removals_total" []
-        "Requests of this broker to remove a follower from an ISR, because it was silent for flowstone.silence.ms." =
+        "Requests of this broker to remove a follower from an ISR, because it was unresponsive for flowstone.silence.ms." =
         |all, out| out.put(&[], all.sum(|shard| shard.silent_removals));
     Counter "flowstone_slow_disk_removals_total" []
         "Replicas of this broker that have left their ISR, because their disk was slow for flowstone.silence.ms." =
@@ -557,7 +557,7 @@ metrics! {
 
     // Transactions.
     Gauge "kafka_server_replicamanager_partitionswithlatetransactionscount" []
-        "Partitions that this broker leads with a transaction that has been silent for 5 minutes more than transaction.max.timeout.ms." =
+        "Partitions that this broker leads with a transaction that has been idle for 5 minutes more than transaction.max.timeout.ms." =
         |all, out| out.put(&[], all.transactions(|of| of.late_partitions));
     Counter "kafka_server_addpartitionstotxnmanager_verificationfailurerate_total" []
         "Partitions of transactional writes that the transaction coordinator did not verify." =
