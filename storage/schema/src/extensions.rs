@@ -81,7 +81,7 @@ extensions! {
     CLAIMS = 10_000, "Envelope request",
         "The claims of the client's OAuth token, as JSON.";
     KEPT_TOPIC = 10_000, "RemoveTopicRecord and NoOpRecord",
-        "A deleted topic is kept for an undelete, or is kept no longer.";
+        "A topic is soft-deleted, or its time for an undelete has expired.";
     HAND_OVER = 10_001, "NoOpRecord",
         "The controller asks the leaders of these partitions for their hand-over.";
     INSPECTED_EPOCH = 10_100, "RegisterBrokerRecord",
