@@ -214,7 +214,7 @@ impl Committer {
         self.to_journal.wake_lanes();
     }
 
-    /// The bytes of the batches that wait for space. The room of the disk does not count them.
+    /// The bytes of the batches that wait for free disk space. They do not count towards the limit of unwritten bytes.
     pub fn bytes_without_space(&self) -> usize {
         let bytes = |pending: &Pending| match pending {
             Pending::Batch(batch) => batch.bytes.len(),

@@ -5,7 +5,7 @@
 //!
 //! | file | task |
 //! |---|---|
-//! | `sharing.rs` | finds the share of this process among several; the other tasks begin again when it changes |
+//! | `sharing.rs` | divides the partitions among several processes; the other tasks begin again after a change |
 //! | `reports.rs` | tells the commands which partitions are stopped, and other mirrors which topics are copied |
 //! | `agreement.rs` | compares the field rules of this process with those that the copies were written with |
 //! | `exclusions.rs` | keeps the `topics.exclude` of earlier processes in force |
@@ -19,9 +19,9 @@
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
 //!
-//! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they record in it, and `plan.rs`
+//! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they store in the topic's config, and `plan.rs`
 //! what the clients will find different. `return_steps.rs` decides the steps of a return, and `fork.rs` performs them.
-//! It copies batches with `filling.rs`, and those of a compacted topic with `refill.rs`.
+//! `fork.rs` copies batches with `filling.rs`, and those of a compacted topic with `refill.rs`.
 
 mod acl_steps;
 mod acls;

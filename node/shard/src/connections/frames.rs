@@ -32,7 +32,7 @@ const LARGE_BYTES_MIN: usize = 1024 * 1024;
 /// A parked frame is written to the spill file in pieces of this size. No memory pool counts such a
 /// piece.
 const PARKED_BYTES_MIN: usize = 8 * 1024;
-/// The largest piece of a parked frame. It is used if the socket already has more bytes.
+/// The size of one receive for a parked frame, while unread bytes wait in the socket.
 const PARKED_BYTES_MAX: usize = 64 * 1024;
 
 /// The first bytes of a request, which hold the API key. The size limit of the API is known after them.

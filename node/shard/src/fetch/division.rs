@@ -151,7 +151,7 @@ impl Division {
 mod tests {
     use super::*;
 
-    /// The bytes of a room, whether it takes a first batch of any size, and whether the earlier partitions are served.
+    /// The bytes left for a partition, whether its first batch may have any size, and whether the earlier partitions are served.
     fn room(division: &Division, index: usize) -> (usize, bool, bool) {
         let Room { bytes, is_empty, is_its_turn } = division.room(index);
         (bytes, is_empty, is_its_turn)

@@ -174,7 +174,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     })
 }
 
-/// Verifies the transactional batches of a request, of which there is at least one. Returns those that are refused.
+/// Verifies the transactional batches of a request. `entries` must have at least one. Returns those that are refused.
 async fn unverified(
     shard: &Rc<Shard>,
     client: &Client,

@@ -224,7 +224,7 @@ impl State {
         }
     }
 
-    /// Checks that the writer, the queue and the ends describe the same log.
+    /// Checks that the writer, the queue and the written and durable offsets describe the same log.
     pub fn assert_invariants(&self) {
         let (writer, active) = (self.writer, self.core.active());
         assert!(writer.position <= writer.built, "only built batches are written");
