@@ -1,4 +1,4 @@
-//! A client for scenarios and tests: the daemon's own link, with the version of each request chosen by the caller.
+//! A client for scenarios and tests, and its requests. It has the daemon's own link, and the caller chooses each request's version.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,16 +6,46 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
 use flowstone_links::{Address, CallError, Link, Security};
+use flowstone_metadata::ResourceKind;
 use flowstone_runtime::wall_clock;
-use flowstone_types::Offset;
+use flowstone_types::{Offset, Uuid};
 use flowstone_wire::client::Request;
+use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use flowstone_wire::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use flowstone_wire::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
+use flowstone_wire::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
+use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
+use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
+use flowstone_wire::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use flowstone_wire::messages::{FetchRequest, ProduceRequest};
-use flowstone_wire::topic_name;
+use flowstone_wire::messages::{
+    AddPartitionsToTxnRequest, AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest,
+    DeleteRecordsRequest, DeleteTopicsRequest, ElectLeadersRequest, FetchRequest,
+    FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, ListOffsetsRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, ProducerId,
+    TransactionalId,
+};
+use flowstone_wire::{string, topic_name};
 
 /// The usual `client.id`.
 pub const CLIENT_ID: &str = "simulator";
+/// The timeout in each request that has one.
+const TIMEOUT_MS: i32 = 3_000;
 
 /// A connection to a broker.
 pub struct Client {
@@ -35,8 +65,7 @@ impl Client {
         address: SocketAddr,
         time_limit: Duration,
     ) -> Result<Self, CallError> {
-        let to = Address { host: address.ip().to_string(), port: address.port() };
-        let link = Link::new(to, id, &Security::default());
+        let link = link_to(address, id);
         link.connect(time_limit).await?;
         Ok(Self { link, time_limit })
     }
@@ -54,6 +83,12 @@ impl Client {
     }
 }
 
+/// A link with this `client.id`, which connects with its first request. Its requests may overlap.
+pub fn link_to(address: SocketAddr, id: &'static str) -> Link {
+    let to = Address { host: address.ip().to_string(), port: address.port() };
+    Link::new(to, id, &Security::default())
+}
+
 /// A batch with one record that has no key.
 pub fn one_record(value: &[u8]) -> Bytes {
     let mut batch = BatchBuilder::new(Offset::ZERO);
@@ -61,12 +96,12 @@ pub fn one_record(value: &[u8]) -> Bytes {
     batch.build()
 }
 
-/// Writes one batch with `acks=all` and a timeout of 3 s.
+/// Writes one batch with `acks=all`.
 pub fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {
     let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
     let topic = TopicProduceData::default().with_name(topic_name(topic));
     let topics = vec![topic.with_partition_data(vec![data])];
-    ProduceRequest::default().with_acks(-1).with_timeout_ms(3_000).with_topic_data(topics)
+    ProduceRequest::default().with_acks(-1).with_timeout_ms(TIMEOUT_MS).with_topic_data(topics)
 }
 
 /// Reads up to 1 MiB of one partition, without a session and without waiting.
@@ -77,4 +112,150 @@ pub fn fetch_request(topic: &str, partition: i32, offset: i64) -> FetchRequest {
         .with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(topic_name(topic));
     FetchRequest::default().with_topics(vec![topic.with_partitions(vec![wanted])])
+}
+
+/// Asks for the first offset of a partition from a time on.
+pub fn list_offsets_request(topic: &str, partition: i32, time: i64) -> ListOffsetsRequest {
+    let wanted = ListOffsetsPartition::default().with_partition_index(partition);
+    let topic = ListOffsetsTopic::default().with_name(topic_name(topic));
+    let topics = vec![topic.with_partitions(vec![wanted.with_timestamp(time)])];
+    ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(topics)
+}
+
+/// Asks for one topic, which the broker may create.
+pub fn metadata_request(topic: &str) -> MetadataRequest {
+    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+    MetadataRequest::default().with_topics(Some(vec![topic]))
+}
+
+/// Creates a topic.
+pub fn create_request(
+    name: &str,
+    partitions: i32,
+    replicas: i16,
+    configs: &[(&str, &str)],
+) -> CreateTopicsRequest {
+    let config = |&(key, value): &(&str, &str)| {
+        CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
+    };
+    let topic = CreatableTopic::default()
+        .with_name(topic_name(name))
+        .with_num_partitions(partitions)
+        .with_replication_factor(replicas)
+        .with_configs(configs.iter().map(config).collect());
+    CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS)
+}
+
+/// Creates a topic whose partitions all have these replicas.
+pub fn create_on_request(
+    name: &str,
+    partitions: i32,
+    brokers: &[i32],
+    configs: &[(&str, &str)],
+) -> CreateTopicsRequest {
+    let assigned = |index| {
+        let brokers = brokers.iter().copied().map(BrokerId).collect();
+        CreatableReplicaAssignment::default().with_partition_index(index).with_broker_ids(brokers)
+    };
+    let mut request = create_request(name, -1, -1, configs).with_timeout_ms(60_000);
+    request.topics[0].assignments = (0..partitions).map(assigned).collect();
+    request
+}
+
+/// Deletes a topic, up to version 5.
+pub fn delete_request(name: &str) -> DeleteTopicsRequest {
+    let request = DeleteTopicsRequest::default().with_timeout_ms(TIMEOUT_MS);
+    request.with_topic_names(vec![topic_name(name)])
+}
+
+/// Deletes a topic, from version 6 on. A late request does not meet the next topic of that name.
+pub fn delete_by_id_request(id: Uuid) -> DeleteTopicsRequest {
+    let topics = vec![DeleteTopicState::default().with_name(None).with_topic_id(id)];
+    DeleteTopicsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS)
+}
+
+/// Deletes the records of a partition below an offset.
+pub fn delete_records_request(topic: &str, partition: i32, offset: i64) -> DeleteRecordsRequest {
+    let wanted = DeleteRecordsPartition::default().with_partition_index(partition);
+    let topic = DeleteRecordsTopic::default().with_name(topic_name(topic));
+    let topics = vec![topic.with_partitions(vec![wanted.with_offset(offset)])];
+    DeleteRecordsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS)
+}
+
+/// Elects the preferred replica of a partition.
+pub fn elect_request(topic: &str, partition: i32) -> ElectLeadersRequest {
+    let topic = TopicPartitions::default().with_topic(topic_name(topic));
+    let topics = vec![topic.with_partitions(vec![partition])];
+    ElectLeadersRequest::default().with_topic_partitions(Some(topics)).with_timeout_ms(TIMEOUT_MS)
+}
+
+/// Asks for the coordinator of a group. That creates `__consumer_offsets`.
+pub fn find_coordinator_request(key: &str) -> FindCoordinatorRequest {
+    FindCoordinatorRequest::default().with_key(string(key))
+}
+
+/// Commits the offset of a partition, from outside the group.
+pub fn commit_request(
+    group: &str,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+) -> OffsetCommitRequest {
+    let wanted = OffsetCommitRequestPartition::default().with_partition_index(partition);
+    let topic = OffsetCommitRequestTopic::default().with_name(topic_name(topic));
+    let topics = vec![topic.with_partitions(vec![wanted.with_committed_offset(offset)])];
+    OffsetCommitRequest::default().with_group_id(GroupId(string(group))).with_topics(topics)
+}
+
+/// Asks for the committed offset of a partition.
+pub fn offset_fetch_request(group: &str, topic: &str, partition: i32) -> OffsetFetchRequest {
+    let topic = OffsetFetchRequestTopic::default().with_name(topic_name(topic));
+    let topics = Some(vec![topic.with_partition_indexes(vec![partition])]);
+    OffsetFetchRequest::default().with_group_id(GroupId(string(group))).with_topics(topics)
+}
+
+/// Adds a partition to the transaction of a producer id and its epoch, up to version 3.
+pub fn add_partition_request(
+    transaction: TransactionalId,
+    (producer, epoch): (ProducerId, i16),
+    topic: &str,
+    partition: i32,
+) -> AddPartitionsToTxnRequest {
+    let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
+    AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(transaction)
+        .with_v3_and_below_producer_id(producer)
+        .with_v3_and_below_producer_epoch(epoch)
+        .with_v3_and_below_topics(vec![topic.with_partitions(vec![partition])])
+}
+
+/// Sets a config, or deletes it.
+pub fn alteration(
+    (kind, name): (ResourceKind, &str),
+    key: &str,
+    value: Option<&str>,
+) -> IncrementalAlterConfigsRequest {
+    let config = AlterableConfig::default()
+        .with_name(string(key))
+        .with_config_operation(i8::from(value.is_none()))
+        .with_value(value.map(string));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(kind.number())
+        .with_resource_name(string(name))
+        .with_configs(vec![config]);
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
+}
+
+/// Assigns a partition to `brokers`. `None` cancels its reassignment.
+pub fn reassignment(
+    topic: &str,
+    index: i32,
+    brokers: Option<Vec<i32>>,
+) -> AlterPartitionReassignmentsRequest {
+    let partition = ReassignablePartition::default()
+        .with_partition_index(index)
+        .with_replicas(brokers.map(|ids| ids.into_iter().map(BrokerId).collect()));
+    let topic = ReassignableTopic::default().with_name(topic_name(topic));
+    AlterPartitionReassignmentsRequest::default()
+        .with_topics(vec![topic.with_partitions(vec![partition])])
 }

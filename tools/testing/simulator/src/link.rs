@@ -6,13 +6,9 @@ use std::time::Duration;
 
 use flowstone_runtime::random_u64;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::list_offsets_response::ListOffsetsPartitionResponse;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::{ListOffsetsRequest, MetadataRequest};
-use flowstone_wire::topic_name;
 
-use crate::client::Client;
+use crate::client::{Client, list_offsets_request, metadata_request};
 use crate::workload::TOPIC;
 
 /// How long a client waits for an answer before it takes another connection.
@@ -106,22 +102,15 @@ impl Link {
         epoch: i32,
         time: i64,
     ) -> Option<ListOffsetsPartitionResponse> {
-        let mut wanted = ListOffsetsPartition::default();
-        (wanted.partition_index, wanted.timestamp) = (partition, time);
-        wanted.current_leader_epoch = epoch;
-        let mut topic = ListOffsetsTopic::default();
-        (topic.name, topic.partitions) = (topic_name(TOPIC), vec![wanted]);
-        let mut request = ListOffsetsRequest::default();
-        (request.replica_id, request.topics) = ((-1).into(), vec![topic]);
+        let mut request = list_offsets_request(TOPIC, partition, time);
+        request.topics[0].partitions[0].current_leader_epoch = epoch;
         let response = self.ask(5, &request).await?;
         Some(response.topics.first()?.partitions[0].clone())
     }
 
     /// Asks this broker who leads a partition. `None` if it does not answer.
     async fn leadership(&mut self, partition: i32) -> Option<Leadership> {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        let response = self.ask(8, &request).await?;
+        let response = self.ask(8, &metadata_request(TOPIC)).await?;
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let told = partitions.find(|it| it.partition_index == partition);
         let id = told.map(|it| it.leader_id);

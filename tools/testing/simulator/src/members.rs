@@ -16,17 +16,13 @@ use flowstone_runtime::{random_u64, sleep};
 use flowstone_wire::messages::join_group_request::JoinGroupRequestProtocol;
 use flowstone_wire::messages::join_group_response::JoinGroupResponseMember;
 use flowstone_wire::messages::leave_group_request::MemberIdentity;
-use flowstone_wire::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use flowstone_wire::messages::sync_group_request::SyncGroupRequestAssignment;
 use flowstone_wire::messages::{
-    FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest,
-    OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
+    GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
 };
-use flowstone_wire::{ErrorCode, StrBytes, string, topic_name};
+use flowstone_wire::{ErrorCode, StrBytes, string};
 
+use crate::client::{commit_request, find_coordinator_request, offset_fetch_request};
 use crate::link::Link;
 use crate::workload::{TOPIC, code, pause};
 use flowstone_history::Commits;
@@ -120,7 +116,7 @@ impl Members {
 
     /// Joins and is given partitions; `None` where that failed.
     async fn enter(&self, link: &mut Link, id: &mut StrBytes) -> Option<Place> {
-        self.find_coordinator(link).await;
+        link.ask(3, &find_coordinator_request(GROUP)).await;
         let mut join = JoinGroupRequest::default();
         join.group_id = group();
         join.session_timeout_ms = SESSION.as_millis() as i32;
@@ -168,13 +164,6 @@ impl Members {
             );
         }
         Some(Place { generation, partitions })
-    }
-
-    /// Asks who coordinates the group: that makes the topic of offsets, where there is none.
-    async fn find_coordinator(&self, link: &mut Link) {
-        let mut request = FindCoordinatorRequest::default();
-        request.key = string(GROUP);
-        link.ask(3, &request).await;
     }
 
     /// The newest generation that somebody was given a place in.
@@ -243,18 +232,8 @@ impl Members {
         partition: i32,
         position: i64,
     ) -> bool {
-        let mut one = OffsetCommitRequestPartition::default();
-        one.partition_index = partition;
-        one.committed_offset = position;
-        one.committed_leader_epoch = -1;
-        let mut topic = OffsetCommitRequestTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.partitions = vec![one];
-        let mut request = OffsetCommitRequest::default();
-        request.group_id = group();
-        request.generation_id_or_member_epoch = place.generation;
-        request.member_id = id.clone();
-        request.topics = vec![topic];
+        let request = commit_request(GROUP, TOPIC, partition, position).with_member_id(id.clone());
+        let request = request.with_generation_id_or_member_epoch(place.generation);
         let newest = self.newest();
         self.with(partition, |commits| commits.committing(position));
         let Some(answer) = link.ask(7, &request).await else {
@@ -274,12 +253,7 @@ impl Members {
 
     /// What is committed for a partition, -1 for nothing; `None` where that is not to be had now.
     async fn committed(&self, link: &mut Link, partition: i32) -> Option<i64> {
-        let mut topic = OffsetFetchRequestTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.partition_indexes = vec![partition];
-        let mut request = OffsetFetchRequest::default();
-        request.group_id = group();
-        request.topics = Some(vec![topic]);
+        let request = offset_fetch_request(GROUP, TOPIC, partition);
         let floor = self.with(partition, |commits| commits.floor());
         let response = link.ask(5, &request).await?;
         let found = &response.topics.first()?.partitions[0];
@@ -299,7 +273,7 @@ impl Members {
         let mut link = Link::new(&[self.address].into());
         for partition in 0..self.partitions {
             while self.committed(&mut link, partition).await.is_none() {
-                self.find_coordinator(&mut link).await;
+                link.ask(3, &find_coordinator_request(GROUP)).await;
                 pause(100).await;
             }
         }

@@ -13,18 +13,12 @@ use std::rc::Rc;
 use flowstone_batch::Codec;
 use flowstone_runtime::random_u64;
 use flowstone_runtime::sim::Control;
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::{
-    CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, MetadataRequest,
-};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
 
-use crate::client::{fetch_request, produce_request};
+use crate::client::{
+    create_request, delete_by_id_request, delete_records_request, fetch_request, metadata_request,
+    produce_request,
+};
 use crate::link::Link;
 use crate::records::{Style, Times, read_all};
 use crate::workload::{code, pause};
@@ -126,17 +120,7 @@ impl Passing {
 
     /// Makes the topic; returns its id. One that a late request made will do.
     async fn create(&self, link: &mut Link) -> flowstone_types::Uuid {
-        let mut topic = CreatableTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.num_partitions = 1;
-        topic.replication_factor = 1;
-        let mut request = CreateTopicsRequest::default();
-        request.topics = vec![topic];
-        request.timeout_ms = 3_000;
-        let mut named = MetadataRequestTopic::default();
-        named.name = Some(topic_name(TOPIC));
-        let mut metadata = MetadataRequest::default();
-        metadata.topics = Some(vec![named]);
+        let (request, metadata) = (create_request(TOPIC, 1, 1, &[]), metadata_request(TOPIC));
         let fine = [ErrorCode::TopicAlreadyExists];
         loop {
             if let Some(response) = link.ask(5, &request).await
@@ -150,14 +134,8 @@ impl Passing {
         }
     }
 
-    /// By id: one that is carried out late does not meet the next topic.
     async fn delete(&self, link: &mut Link, id: flowstone_types::Uuid) {
-        let mut topic = DeleteTopicState::default();
-        topic.name = None;
-        topic.topic_id = id;
-        let mut request = DeleteTopicsRequest::default();
-        request.topics = vec![topic];
-        request.timeout_ms = 3_000;
+        let request = delete_by_id_request(id);
         let fine = [ErrorCode::UnknownTopicId, ErrorCode::UnknownTopicOrPartition];
         loop {
             if let Some(response) = link.ask(6, &request).await
@@ -254,14 +232,7 @@ impl Passing {
     async fn shorten(&self, link: &mut Link, life: &mut Life) {
         let acknowledged = life.history.borrow().counts().1 as u64;
         let to = life.start.max((random_u64() % (acknowledged + 1)) as i64);
-        let mut partition = DeleteRecordsPartition::default();
-        partition.offset = to;
-        let mut topic = DeleteRecordsTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.partitions = vec![partition];
-        let mut request = DeleteRecordsRequest::default();
-        request.topics = vec![topic];
-        request.timeout_ms = 3_000;
+        let request = delete_records_request(TOPIC, 0, to);
         loop {
             if let Some(response) = link.ask(2, &request).await {
                 let answer = &response.topics[0].partitions[0];

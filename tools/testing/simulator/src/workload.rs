@@ -13,18 +13,12 @@ use std::time::Duration;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{now, random_u64, sleep, wall_clock};
 use flowstone_types::Instant;
-use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::{
-    CreateTopicsRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest,
-    OffsetCommitRequest, OffsetFetchRequest,
-};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::InitProducerIdRequest;
 
-use crate::client::produce_request;
+use crate::client::{
+    commit_request, create_request, find_coordinator_request, offset_fetch_request, produce_request,
+};
 use crate::consumers::Consumer;
 use crate::link::{ANSWER_WITHIN, Link};
 use crate::records::Style;
@@ -231,20 +225,8 @@ impl Workload {
 
     /// Creates a topic with the same configs and as many replicas.
     pub async fn create_like_it(&self, name: &str, partitions: i32) {
-        let mut topic = CreatableTopic::default();
-        topic.name = topic_name(name);
-        topic.num_partitions = partitions;
-        topic.replication_factor = self.plan.replicas;
-        let config = |(name, value): &(&'static str, String)| {
-            let mut config = CreatableTopicConfig::default();
-            config.name = string(*name);
-            config.value = Some(string(value.clone()));
-            config
-        };
-        topic.configs = self.plan.configs.iter().map(config).collect();
-        let mut request = CreateTopicsRequest::default();
-        request.topics = vec![topic];
-        request.timeout_ms = 3_000;
+        let configs: Vec<_> = self.plan.configs.iter().map(|it| (it.0, &*it.1)).collect();
+        let request = create_request(name, partitions, self.plan.replicas, &configs);
         let mut link = Link::new(&self.servers);
         loop {
             if let Some(response) = link.ask(5, &request).await {
@@ -372,17 +354,7 @@ impl Workload {
         if position <= self.commits.borrow()[&partition].floor() {
             return;
         }
-        let mut place = OffsetCommitRequestPartition::default();
-        place.partition_index = partition;
-        place.committed_offset = position;
-        place.committed_leader_epoch = -1;
-        let mut topic = OffsetCommitRequestTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.partitions = vec![place];
-        let mut request = OffsetCommitRequest::default();
-        request.group_id = group(partition);
-        request.generation_id_or_member_epoch = -1;
-        request.topics = vec![topic];
+        let request = commit_request(&group(partition), TOPIC, partition, position);
         loop {
             self.with_commits(partition, |commits| commits.committing(position));
             if let Some(response) = link.ask(7, &request).await {
@@ -404,9 +376,7 @@ impl Workload {
 
     /// Asks who coordinates the group: that makes the topic of offsets, where there is none.
     async fn find_coordinator(&self, link: &mut Link, partition: i32) {
-        let mut request = FindCoordinatorRequest::default();
-        request.key = group(partition).0;
-        if let Some(response) = link.ask(3, &request).await
+        if let Some(response) = link.ask(3, &find_coordinator_request(&group(partition))).await
             && response.error_code == 0
         {
             link.go_to(&response.host, response.port);
@@ -415,12 +385,7 @@ impl Workload {
 
     /// Asks for what is committed; `None` where that is not to be had now.
     pub(crate) async fn committed(&self, link: &mut Link, partition: i32) -> Option<()> {
-        let mut topic = OffsetFetchRequestTopic::default();
-        topic.name = topic_name(TOPIC);
-        topic.partition_indexes = vec![partition];
-        let mut request = OffsetFetchRequest::default();
-        request.group_id = group(partition);
-        request.topics = Some(vec![topic]);
+        let request = offset_fetch_request(&group(partition), TOPIC, partition);
         let floor = self.with_commits(partition, |commits| commits.floor());
         let response = link.ask(5, &request).await?;
         let place = response.topics.first().map(|topic| &topic.partitions[0]);
@@ -495,8 +460,8 @@ impl Workload {
     }
 }
 
-fn group(partition: i32) -> GroupId {
-    GroupId(string(format!("readers-{partition}")))
+fn group(partition: i32) -> String {
+    format!("readers-{partition}")
 }
 
 pub(crate) fn code(number: i16) -> ErrorCode {

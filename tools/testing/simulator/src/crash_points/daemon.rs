@@ -13,30 +13,21 @@ use std::time::Duration;
 use flowstone_history::RecordId;
 use flowstone_runtime::sim::{Control, Image, Moment, World};
 use flowstone_runtime::sleep;
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use flowstone_wire::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest, FindCoordinatorRequest,
-    GroupId, IncrementalAlterConfigsRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetFetchRequest,
-};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::messages::{DescribeConfigsRequest, MetadataRequest};
+use flowstone_wire::{ErrorCode, string};
 
 use super::{MOMENTS_IN_RECOVERY, Recorded, Seeds, Way};
-use crate::client::{fetch_request, one_record, produce_request};
+use crate::client::{
+    alteration, commit_request, create_request, delete_request, fetch_request,
+    find_coordinator_request, offset_fetch_request, one_record, produce_request,
+};
 use crate::link::Link;
 use crate::records::read_all;
 use crate::scenarios::broker::start;
 use crate::seeds::Stats;
 use crate::workload::code;
+use flowstone_metadata::ResourceKind;
 
 const PORT: u16 = 9092;
 const MEMORY_BYTES: u64 = 64 << 20;
@@ -285,20 +276,12 @@ impl Asker {
     }
 
     async fn create(&mut self, topic: u64) -> Option<ErrorCode> {
-        let mut wanted = CreatableTopic::default();
-        wanted.name = topic_name(&name(topic));
-        (wanted.num_partitions, wanted.replication_factor) = (1, 1);
-        let mut request = CreateTopicsRequest::default();
-        (request.topics, request.timeout_ms) = (vec![wanted], 3_000);
+        let request = create_request(&name(topic), 1, 1, &[]);
         Some(code(self.link.ask(5, &request).await?.topics[0].error_code))
     }
 
     async fn delete(&mut self, topic: u64) -> Option<ErrorCode> {
-        let mut wanted = DeleteTopicState::default();
-        wanted.name = Some(topic_name(&name(topic)));
-        let mut request = DeleteTopicsRequest::default();
-        (request.topics, request.timeout_ms) = (vec![wanted], 3_000);
-        Some(code(self.link.ask(6, &request).await?.responses[0].error_code))
+        Some(code(self.link.ask(5, &delete_request(&name(topic))).await?.responses[0].error_code))
     }
 
     async fn produce(&mut self, topic: u64, number: u64) -> Option<ErrorCode> {
@@ -309,34 +292,18 @@ impl Asker {
     }
 
     async fn commit(&mut self, topic: u64, position: usize) -> Option<ErrorCode> {
-        let group = GroupId(string(name(topic)));
-        let mut place = OffsetCommitRequestPartition::default();
-        (place.committed_offset, place.committed_leader_epoch) = (position as i64, -1);
-        let mut of_topic = OffsetCommitRequestTopic::default();
-        (of_topic.name, of_topic.partitions) = (topic_name(&name(topic)), vec![place]);
-        let mut request = OffsetCommitRequest::default();
-        (request.group_id, request.generation_id_or_member_epoch) = (group.clone(), -1);
-        request.topics = vec![of_topic];
+        let request = commit_request(&name(topic), &name(topic), 0, position as i64);
         let response = self.link.ask(7, &request).await?;
         let code = code(response.topics[0].partitions[0].error_code);
         if code != ErrorCode::None {
-            // Asking who coordinates makes the topic of offsets, where there is none.
-            let mut request = FindCoordinatorRequest::default();
-            request.key = group.0;
-            self.link.ask(3, &request).await;
+            self.link.ask(3, &find_coordinator_request(&name(topic))).await;
         }
         Some(code)
     }
 
     async fn configure(&mut self, topic: u64, number: u64) -> Option<ErrorCode> {
-        let mut config = AlterableConfig::default();
-        config.name = string(CONFIG);
-        config.value = Some(string((CONFIG_MIN + number).to_string()));
-        let mut of_topic = AlterConfigsResource::default();
-        (of_topic.resource_type, of_topic.resource_name) = (TOPIC_RESOURCE, string(name(topic)));
-        of_topic.configs = vec![config];
-        let mut request = IncrementalAlterConfigsRequest::default();
-        request.resources = vec![of_topic];
+        let value = (CONFIG_MIN + number).to_string();
+        let request = alteration((ResourceKind::Topic, &name(topic)), CONFIG, Some(&value));
         Some(code(self.link.ask(1, &request).await?.responses[0].error_code))
     }
 
@@ -412,11 +379,7 @@ impl Asker {
     }
 
     async fn committed(&mut self, topic: u64) -> i64 {
-        let mut of_topic = OffsetFetchRequestTopic::default();
-        (of_topic.name, of_topic.partition_indexes) = (topic_name(&name(topic)), vec![0]);
-        let mut request = OffsetFetchRequest::default();
-        request.group_id = GroupId(string(name(topic)));
-        request.topics = Some(vec![of_topic]);
+        let request = offset_fetch_request(&name(topic), &name(topic), 0);
         for _ in 0..200 {
             if let Some(response) = self.link.ask(5, &request).await {
                 match code(response.error_code) {
@@ -427,9 +390,7 @@ impl Asker {
                     }
                     code => assert!(code.is_retriable(), "offsets of {topic}: {code:?}"),
                 }
-                let mut request = FindCoordinatorRequest::default();
-                request.key = string(name(topic));
-                self.link.ask(3, &request).await;
+                self.link.ask(3, &find_coordinator_request(&name(topic))).await;
             }
             sleep(Duration::from_millis(10)).await;
         }

@@ -8,11 +8,11 @@ use flowstone_broker::Served;
 use flowstone_config::Config;
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{fs, sleep};
-use flowstone_simulator::client::{Client, one_record, produce_request};
+use flowstone_simulator::client::{
+    Client, create_request, delete_request, one_record, produce_request,
+};
 use flowstone_simulator::scenarios::broker::{run, start};
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::{CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest};
-use flowstone_wire::topic_name;
+use flowstone_wire::messages::MetadataRequest;
 
 const PATIENCE: Duration = Duration::from_secs(3);
 const MEMORY_BYTES: u64 = 1 << 30;
@@ -70,18 +70,12 @@ fn a_crash_during_a_deletion_leaves_nothing_of_the_topic() {
             sleep(Duration::from_millis(100)).await;
             start(&control, machine, 2, MEMORY_BYTES);
             let mut asking = client(address).await;
-            let mut topic = CreatableTopic::default();
-            topic.name = topic_name("gone");
-            (topic.num_partitions, topic.replication_factor) = (PARTITIONS, 1);
-            let mut create = CreateTopicsRequest::default();
-            (create.topics, create.timeout_ms) = (vec![topic], 10_000);
+            let create = create_request("gone", PARTITIONS, 1, &[]);
             let created = asking.ask(5, &create).await.expect("an answer");
             assert_eq!(created.topics[0].error_code, 0);
             assert_eq!(left(&control, machine).0, PARTITIONS as usize);
             control.spawn_on(user, async move {
-                let mut delete = DeleteTopicsRequest::default();
-                (delete.topic_names, delete.timeout_ms) = (vec![topic_name("gone")], 10_000);
-                let _ = asking.ask(5, &delete).await; // The broker is killed.
+                let _ = asking.ask(5, &delete_request("gone")).await; // The broker is killed.
             });
             sleep(APART * kill as u32).await;
             control.crash(machine);
@@ -112,12 +106,7 @@ fn a_hanging_disk_holds_up_no_later_changes() {
         run(&control, machine, 1, MEMORY_BYTES, loaded.config, Served::Dev);
         let mut asking = client(address).await;
         for name in ["one", "two"] {
-            let mut topic = CreatableTopic::default();
-            topic.name = topic_name(name);
-            (topic.num_partitions, topic.replication_factor) = (1, 1);
-            let mut create = CreateTopicsRequest::default();
-            (create.topics, create.timeout_ms) = (vec![topic], 10_000);
-            let created = asking.ask(5, &create).await.expect("an answer");
+            let created = asking.ask(5, &create_request(name, 1, 1, &[])).await.expect("an answer");
             assert_eq!(created.topics[0].error_code, 0);
         }
         let is_second = |name: &&str| {
@@ -135,8 +124,7 @@ fn a_hanging_disk_holds_up_no_later_changes() {
         );
         let other = if hanging == "one" { "two" } else { "one" };
         for name in [hanging, other] {
-            let mut delete = DeleteTopicsRequest::default();
-            (delete.topic_names, delete.timeout_ms) = (vec![topic_name(name)], 1_000);
+            let delete = delete_request(name).with_timeout_ms(1_000);
             let deleted = asking.ask(5, &delete).await.expect("an answer");
             assert_eq!(deleted.responses[0].error_code, 0, "{name}");
         }

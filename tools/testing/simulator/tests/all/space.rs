@@ -7,11 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::{Buffer, connect, sleep};
-use flowstone_simulator::client::{Client, one_record, produce_request};
+use flowstone_simulator::client::{Client, create_request, one_record, produce_request};
 use flowstone_simulator::scenarios::broker::start;
-use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::{MetadataRequest, ProduceRequest};
 
 /// How long one waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -61,20 +60,7 @@ impl Asker {
 
     /// The answer to a CreateTopics, if there is one in time.
     async fn create(&self, name: &str, configs: &[(&str, &str)]) -> Option<ErrorCode> {
-        let mut topic = CreatableTopic::default();
-        topic.name = topic_name(name);
-        topic.num_partitions = 1;
-        topic.replication_factor = 1;
-        let config = |(name, value): &(&str, &str)| {
-            let mut config = CreatableTopicConfig::default();
-            config.name = string((*name).to_owned());
-            config.value = Some(string((*value).to_owned()));
-            config
-        };
-        topic.configs = configs.iter().map(config).collect();
-        let mut request = CreateTopicsRequest::default();
-        request.topics = vec![topic];
-        request.timeout_ms = 1_000;
+        let request = create_request(name, 1, 1, configs).with_timeout_ms(1_000);
         let response = self.client().await.ask(5, &request).await.ok()?;
         Some(ErrorCode::from_number(response.topics[0].error_code).expect("one of Kafka's"))
     }

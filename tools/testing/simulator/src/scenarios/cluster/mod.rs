@@ -23,7 +23,6 @@ use flowstone_runtime::sleep;
 
 pub(super) use member::{CLUSTER_ID, DATA, Layout, PORT};
 pub use member::{EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES, members, members_with};
-pub use operator::reassignment;
 
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};

@@ -8,16 +8,12 @@ use std::rc::Rc;
 use flowstone_runtime::random_u64;
 use flowstone_runtime::sim::Control;
 use flowstone_types::NodeId;
+use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
-use flowstone_wire::messages::{
-    AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest, UnregisterBrokerRequest,
-};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::messages::{BrokerId, ElectLeadersRequest, UnregisterBrokerRequest};
 
 use super::member::Member;
+use crate::client::reassignment;
 use crate::link::Link;
 use crate::workload::{code, pause};
 
@@ -254,18 +250,4 @@ fn any<T>(all: Vec<T>) -> Option<T> {
 pub(super) fn some<T>(mut all: Vec<T>, count: usize) -> Vec<T> {
     let count = count.min(all.len());
     (0..count).map(|_| all.swap_remove(random_u64() as usize % all.len())).collect()
-}
-
-/// The request that assigns a partition to `brokers`. `None` cancels its reassignment.
-pub fn reassignment(
-    topic: &str,
-    index: i32,
-    brokers: Option<Vec<i32>>,
-) -> AlterPartitionReassignmentsRequest {
-    let partition = ReassignablePartition::default()
-        .with_partition_index(index)
-        .with_replicas(brokers.map(|ids| ids.into_iter().map(BrokerId).collect()));
-    let topic = ReassignableTopic::default().with_name(topic_name(topic));
-    AlterPartitionReassignmentsRequest::default()
-        .with_topics(vec![topic.with_partitions(vec![partition])])
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
-use flowstone_links::{Address, CallError, Security};
+use flowstone_links::CallError;
 use flowstone_metadata::Image;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_repair::{
@@ -23,17 +23,13 @@ use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{File, OpenOptions, fs, random_u64, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
-use flowstone_wire::messages::{
-    CreateTopicsRequest, ElectLeadersRequest, InitProducerIdRequest, MetadataRequest,
-};
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::{InitProducerIdRequest, MetadataRequest};
 
 use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
-use super::operator::{Operator, reassignment};
+use super::operator::Operator;
 use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle, table};
-use crate::client::produce_request;
+use crate::client::{create_request, elect_request, link_to, produce_request, reassignment};
 use crate::link::Link;
 use crate::seeds::Stats;
 use crate::workload::{Plan, Workload, code, pause};
@@ -237,9 +233,8 @@ impl Controller for Listener {
 /// `flowstone metadata backup`.
 pub(crate) async fn back_up(control: &Control, voters: &[Member]) -> Backup {
     loop {
-        let host = control.address(any(voters).machine).to_string();
-        let to = Address { host, port: CONTROLLER_PORT };
-        let listener = Listener(flowstone_links::Link::new(to, "backup", &Security::default()));
+        let to = SocketAddr::new(control.address(any(voters).machine), CONTROLLER_PORT);
+        let listener = Listener(link_to(to, "backup"));
         let cluster_id = CLUSTER_ID.to_string();
         let backup = flowstone_repair::download(&listener, &cluster_id, wall_clock()).await;
         listener.0.close("the backup has ended");
@@ -362,9 +357,7 @@ struct Producers {
 
 impl Producers {
     async fn create_topic(brokers: Rc<[SocketAddr]>) -> Self {
-        let topic = CreatableTopic::default().with_name(topic_name(LATE));
-        let topics = vec![topic.with_num_partitions(1).with_replication_factor(3)];
-        let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(3_000);
+        let request = create_request(LATE, 1, 3, &[]);
         let producers = Self { brokers, ids: BTreeSet::new() };
         let exists = [ErrorCode::None, ErrorCode::TopicAlreadyExists];
         producers.ask(5, &request, |it| exists.contains(&code(it.topics[0].error_code))).await;
@@ -421,10 +414,7 @@ impl Producers {
     }
 
     async fn elect_unclean(&self, change: &PartitionChange) {
-        let topic = TopicPartitions::default().with_topic(topic_name(&change.topic));
-        let topics = vec![topic.with_partitions(vec![change.index])];
-        let request = ElectLeadersRequest::default().with_topic_partitions(Some(topics));
-        let request = request.with_election_type(1).with_timeout_ms(3_000);
+        let request = elect_request(&change.topic, change.index).with_election_type(1);
         let is_led = |it: &flowstone_wire::messages::ElectLeadersResponse| {
             let mut results =
                 it.replica_election_results.iter().flat_map(|it| &it.partition_result);

@@ -31,23 +31,18 @@ use flowstone_wire::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use flowstone_wire::messages::create_acls_request::AclCreation;
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::messages::delete_acls_request::DeleteAclsFilter;
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
 use flowstone_wire::messages::{
-    AlterUserScramCredentialsRequest, CreateAclsRequest, CreateTopicsRequest, DeleteAclsRequest,
-    DeleteTopicsRequest, IncrementalAlterConfigsRequest,
+    AlterUserScramCredentialsRequest, CreateAclsRequest, DeleteAclsRequest,
 };
-use flowstone_wire::{string, topic_name};
+use flowstone_wire::string;
 
 use super::member::{DATA, EAGER_CLEANER, MEMORY_BYTES, Member, SHORT_SESSIONS, members_with};
 use super::repair::{
     any, back_up, coin, end, inspect, install, plan_with_answers, until_it_serves,
 };
 use super::{FINISHES_WITHIN, PATIENT_STARTS, QUICK_ELECTIONS, settle};
-use crate::client::produce_request;
+use crate::client::{alteration, create_request, delete_request, produce_request};
 use crate::link::Link;
 use crate::seeds::Stats;
 
@@ -250,26 +245,16 @@ impl Site {
     }
 
     async fn create(&self, name: &str) {
-        let topic = CreatableTopic::default().with_name(topic_name(name)).with_num_partitions(1);
-        let topics = vec![topic.with_replication_factor(self.brokers.len() as i16)];
-        let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(3_000);
+        let request = create_request(name, 1, self.brokers.len() as i16, &[]);
         self.apply(5, request, |image| image.topics.named(name).is_some()).await;
     }
 
     async fn delete(&self, name: &str) {
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]);
-        self.apply(5, request.with_timeout_ms(3_000), |image| image.topics.named(name).is_none())
-            .await;
+        self.apply(5, delete_request(name), |image| image.topics.named(name).is_none()).await;
     }
 
     async fn configure(&self, resource: &ConfigResource, key: &str, value: &str) {
-        let config =
-            AlterableConfig::default().with_name(string(key)).with_value(Some(string(value)));
-        let wanted = AlterConfigsResource::default()
-            .with_resource_type(resource.kind.number())
-            .with_resource_name(string(&resource.name))
-            .with_configs(vec![config]);
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![wanted]);
+        let request = alteration((resource.kind, &resource.name), key, Some(value));
         self.apply(1, request, |image| image.config(resource, key) == Some(value)).await;
     }
 

@@ -12,11 +12,9 @@ use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, BatchHeader, ControlType, Limits, Record, records};
 use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{Offset, ProducerId};
-use flowstone_wire::messages::CreateTopicsRequest;
-use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::ErrorCode;
 
-use crate::client::produce_request;
+use crate::client::{create_request, produce_request};
 use crate::link::Link;
 use crate::workload::{code, pause};
 
@@ -78,20 +76,12 @@ impl Writer {
 }
 
 async fn create(link: &mut Link) -> bool {
-    let config = |(name, value): (&'static str, &'static str)| {
-        CreatableTopicConfig::default().with_name(string(name)).with_value(Some(string(value)))
-    };
     let configs = [
         ("cleanup.policy", "compact"),
         ("min.insync.replicas", "2"),
         ("min.cleanable.dirty.ratio", "0"),
     ];
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(TABLE))
-        .with_num_partitions(1)
-        .with_replication_factor(3)
-        .with_configs(configs.map(config).into());
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(3_000);
+    let request = create_request(TABLE, 1, 3, &configs);
     link.ask(5, &request).await.is_some_and(|response| {
         matches!(
             code(response.topics[0].error_code),

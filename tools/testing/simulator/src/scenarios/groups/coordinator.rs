@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use flowstone_runtime::{deadline, now};
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::{DescribeGroupsRequest, GroupId, OffsetFetchRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::messages::{DescribeGroupsRequest, GroupId};
+use flowstone_wire::{ErrorCode, string};
 
 use super::ledger::Ledger;
 use super::{Partition, Run, SESSION};
-use crate::client::Client;
+use crate::client::{Client, offset_fetch_request};
 use crate::workload::code;
 
 /// The error of a request that may or may not have been carried out.
@@ -75,11 +74,8 @@ impl Coordinator {
         ledger: &RefCell<Ledger>,
         partition: Partition,
     ) -> Result<(), ErrorCode> {
-        let topic = OffsetFetchRequestTopic::default()
-            .with_name(topic_name(partition.0))
-            .with_partition_indexes(vec![partition.1]);
         let floor = ledger.borrow_mut().commits(partition).floor();
-        let request = self.fetch(vec![topic]);
+        let request = offset_fetch_request(self.group, partition.0, partition.1);
         let response = self.ask(7, &request, |it| match it.error_code {
             0 => it.topics[0].partitions[0].error_code,
             code => code,
@@ -100,7 +96,8 @@ impl Coordinator {
                     let request = DescribeGroupsRequest::default().with_groups(ids);
                     client.ask(5, &request).await.ok()?.groups[0].error_code
                 } else {
-                    client.ask(7, &self.fetch(Vec::new())).await.ok()?.error_code
+                    let request = offset_fetch_request(self.group, "", 0);
+                    client.ask(7, &request.with_topics(Some(Vec::new()))).await.ok()?.error_code
                 };
                 (code == 0).then_some(client)
             };
@@ -110,10 +107,5 @@ impl Coordinator {
             }
         }
         None
-    }
-
-    fn fetch(&self, topics: Vec<OffsetFetchRequestTopic>) -> OffsetFetchRequest {
-        let group = GroupId(string(self.group));
-        OffsetFetchRequest::default().with_group_id(group).with_topics(Some(topics))
     }
 }

@@ -10,15 +10,13 @@ use std::rc::Rc;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{now, random_u64, sleep};
 use flowstone_types::Instant;
-use flowstone_wire::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::{GroupId, OffsetCommitRequest};
-use flowstone_wire::{ErrorCode, StrBytes, string, topic_name};
+use flowstone_wire::messages::GroupId;
+use flowstone_wire::{ErrorCode, StrBytes, string};
 
 use super::coordinator::{Coordinator, LOST};
 use super::topics::{BY_NAME, BY_REGEX, DELETED, OF_STREAMS, Subscription};
 use super::{Group, Holding, Partition, Run, SESSION};
+use crate::client::commit_request;
 use crate::workload::pause;
 
 pub struct Member {
@@ -267,16 +265,10 @@ impl Member {
             ledger.borrow().given_away(partition, owned_in.unwrap_or(epoch), self.place);
         let offset = ledger.borrow_mut().begin_commit(partition);
         let resets = ledger.borrow().resets;
-        let one = OffsetCommitRequestPartition::default().with_partition_index(partition.1);
-        let topic = OffsetCommitRequestTopic::default()
-            .with_name(topic_name(partition.0))
-            .with_partitions(vec![one.with_committed_offset(offset)]);
-        let request = OffsetCommitRequest::default()
-            .with_group_id(self.group_id())
+        let request = commit_request(self.group.id, partition.0, partition.1, offset)
             .with_member_id(string(&*self.id))
             .with_group_instance_id(self.instance())
-            .with_generation_id_or_member_epoch(epoch)
-            .with_topics(vec![topic]);
+            .with_generation_id_or_member_epoch(epoch);
         let result = self.coordinator.ask(9, &request, |it| it.topics[0].partitions[0].error_code);
         let result = result.await.map(drop);
         let what = format!("commits {offset} for {partition:?} in epoch {epoch}: {result:?}");

@@ -3,16 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use flowstone_wire::messages::CreatePartitionsRequest;
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, FindCoordinatorRequest,
-    MetadataRequest,
-};
-use flowstone_wire::{ErrorCode, Uuid, string, topic_name};
+use flowstone_wire::{ErrorCode, Uuid, topic_name};
 
 use super::Partition;
+use crate::client::{create_request, delete_request, find_coordinator_request, metadata_request};
 use crate::scenarios::transactions::brokers::Brokers;
 use crate::workload::pause;
 
@@ -58,7 +54,7 @@ impl Topics {
             self.create(&mut brokers, name).await;
         }
         self.partitions.borrow_mut().insert(REPARTITION, REPARTITIONS);
-        let request = FindCoordinatorRequest::default().with_key(string("a"));
+        let request = find_coordinator_request("a");
         brokers.ask((3, 0), &request, |it| it.error_code).await.expect("it has a coordinator");
     }
 
@@ -101,15 +97,10 @@ impl Topics {
 
     async fn create(&self, brokers: &mut Brokers, name: &'static str) {
         const PARTITIONS: i32 = 2;
-        let topic = CreatableTopic::default().with_name(topic_name(name));
-        let topic = topic.with_num_partitions(PARTITIONS).with_replication_factor(1);
-        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
-        let request = request.with_timeout_ms(1_000);
+        let request = create_request(name, PARTITIONS, 1, &[]).with_timeout_ms(1_000);
         let created = brokers.ask((5, 0), &request, |it| it.topics[0].error_code).await;
         assert!(matches!(created, Ok(_) | Err(ErrorCode::TopicAlreadyExists)), "{created:?}");
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        let request = request.with_allow_auto_topic_creation(false);
+        let request = metadata_request(name).with_allow_auto_topic_creation(false);
         let found = brokers.ask((12, 0), &request, |it| it.topics[0].error_code).await;
         self.names.borrow_mut().insert(found.expect("it exists").topics[0].topic_id, name);
         self.partitions.borrow_mut().insert(name, PARTITIONS);
@@ -127,8 +118,7 @@ impl Topics {
     }
 
     async fn delete(&self, brokers: &mut Brokers, name: &'static str) {
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]);
-        let request = request.with_timeout_ms(1_000);
+        let request = delete_request(name).with_timeout_ms(1_000);
         let is_gone = ErrorCode::UnknownTopicOrPartition as i16;
         let deleted = brokers.ask((5, 0), &request, |it| match it.responses[0].error_code {
             code if code == is_gone => 0,

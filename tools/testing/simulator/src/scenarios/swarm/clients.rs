@@ -13,15 +13,11 @@ use flowstone_mirror::join_all;
 use flowstone_runtime::sim::MachineId;
 use flowstone_runtime::{now, random_u64, sleep, wall_clock};
 use flowstone_types::{Instant, Offset, ProducerId, Timestamp};
-use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::{
-    AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, MetadataRequest,
-    MetadataResponse, ProduceRequest, TransactionalId,
+    EndTxnRequest, InitProducerIdRequest, MetadataRequest, MetadataResponse, ProduceRequest,
+    TransactionalId,
 };
-
-use flowstone_wire::{string, topic_name};
+use flowstone_wire::string;
 use futures_lite::future::zip;
 
 use super::commands::BULK;
@@ -30,7 +26,7 @@ use super::monitor::Claims;
 use super::run::{Client, Run, TICK, TIMEOUT};
 use super::table::Kind;
 use super::trouble::Trouble;
-use crate::client::{one_record, produce_request};
+use crate::client::{add_partition_request, metadata_request, one_record, produce_request};
 use crate::network::Simulated;
 use crate::workload::pause;
 
@@ -253,12 +249,8 @@ impl<'a> Producer<'a> {
         let transaction = TransactionalId(string(&name));
         let coordinator = self.client.transaction_coordinator(&name).await?;
         let (producer, epoch) = self.identify(coordinator, Some(transaction.clone())).await?;
-        let added = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
-        let request = AddPartitionsToTxnRequest::default()
-            .with_v3_and_below_transactional_id(transaction.clone())
-            .with_v3_and_below_producer_id(producer.into())
-            .with_v3_and_below_producer_epoch(epoch)
-            .with_v3_and_below_topics(vec![added.with_partitions(vec![index])]);
+        let request =
+            add_partition_request(transaction.clone(), (producer.into(), epoch), topic, index);
         let it = self.client.call_in(coordinator, 3, &request).await?;
         let code = it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
         check(|| "transaction".to_owned(), code, None)?;
@@ -370,7 +362,7 @@ impl<'a> Producer<'a> {
         if self.leader.is_some_and(|(_, at)| now().since(at) < METADATA_AGE_MAX) {
             return connection.send(9, request).await;
         }
-        let question = metadata(&[self.partition.topic]);
+        let question = metadata(self.partition.topic);
         let (told, sent) = zip(connection.call_in(9, &question), connection.send(9, request)).await;
         self.leader = (leader_of(&told?, self.partition.index) == broker).then(|| (broker, now()));
         sent
@@ -380,10 +372,8 @@ impl<'a> Producer<'a> {
         if let Some((leader, _)) = self.leader {
             return Ok(leader);
         }
-        let response = self
-            .client
-            .call_in(self.run.any_broker(), 9, &metadata(&[self.partition.topic]))
-            .await?;
+        let response =
+            self.client.call_in(self.run.any_broker(), 9, &metadata(self.partition.topic)).await?;
         let leader = leader_of(&response, self.partition.index);
         if leader < 0 {
             return Err(Error::Unreachable { address: "the leader".into(), cause: "none".into() });
@@ -429,13 +419,8 @@ impl<'a> Producer<'a> {
     }
 }
 
-/// Asks for these topics, and creates none.
-pub fn metadata(topics: &[&str]) -> MetadataRequest {
-    let topics =
-        topics.iter().map(|it| MetadataRequestTopic::default().with_name(Some(topic_name(it))));
-    MetadataRequest::default()
-        .with_topics(Some(topics.collect()))
-        .with_allow_auto_topic_creation(false)
+fn metadata(topic: &str) -> MetadataRequest {
+    metadata_request(topic).with_allow_auto_topic_creation(false)
 }
 
 fn leader_of(response: &MetadataResponse, index: i32) -> i32 {

@@ -9,14 +9,8 @@ use flowstone_types::{Instant, NodeId, Offset, Uuid};
 use flowstone_wire::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use flowstone_wire::messages::delete_topics_request::DeleteTopicState;
-use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
 use flowstone_wire::messages::{
-    AlterReplicaLogDirsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
-    ElectLeadersRequest,
+    AlterReplicaLogDirsRequest, CreateTopicsRequest, ElectLeadersRequest,
 };
 use flowstone_wire::undelete::{BrokerLogs, Deleted, Undelete};
 use flowstone_wire::{ErrorCode, string, topic_name};
@@ -30,8 +24,10 @@ use super::run::{Client, Run};
 use super::site::SECOND_DISK;
 use super::table::{Kind, Row};
 use super::{copies, registry};
-use crate::scenarios::cluster::races::alteration;
-use crate::scenarios::cluster::{DATA, reassignment};
+use crate::client::{
+    alteration, delete_by_id_request, delete_records_request, elect_request, reassignment,
+};
+use crate::scenarios::cluster::DATA;
 
 /// The topic of a flood.
 pub const BULK: &str = "bulk";
@@ -143,10 +139,8 @@ pub async fn prefer_next(run: &Run, partition: TopicPartition) -> Option<i32> {
 /// Asks once for the election of the preferred replica, in one partition or in all. Returns whether the response has no error.
 pub async fn elect(run: &Run, partition: Option<TopicPartition>) -> bool {
     run.clients.hurry(Duration::ZERO);
-    let wanted = partition.map(|TopicPartition { topic, index }| {
-        vec![TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![index])]
-    });
-    let request = ElectLeadersRequest::default().with_topic_partitions(wanted);
+    let all = ElectLeadersRequest::default().with_topic_partitions(None);
+    let request = partition.map_or(all, |it| elect_request(it.topic, it.index));
     let response = run.client().call_any(|_| request.with_timeout_ms(ELECTION_TIMEOUT_MS)).await;
     response.is_ok_and(|it| {
         let mut results = it.replica_election_results.iter().flat_map(|it| &it.partition_result);
@@ -239,12 +233,7 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
         let offset = start.midpoint(client.offsets(topic, &[0], -1).await?[&0]);
         let scope = Excuse { offsets: 0..offset, ..Excuse::of(partition, "a trim") };
         run.excuse(scope.clone());
-        let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
-        let topics = vec![
-            DeleteRecordsTopic::default().with_name(topic_name(topic)).with_partitions(partitions),
-        ];
-        let request =
-            DeleteRecordsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(topics);
+        let request = delete_records_request(topic, 0, offset).with_timeout_ms(TIMEOUT_MS);
         let leader = client.topic(topic).await?.partitions[0].leader;
         let it = client.call(leader, |_| request).await?;
         check(|| topic.to_owned(), it.topics[0].partitions[0].error_code, None).map(|()| scope)
@@ -341,8 +330,7 @@ pub async fn undelete(run: &Run, step: Step) -> Option<()> {
 
 /// One attempt to delete a topic. It may be gone already.
 pub async fn delete_topic(client: &mut Client, name: &str, id: Uuid) -> Result<(), Error> {
-    let topics = vec![DeleteTopicState::default().with_name(None).with_topic_id(id)];
-    let request = DeleteTopicsRequest::default().with_topics(topics).with_timeout_ms(TIMEOUT_MS);
+    let request = delete_by_id_request(id).with_timeout_ms(TIMEOUT_MS);
     let code = client.call_any(|_| request.clone()).await?.responses[0].error_code;
     or_done(check(|| name.to_owned(), code, None), ErrorCode::UnknownTopicId)
 }

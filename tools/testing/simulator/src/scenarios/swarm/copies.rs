@@ -16,7 +16,6 @@ use flowstone_runtime::{deadline, now, random_u64, sleep};
 use flowstone_types::{Instant, Uuid};
 
 use super::audit::{audit, read_log};
-use super::clients::metadata;
 use super::commands::delete_topic;
 use super::consumers::EARLIEST;
 use super::disasters::halt;
@@ -28,6 +27,7 @@ use super::registry::{self, SCHEMAS};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run, TICK};
 use super::site::Site;
+use crate::client::metadata_request;
 use crate::network::Simulated;
 use crate::scenarios::transactions::backup::processes::{Bucket, Command, Process};
 use crate::scenarios::transactions::failover::{flows, give_back, promote};
@@ -275,9 +275,8 @@ async fn reunite(run: &Run) {
         other.start();
         run.wait_again(began, why).await;
     }
-    if run.has("early-clients") {
-        let request = metadata(&run.topics).with_allow_auto_topic_creation(true);
-        _ = mirrored::client(&other.addresses()).call_any(|_| request).await;
+    for topic in run.topics.iter().filter(|_| run.has("early-clients")) {
+        _ = mirrored::client(&other.addresses()).call_any(|_| metadata_request(topic)).await;
     }
     run.copies.start_mirror(run);
     let flow = &both_flows(run)[run.active.get()];

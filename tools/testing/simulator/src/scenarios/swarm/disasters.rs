@@ -23,7 +23,7 @@ use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
 use super::trouble::Trouble;
 use super::{UNDISTURBED, groups, monitor};
-use crate::scenarios::cluster::races::alteration;
+use crate::client::alteration;
 use crate::scenarios::cluster::repair::{back_up, inspect, install, plan_with_answers};
 use crate::scenarios::cluster::{DATA, Member};
 use crate::workload::pause;

@@ -7,15 +7,12 @@ use flowstone_client::{Committed, Error, check, is_retriable};
 use flowstone_runtime::{now, sleep};
 use flowstone_types::{PartitionId, Uuid};
 use flowstone_wire::messages::consumer_group_heartbeat_request::TopicPartitions;
-use flowstone_wire::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 use flowstone_wire::messages::share::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup,
     DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
 };
 use flowstone_wire::messages::{
-    ConsumerGroupHeartbeatRequest, GroupId, OffsetCommitRequest, ShareGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatRequest, GroupId, ShareGroupHeartbeatRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 use futures_lite::future::zip;
@@ -24,6 +21,7 @@ use super::audit::audit;
 use super::history::Step;
 use super::ledger::{Acks, Receipt, TopicPartition};
 use super::run::{Client, Run};
+use crate::client::commit_request;
 use crate::workload::pause;
 
 /// A group that follows the clients to another site.
@@ -243,16 +241,9 @@ impl<'a> Member<'a> {
         }
         for (partition, _) in self.partitions() {
             let Some(offset) = run.ledger.borrow().last_offset(partition) else { continue };
-            let asked =
-                OffsetCommitRequestPartition::default().with_partition_index(partition.index);
-            let partitions = vec![asked.with_committed_offset(offset)];
-            let committed =
-                OffsetCommitRequestTopic::default().with_name(topic_name(partition.topic));
-            let request = OffsetCommitRequest::default()
-                .with_group_id(GroupId(string(CONSUMER_GROUP)))
+            let request = commit_request(CONSUMER_GROUP, partition.topic, partition.index, offset)
                 .with_member_id(string(self.id))
-                .with_generation_id_or_member_epoch(self.epoch)
-                .with_topics(vec![committed.with_partitions(partitions)]);
+                .with_generation_id_or_member_epoch(self.epoch);
             let response = client.call_in(coordinator, 9, &request).await;
             let code = response.ok().map(|it| it.topics[0].partitions[0].error_code);
             // Any other error says that nothing was written.

@@ -8,17 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_runtime::{deadline, now, sleep};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use flowstone_wire::messages::{
-    CreateTopicsRequest, FindCoordinatorRequest, GroupId, MetadataRequest, OffsetFetchRequest,
-    TransactionalId,
-};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::messages::TransactionalId;
 
-use crate::client::{CLIENT_ID, Client, produce_request};
+use crate::client::{
+    CLIENT_ID, Client, create_request, find_coordinator_request, metadata_request,
+    offset_fetch_request, produce_request,
+};
 
 pub const TOPIC: &str = "t";
 pub const PARTITIONS: i32 = 3;
@@ -183,10 +180,7 @@ impl Brokers {
         broker: SocketAddr,
         (topic, index): &(String, i32),
     ) -> Option<(i32, SocketAddr)> {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
-        let request = MetadataRequest::default()
-            .with_topics(Some(vec![topic]))
-            .with_allow_auto_topic_creation(false);
+        let request = metadata_request(topic).with_allow_auto_topic_creation(false);
         let told = self.ask_once(broker, 9, &request).await?;
         let found = told.topics[0].partitions.iter().find(|it| it.partition_index == *index)?;
         let leader = told.brokers.iter().find(|it| it.node_id == found.leader_id)?;
@@ -195,18 +189,7 @@ impl Brokers {
 
     /// Creates a topic with three replicas.
     pub async fn create(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-        let config = |(name, value): &(&str, &str)| {
-            CreatableTopicConfig::default()
-                .with_name(string(*name))
-                .with_value(Some(string(*value)))
-        };
-        let topic = CreatableTopic::default()
-            .with_name(topic_name(name))
-            .with_num_partitions(partitions)
-            .with_replication_factor(3)
-            .with_configs(configs.iter().map(config).collect());
-        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
-        let request = request.with_timeout_ms(1_000);
+        let request = create_request(name, partitions, 3, configs).with_timeout_ms(1_000);
         let created = self.ask((5, 0), &request, |it| it.topics[0].error_code).await;
         assert!(matches!(created, Ok(_) | Err(ErrorCode::TopicAlreadyExists)), "{created:?}");
     }
@@ -215,19 +198,14 @@ impl Brokers {
     pub async fn create_topics(mut self) {
         self.create(TOPIC, PARTITIONS, &[]).await;
         for key_type in [0, 1] {
-            let request = FindCoordinatorRequest::default().with_key(string("a"));
-            let request = request.with_key_type(key_type);
+            let request = find_coordinator_request("a").with_key_type(key_type);
             self.ask((3, 0), &request, |it| it.error_code).await.expect("it has a coordinator");
         }
     }
 
     /// A group's offset for partition 0, once no transaction is open for it.
     pub async fn committed_offset(mut self, group: &str) -> i64 {
-        let topic = OffsetFetchRequestTopic::default().with_name(topic_name(TOPIC));
-        let request = OffsetFetchRequest::default()
-            .with_group_id(GroupId(string(group)))
-            .with_topics(Some(vec![topic.with_partition_indexes(vec![0])]))
-            .with_require_stable(true);
+        let request = offset_fetch_request(group, TOPIC, 0).with_require_stable(true);
         let response = self.ask((7, 0), &request, |it| match it.error_code {
             0 => it.topics[0].partitions[0].error_code,
             code => code,

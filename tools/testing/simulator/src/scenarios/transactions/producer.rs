@@ -9,19 +9,19 @@ use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{sleep, wall_clock};
 use flowstone_types::{Offset, Timestamp};
-use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use flowstone_wire::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use flowstone_wire::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
-    InitProducerIdRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, EndTxnRequest, GroupId, InitProducerIdRequest, ProducerId,
+    TransactionalId, TxnOffsetCommitRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::Run;
 use super::brokers::{Brokers, PARTITIONS, TOPIC};
 use super::table::TABLE;
+use crate::client::add_partition_request;
 
 const TIMEOUT_MS: u16 = 3_000;
 
@@ -165,12 +165,8 @@ impl Producer {
         records: &[Written],
     ) -> Result<i64, ErrorCode> {
         if !self.is_version_2 {
-            let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
-            let request = AddPartitionsToTxnRequest::default()
-                .with_v3_and_below_transactional_id(self.transactional_id.clone())
-                .with_v3_and_below_producer_id(self.id)
-                .with_v3_and_below_producer_epoch(self.epoch)
-                .with_v3_and_below_topics(vec![topic.with_partitions(vec![partition])]);
+            let id = self.transactional_id.clone();
+            let request = add_partition_request(id, (self.id, self.epoch), topic, partition);
             let added = self.brokers.ask((3, 0), &request, |it| {
                 it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
             });

@@ -5,40 +5,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::BatchBuilder;
+use flowstone_metadata::ResourceKind;
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{now, sleep, wall_clock};
-use flowstone_simulator::client::{Client, produce_request};
+use flowstone_simulator::client::{
+    Client, alteration, commit_request, create_request, find_coordinator_request, metadata_request,
+    produce_request, reassignment,
+};
 use flowstone_simulator::daemon_log::traced;
-use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with, reassignment};
+use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
 use flowstone_types::Offset;
-use flowstone_wire::messages::create_topics_request::CreatableTopic;
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::{
-    CreateTopicsRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
-};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::client::Request;
+use flowstone_wire::messages::{GroupId, MetadataRequest, OffsetFetchRequest};
+use flowstone_wire::{ErrorCode, string};
 
 /// How long one waits for an answer.
 pub const PATIENCE: Duration = Duration::from_secs(3);
 /// Nothing here takes as long.
 const AT_LAST: Duration = Duration::from_secs(30);
-
-/// Commits an offset of the group "g" for the topic.
-pub fn commit_request(offset: i64) -> OffsetCommitRequest {
-    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
-    let topic = OffsetCommitRequestTopic::default().with_name(topic_name("t"));
-    OffsetCommitRequest::default()
-        .with_group_id(GroupId(string("g")))
-        .with_generation_id_or_member_epoch(-1)
-        .with_topics(vec![topic.with_partitions(vec![partition])])
-}
 
 pub struct Cluster {
     pub control: Control,
@@ -122,20 +106,18 @@ impl Cluster {
         Some((&self.members[found], self.addresses[found]))
     }
 
+    /// Asks the last broker once. `None` if it does not answer.
+    pub async fn ask_last<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
+        Client::connect(self.addresses[5], PATIENCE).await.ok()?.ask(version, request).await.ok()
+    }
+
     pub async fn create(&self) -> bool {
         self.create_named("t").await
     }
 
     pub async fn create_named(&self, name: &str) -> bool {
-        let mut topic = CreatableTopic::default();
-        topic.name = topic_name(name);
-        (topic.num_partitions, topic.replication_factor) = (1, 3);
-        let mut request = CreateTopicsRequest::default();
-        (request.topics, request.timeout_ms) = (vec![topic], 1_000);
-        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
-            return false;
-        };
-        let Ok(response) = client.ask(5, &request).await else { return false };
+        let request = create_request(name, 1, 3, &[]).with_timeout_ms(1_000);
+        let Some(response) = self.ask_last(5, &request).await else { return false };
         let code = ErrorCode::from_number(response.topics[0].error_code);
         matches!(code, Some(ErrorCode::None | ErrorCode::TopicAlreadyExists))
     }
@@ -147,13 +129,9 @@ impl Cluster {
 
     /// The same for the first partition of any topic.
     pub async fn led_of(&self, topic: &str) -> (i32, Vec<i32>) {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
-            return (-1, Vec::new());
-        };
-        let Ok(response) = client.ask(8, &request).await else { return (-1, Vec::new()) };
-        let Some(partition) = response.topics[0].partitions.first() else {
+        let response = self.ask_last(8, &metadata_request(topic)).await;
+        let Some(partition) = response.as_ref().and_then(|it| it.topics[0].partitions.first())
+        else {
             return (-1, Vec::new());
         };
         (partition.leader_id.0, partition.isr_nodes.iter().map(|node| node.0).collect())
@@ -161,55 +139,39 @@ impl Cluster {
 
     /// The brokers that are not fenced, as the last broker knows them.
     pub async fn brokers(&self) -> Vec<i32> {
-        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
-            return Vec::new();
-        };
-        let Ok(response) = client.ask(8, &MetadataRequest::default()).await else {
-            return Vec::new();
-        };
-        response.brokers.iter().map(|broker| broker.node_id.0).collect()
+        let response = self.ask_last(8, &MetadataRequest::default()).await;
+        response.iter().flat_map(|it| &it.brokers).map(|broker| broker.node_id.0).collect()
     }
 
     /// Assigns the partition to these brokers. Returns whether that is done.
     pub async fn assign(&self, brokers: &[i32]) -> bool {
         let request = reassignment("t", 0, Some(brokers.to_vec())).with_timeout_ms(1_000);
-        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
-            return false;
-        };
-        let Ok(response) = client.ask(0, &request).await else { return false };
+        let Some(response) = self.ask_last(0, &request).await else { return false };
         response.error_code == 0 && response.responses[0].partitions[0].error_code == 0
     }
 
     /// Which member coordinates the group.
     pub async fn coordinator(&self) -> Option<usize> {
-        let request = FindCoordinatorRequest::default().with_key(string("g"));
-        let mut client = Client::connect(self.addresses[5], PATIENCE).await.ok()?;
-        let response = client.ask(3, &request).await.ok()?;
+        let response = self.ask_last(3, &find_coordinator_request("g")).await?;
         self.members.iter().position(|member| member.id == response.node_id.0)
     }
 
     /// Sets a config of the topic (resource 2), of all brokers (4) or of the group (32).
     pub async fn configure(&self, resource: i8, key: &str, value: &str) -> bool {
-        let mut config = AlterableConfig::default();
-        (config.name, config.value) = (string(key), Some(string(value)));
-        let mut changed = AlterConfigsResource::default();
-        (changed.resource_type, changed.configs) = (resource, vec![config]);
-        changed.resource_name = string(match resource {
-            2 => "t",
-            32 => "g",
-            _ => "",
-        });
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![changed]);
-        let Ok(mut client) = Client::connect(self.addresses[5], PATIENCE).await else {
-            return false;
+        let resource = match resource {
+            2 => (ResourceKind::Topic, "t"),
+            32 => (ResourceKind::Group, "g"),
+            _ => (ResourceKind::Broker, ""),
         };
-        client.ask(0, &request).await.is_ok_and(|response| response.responses[0].error_code == 0)
+        self.ask_last(0, &alteration(resource, key, Some(value)))
+            .await
+            .is_some_and(|response| response.responses[0].error_code == 0)
     }
 
     /// Commits an offset of a group at this broker.
     pub async fn commit(&self, address: SocketAddr, offset: i64) -> Option<ErrorCode> {
         let mut client = Client::connect(address, Duration::from_secs(10)).await.ok()?;
-        let response = client.ask(8, &commit_request(offset)).await.ok()?;
+        let response = client.ask(8, &commit_request("g", "t", 0, offset)).await.ok()?;
         ErrorCode::from_number(response.topics[0].partitions[0].error_code)
     }
 

@@ -7,16 +7,15 @@ use std::time::Duration;
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::sim::{NetFaults, World};
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::{Client, one_record, produce_request};
+use flowstone_simulator::client::{Client, metadata_request, one_record, produce_request};
 use flowstone_simulator::scenarios::cluster::{Member, members_with};
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::{
-    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, MetadataRequest,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest,
 };
-use flowstone_wire::{string, topic_name};
+use flowstone_wire::string;
 
 /// Kafka's defaults.
 const SESSIONS: &str = "broker.heartbeat.interval.ms=2000\nbroker.session.timeout.ms=9000\n";
@@ -178,10 +177,8 @@ fn only_a_member_of_a_group_gets_the_topic_that_its_metadata_request_creates() {
         let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
         // The controller refuses the last name, because it collides with the one before.
         for (name, partitions) in [("before.join", 0), ("after.join", 1), ("after_join", 0)] {
-            let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-            let request = MetadataRequest::default().with_topics(Some(vec![topic]));
             let began = now();
-            let response = client.ask(8, &request).await.unwrap();
+            let response = client.ask(8, &metadata_request(name)).await.unwrap();
             assert_eq!(response.topics[0].partitions.len(), partitions, "{name}");
             assert!(now().since(began) < 250 * MILLI, "{name}: it has waited for its time limit");
             client.ask(2, &JoinGroupRequest::default()).await.unwrap();

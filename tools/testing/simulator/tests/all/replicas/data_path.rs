@@ -9,16 +9,13 @@ use super::cluster::{Cluster, PATIENCE};
 use crate::log_dirs::format_others;
 use flowstone_runtime::sim::{DiskFaults, DiskOperation};
 use flowstone_runtime::{File, OpenOptions, connect, fs, now, sleep, spawn};
-use flowstone_simulator::client::{Client, fetch_request, one_record, produce_request};
+use flowstone_simulator::client::{
+    Client, create_on_request, fetch_request, list_offsets_request, one_record, produce_request,
+};
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_wire::client::encode;
-use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, ElectLeadersRequest, FetchRequest, ListOffsetsRequest,
-    MetadataRequest,
-};
+use flowstone_wire::messages::{BrokerId, ElectLeadersRequest, FetchRequest, MetadataRequest};
 use flowstone_wire::{ErrorCode, topic_name};
 
 /// Kafka's defaults. So no short timer ends a wait that the broker must end by itself.
@@ -36,20 +33,9 @@ async fn start_other_load(cluster: &Cluster, replicas: &[i32]) {
     });
 }
 
-pub fn creation(name: &str, partitions: i32, replicas: &[i32]) -> CreateTopicsRequest {
-    let assigned = |index| {
-        let brokers = replicas.iter().copied().map(BrokerId).collect();
-        CreatableReplicaAssignment::default().with_partition_index(index).with_broker_ids(brokers)
-    };
-    let mut topic = CreatableTopic::default().with_name(topic_name(name));
-    (topic.num_partitions, topic.replication_factor) = (-1, -1);
-    topic.assignments = (0..partitions).map(assigned).collect();
-    CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(1_000)
-}
-
 /// Creates a topic whose partitions all have these replicas, and writes a record to each. Returns a client of their leader.
 async fn create(cluster: &Cluster, name: &str, partitions: i32, replicas: &[i32]) -> Client {
-    let request = creation(name, partitions, replicas);
+    let request = create_on_request(name, partitions, replicas, &[]).with_timeout_ms(1_000);
     let leader: SocketAddr = cluster.broker(replicas[0]).unwrap().1;
     let mut client = Client::connect(leader, PATIENCE).await.unwrap();
     assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
@@ -65,7 +51,7 @@ async fn client_of_new_topic(cluster: &Cluster, name: &str) -> Client {
     let address = cluster.broker(4).unwrap().1;
     let mut creator = Client::connect(address, PATIENCE).await.unwrap();
     let mut client = Client::connect(address, PATIENCE).await.unwrap();
-    let request = creation(name, 1, &[4]);
+    let request = create_on_request(name, 1, &[4], &[]).with_timeout_ms(1_000);
     spawn(async move { drop(creator.ask(5, &request).await) });
     let all = MetadataRequest::default().with_topics(None);
     loop {
@@ -143,11 +129,7 @@ fn produce_and_list_offsets_wait_for_the_log_of_a_new_partition() {
         let of_produce = error_of_produce(&mut client, "written", 0, b"value").await;
 
         let mut client = client_of_new_topic(&cluster, "listed").await;
-        let latest = ListOffsetsPartition::default().with_timestamp(-1);
-        let topic = ListOffsetsTopic::default().with_name(topic_name("listed"));
-        let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1));
-        let request = request.with_topics(vec![topic.with_partitions(vec![latest])]);
-        let listed = client.ask(5, &request).await.unwrap();
+        let listed = client.ask(5, &list_offsets_request("listed", 0, -1)).await.unwrap();
         assert_eq!((of_produce, listed.topics[0].partitions[0].error_code), (0, 0));
     });
 }
@@ -462,11 +444,8 @@ async fn fill_and_free(cluster: Rc<Cluster>, acks: i16, free_mib: [u64; 3]) {
 fn a_leader_that_is_cut_off_does_not_name_itself_to_producers() {
     Cluster::with(|cluster, _| async move {
         let leader = cluster.led().await.0;
-        let (member, address) = cluster.broker(leader).unwrap();
-        for other in cluster.members.iter().filter(|it| it.id != leader) {
-            cluster.control.cut(member.machine, other.machine);
-            cluster.control.cut(other.machine, member.machine);
-        }
+        let (_, address) = cluster.broker(leader).unwrap();
+        cluster.set_isolated(leader, true);
         let refuses = async |it: &Cluster| {
             it.produce_to(address, 10).await == Some(ErrorCode::NotLeaderOrFollower)
         };

@@ -32,8 +32,7 @@ impl Cluster {
             .with_topic_name(topic_name(CLUSTER_METADATA))
             .with_partitions(vec![PartitionData::default()]);
         let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-        let mut client = Client::connect(self.addresses[5], PATIENCE).await.ok()?;
-        let response = client.ask(1, &request).await.ok()?;
+        let response = self.ask_last(1, &request).await?;
         let partition = response.topics.first()?.partitions.first()?;
         (partition.error_code == 0).then_some(partition.leader_id.0)
     }
@@ -58,13 +57,19 @@ impl Cluster {
         self.control.set_disk_faults(self.node(id).machine, faults);
     }
 
-    fn set_links(&self, these: &[i32], those: &[i32], are_cut: bool) {
+    /// Cuts or heals both directions between each of `these` nodes and each of `those`.
+    pub fn set_links(&self, these: &[i32], those: &[i32], are_cut: bool) {
         for (one, other) in these.iter().flat_map(|one| those.iter().map(move |it| (one, it))) {
             let [one, other] = [one, other].map(|id| self.node(*id).machine);
             for (from, to) in [(one, other), (other, one)] {
                 if are_cut { self.control.cut(from, to) } else { self.control.heal(from, to) }
             }
         }
+    }
+
+    /// The same between one node and all others.
+    pub fn set_isolated(&self, id: i32, is_isolated: bool) {
+        self.set_links(&[id], &(1..=6).filter(|it| *it != id).collect::<Vec<_>>(), is_isolated);
     }
 
     /// Without the zeros after the last batch, which a node removes when it closes the log.

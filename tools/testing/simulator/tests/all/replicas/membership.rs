@@ -6,10 +6,8 @@ use std::time::Duration;
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::sim::NetFaults;
 use flowstone_runtime::{now, sleep};
-use flowstone_simulator::client::Client;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::messages::{InitProducerIdRequest, MetadataRequest};
-use flowstone_wire::topic_name;
+use flowstone_simulator::client::{Client, metadata_request};
+use flowstone_wire::messages::InitProducerIdRequest;
 
 /// Writes more to the metadata log than the 4 MiB that it has set aside.
 async fn fill_metadata_log(cluster: &Cluster) {
@@ -70,8 +68,7 @@ fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
         fill_metadata_log(&cluster).await;
         cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
         assert_eq!(cluster.led_of("u").await.0, -1);
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name("t")));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let request = metadata_request("t");
         let told =
             async |it: &Cluster| it.ask(4, 8, &request).await.topics[0].partitions[0].leader_id.0;
         cluster.until("it names its successor", async |it| told(it).await == 5).await;

@@ -32,10 +32,10 @@ use std::time::Duration;
 
 use cluster::{Cluster, PATIENCE};
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::Client;
+use flowstone_simulator::client::{Client, delete_records_request};
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
+use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::MetadataRequest;
-use flowstone_wire::{ErrorCode, topic_name};
 
 /// Healthy replicas take the records that a broker with a full disk cannot take. Once it has space, it follows.
 #[test]
@@ -62,8 +62,6 @@ fn a_leader_whose_disk_is_full_hands_over_and_follows_later() {
 /// The follower does not fetch while it waits for space. It learns of the new log start offset all the same.
 #[test]
 fn deleted_records_free_a_follower_whose_disk_is_full() {
-    use flowstone_wire::messages::DeleteRecordsRequest;
-    use flowstone_wire::messages::delete_records_request as delete;
     Cluster::with(|cluster, _| async move {
         assert!(cluster.configure(2, "segment.bytes", "1048576").await);
         assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
@@ -78,13 +76,7 @@ fn deleted_records_free_a_follower_whose_disk_is_full() {
         while cluster.led().await.1.len() == 3 {
             cluster.produce(100_000).await;
         }
-        let partition = delete::DeleteRecordsPartition::default().with_offset(-1);
-        let topic = delete::DeleteRecordsTopic::default().with_name(topic_name("t"));
-        let topics = vec![topic.with_partitions(vec![partition])];
-        let request = DeleteRecordsRequest::default().with_topics(topics).with_timeout_ms(1_000);
-        let mut client =
-            Client::connect(cluster.broker(leader).unwrap().1, PATIENCE).await.unwrap();
-        client.ask(1, &request).await.unwrap();
+        cluster.ask(leader, 1, &delete_records_request("t", 0, -1).with_timeout_ms(1_000)).await;
         cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
     });
 }
@@ -120,10 +112,7 @@ fn a_replaced_coordinator_tells_no_offsets() {
         let asked = now();
         assert_eq!(cluster.committed(address).await, Some(7));
         assert!(now().since(asked) < Duration::from_millis(50), "no fetch waits meanwhile");
-        for other in cluster.members.iter().filter(|member| member.id != old.id) {
-            cluster.control.cut(old.machine, other.machine);
-            cluster.control.cut(other.machine, old.machine);
-        }
+        cluster.set_isolated(old.id, true);
         let others: Vec<_> = (3..6).filter(|at| *at != first).collect();
         let commits = async |it: &Cluster| {
             let stored =
@@ -187,19 +176,12 @@ fn a_broker_with_an_empty_disk_copies_its_replicas() {
 fn a_broker_whose_node_id_was_taken_over_ends() {
     Cluster::with(|cluster, double| async move {
         let (control, old) = (&cluster.control, &cluster.members[3]);
-        let others = || cluster.members.iter().filter(|member| member.id != old.id);
-        for other in others() {
-            control.cut(old.machine, other.machine);
-            control.cut(other.machine, old.machine);
-        }
+        cluster.set_isolated(old.id, true);
         cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
         double.boot(control);
         cluster.until("the other joins", async |it| it.led().await.1.contains(&double.id)).await;
         assert!(control.is_running(old.machine));
-        for other in others() {
-            control.heal(old.machine, other.machine);
-            control.heal(other.machine, old.machine);
-        }
+        cluster.set_isolated(old.id, false);
         cluster.until("it ends", async |it| !it.control.is_running(old.machine)).await;
         assert!(control.is_running(double.machine));
     });
@@ -213,11 +195,9 @@ fn producers_that_wait_for_a_follower_hold_up_nobody_else() {
     let properties = [SHORT_SESSIONS, "flowstone.silence.ms=0\n"].concat();
     Cluster::with_properties(&properties, |cluster, _| async move {
         let (leader, in_sync) = cluster.led().await;
-        let (leads, address) = cluster.broker(leader).unwrap();
+        let (_, address) = cluster.broker(leader).unwrap();
         let follower = in_sync.into_iter().find(|id| *id != leader).unwrap();
-        let hangs = cluster.broker(follower).unwrap().0;
-        cluster.control.cut(leads.machine, hangs.machine);
-        cluster.control.cut(hangs.machine, leads.machine);
+        cluster.set_links(&[leader], &[follower], true);
         for _ in 0..PRODUCERS {
             let cluster = Rc::clone(&cluster);
             spawn(async move {

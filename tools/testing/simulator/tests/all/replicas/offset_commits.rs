@@ -3,20 +3,21 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use flowstone_links::{Address, Link, Security};
+use flowstone_links::Link;
 use flowstone_runtime::local::{Receiver, oneshot};
 use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::{CLIENT_ID, one_record, produce_request};
+use flowstone_simulator::client::{
+    CLIENT_ID, commit_request, link_to, one_record, produce_request,
+};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{GroupId, OffsetFetchRequest};
 use flowstone_wire::{ErrorCode, string};
 
-use super::cluster::{Cluster, PATIENCE, commit_request};
+use super::cluster::{Cluster, PATIENCE};
 
 async fn connect(address: SocketAddr) -> Link {
-    let to = Address { host: address.ip().to_string(), port: address.port() };
-    let link = Link::new(to, CLIENT_ID, &Security::default());
+    let link = link_to(address, CLIENT_ID);
     link.connect(PATIENCE).await.unwrap();
     link
 }
@@ -61,7 +62,7 @@ fn the_commits_of_a_connection_overlap_and_keep_their_order() {
         let link = connect(cluster.addresses[coordinator(&cluster, DISK).await]).await;
         let mut commits = Vec::new();
         for offset in 1..=COMMITS {
-            commits.push(send(&link, 8, commit_request(offset.into())).await);
+            commits.push(send(&link, 8, commit_request("g", "t", 0, offset.into())).await);
         }
         let fetch = OffsetFetchRequest::default().with_group_id(GroupId(string("g")));
         let fetched = send(&link, 5, fetch.with_topics(None)).await;
@@ -87,7 +88,7 @@ fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
         cluster.until("it leads", async |it| it.led().await == (id, vec![id])).await;
         let link = connect(cluster.addresses[at]).await;
         let produced = send(&link, 8, produce_request("t", 0, one_record(b"result"))).await;
-        let committed = send(&link, 8, commit_request(1)).await;
+        let committed = send(&link, 8, commit_request("g", "t", 0, 1)).await;
         let (response, of_produce) = produced.await.unwrap();
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
         let (_, of_commit) = committed.await.unwrap();
@@ -101,7 +102,7 @@ async fn median_time(coordinator: SocketAddr, pause: Option<Duration>) -> Durati
     let mut outcomes = Vec::new();
     let mut unanswered = Vec::new();
     for offset in 0..300 {
-        let commit = send(&link, 8, commit_request(offset)).await;
+        let commit = send(&link, 8, commit_request("g", "t", 0, offset)).await;
         if let Some(pause) = pause {
             unanswered.push(commit);
             sleep(pause).await;

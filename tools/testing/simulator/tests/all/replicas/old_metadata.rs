@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::cluster::{Cluster, PATIENCE};
 use super::health::{METADATA_FETCHES, TIMEOUTS};
 use super::producer::{Producer, Protocol};
-use flowstone_links::{Address, Link, Security};
 use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{deadline, now, sleep};
+use flowstone_simulator::client::{find_coordinator_request, link_to};
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::CLUSTER_METADATA;
-use flowstone_wire::messages::{FindCoordinatorRequest, MetadataRequest};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::MetadataRequest;
 use futures_lite::future::zip;
 
 const ONE_COORDINATOR: &str = "transaction.state.log.num.partitions=1\n";
@@ -106,14 +106,12 @@ fn a_coordinator_that_has_stepped_down_sends_its_clients_to_other_brokers() {
         cluster.place(TOPIC, &[4, 5, 6]).await;
         sleep(Duration::from_secs(1)).await;
         cluster.stop_metadata(4).await;
-        let request = FindCoordinatorRequest::default().with_key(string("a")).with_key_type(1);
+        let request = find_coordinator_request("a").with_key_type(1);
         assert_eq!(cluster.ask(4, 3, &request).await.node_id.0, 4);
         cluster.until("it steps down", async |it| it.led_of(TOPIC).await.0 == 5).await;
         sleep(Duration::from_secs(1)).await;
 
-        let address = cluster.broker(4).unwrap().1;
-        let to = Address { host: address.ip().to_string(), port: address.port() };
-        let link = Link::new(to, "client", &Security::default());
+        let link = link_to(cluster.broker(4).unwrap().1, "client");
         link.connect(PATIENCE).await.unwrap();
         let exchange = zip(link.lost(), link.call_in(3..=3, &request, PATIENCE));
         let ((), response) = deadline(now().after(PATIENCE), exchange).await.expect("it is closed");

@@ -11,13 +11,14 @@ use flowstone_batch::BatchBuilder;
 use flowstone_broker::Probe;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::{Buffer, Connection, connect, now, sleep, spawn, wall_clock};
-use flowstone_simulator::client::{CLIENT_ID, Client, fetch_request, one_record, produce_request};
+use flowstone_simulator::client::{
+    CLIENT_ID, Client, create_on_request, fetch_request, one_record, produce_request,
+};
 use flowstone_simulator::scenarios::cluster::members_with;
 use flowstone_types::{Instant, Offset, ProducerId};
 use flowstone_wire::client::{decode, encode};
-use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use flowstone_wire::messages::{BrokerId, CreateTopicsRequest, ProduceRequest, TransactionalId};
-use flowstone_wire::{Api, ErrorCode, string, topic_name};
+use flowstone_wire::messages::{ProduceRequest, TransactionalId};
+use flowstone_wire::{Api, ErrorCode, string};
 
 /// A follower that is cut off stays in the ISR, so produces wait for it.
 const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\nflowstone.silence.ms=0\nmin.insync.replicas=1\n";
@@ -36,16 +37,7 @@ const PRODUCERS: [(usize, usize, usize); 2] = [(2, 1000, 10), (24, 4, 140_000)];
 type Acks = Rc<RefCell<Vec<Instant>>>;
 
 pub async fn create(leader: SocketAddr, name: &str, partitions: i32, brokers: &[i32]) {
-    let assigned = |index| {
-        let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
-        assignment.with_broker_ids(brokers.iter().copied().map(BrokerId).collect())
-    };
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(-1)
-        .with_replication_factor(-1)
-        .with_assignments((0..partitions).map(assigned).collect());
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+    let request = create_on_request(name, partitions, brokers, &[]);
     let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
     assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
 }

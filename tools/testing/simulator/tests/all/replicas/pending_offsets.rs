@@ -3,13 +3,13 @@
 use super::cluster::Cluster;
 use super::producer::{Producer, Protocol, transactional_id};
 use super::requests::{ONE_COORDINATOR, code};
+use flowstone_simulator::client::offset_fetch_request;
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
 use flowstone_types::CONSUMER_OFFSETS;
-use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use flowstone_wire::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use flowstone_wire::messages::{GroupId, OffsetFetchRequest, TxnOffsetCommitRequest};
+use flowstone_wire::messages::{GroupId, TxnOffsetCommitRequest};
 use flowstone_wire::{ErrorCode, string, topic_name};
 
 /// The metadata of the offset in the transaction.
@@ -17,11 +17,7 @@ const METADATA: &str = "sent in a transaction";
 
 /// The group's offset, with or without RequireStable.
 async fn offset(cluster: &Cluster, is_stable: bool) -> Result<i64, ErrorCode> {
-    let topic = OffsetFetchRequestTopic::default().with_name(topic_name("t"));
-    let request = OffsetFetchRequest::default()
-        .with_group_id(GroupId(string("g")))
-        .with_topics(Some(vec![topic.with_partition_indexes(vec![0])]))
-        .with_require_stable(is_stable);
+    let request = offset_fetch_request("g", "t", 0).with_require_stable(is_stable);
     let response = cluster.have_done(7, &request, |it| it.error_code).await;
     let partition = &response.topics[0].partitions[0];
     match code(partition.error_code) {

@@ -1,26 +1,26 @@
 //! Partitions that change their shard: when they do, what that saves, and that clients do not notice.
 
 use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_broker::Probe;
-use flowstone_links::{Address, Link, Security};
+use flowstone_links::Link;
 use flowstone_runtime::sim::World;
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::{CLIENT_ID, fetch_request, one_record, produce_request};
+use flowstone_simulator::client::{
+    CLIENT_ID, create_on_request, fetch_request, link_to, one_record, produce_request,
+};
 use flowstone_simulator::scenarios::cluster::members_with;
-use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use flowstone_wire::messages::produce_request::PartitionProduceData;
-use flowstone_wire::messages::{BrokerId, CreateTopicsRequest};
-use flowstone_wire::topic_name;
 
 const TOPIC: &str = "t";
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A controller and brokers 2 to 4, with one topic. Broker 2 leads all partitions.
 struct Cluster {
-    leader: Address,
+    leader: SocketAddr,
     partitions: i32,
     /// Of the brokers' shards.
     probes: Rc<RefCell<Vec<Probe>>>,
@@ -38,8 +38,7 @@ impl Cluster {
         let members = members_with(&world, 1, false, &properties, || of_next.replace(shards));
         let control = world.control();
         world.run(async move {
-            let address = members[1].address(&control);
-            let leader = Address { host: address.ip().to_string(), port: address.port() };
+            let leader = members[1].address(&control);
             let cluster = Rc::new(Self { leader, partitions, probes: Rc::default() });
             for member in &members {
                 member.format(&control).await;
@@ -58,18 +57,11 @@ impl Cluster {
     }
 
     fn link(&self) -> Link {
-        Link::new(self.leader.clone(), CLIENT_ID, &Security::default())
+        link_to(self.leader, CLIENT_ID)
     }
 
     async fn create(&self) {
-        let assigned = |index| {
-            let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
-            assignment.with_broker_ids([2, 3, 4].map(BrokerId).into())
-        };
-        let mut topic = CreatableTopic::default().with_name(topic_name(TOPIC));
-        (topic.num_partitions, topic.replication_factor) = (-1, -1);
-        topic.assignments = (0..self.partitions).map(assigned).collect();
-        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let request = create_on_request(TOPIC, self.partitions, &[2, 3, 4], &[]);
         let response = self.link().call_in(5..=5, &request, PATIENCE).await.unwrap();
         assert_eq!(response.topics[0].error_code, 0);
         sleep(Duration::from_secs(1)).await;

@@ -4,9 +4,8 @@ use super::cluster::Cluster;
 use super::requests::code;
 use flowstone_batch::BatchBuilder;
 use flowstone_runtime::wall_clock;
-use flowstone_simulator::client::produce_request;
+use flowstone_simulator::client::{add_partition_request, produce_request};
 use flowstone_types::Offset;
-use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use flowstone_wire::messages::describe_producers_request::TopicRequest;
 use flowstone_wire::messages::describe_producers_response::ProducerState;
 use flowstone_wire::messages::write_txn_markers_request::{
@@ -67,12 +66,7 @@ impl Producer {
     }
 
     pub fn add_request(self) -> AddPartitionsToTxnRequest {
-        let topic = AddPartitionsToTxnTopic::default().with_name(topic_name("t"));
-        AddPartitionsToTxnRequest::default()
-            .with_v3_and_below_transactional_id(transactional_id())
-            .with_v3_and_below_producer_id(self.id)
-            .with_v3_and_below_producer_epoch(self.epoch)
-            .with_v3_and_below_topics(vec![topic.with_partitions(vec![self.partition])])
+        add_partition_request(transactional_id(), (self.id, self.epoch), "t", self.partition)
     }
 
     /// Adds the partition to the transaction, if the protocol leaves that to the producer.

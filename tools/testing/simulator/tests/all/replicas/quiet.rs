@@ -7,18 +7,13 @@ use std::time::Duration;
 use flowstone_broker::{Probe, ShardWork};
 use flowstone_runtime::sim::{Control, DiskFaults, World};
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::{Client, one_record, produce_request};
-use flowstone_simulator::scenarios::cluster::{Member, members_with};
-use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
+use flowstone_simulator::client::{
+    Client, create_on_request, delete_records_request, delete_request, one_record, produce_request,
 };
+use flowstone_simulator::scenarios::cluster::{Member, members_with};
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest,
-    MetadataRequest,
-};
+use flowstone_wire::messages::{FetchRequest, MetadataRequest};
 use flowstone_wire::{ErrorCode, topic_name};
 
 const TOPIC: &str = "t";
@@ -80,14 +75,7 @@ impl Cluster {
     }
 
     async fn create_on(&self, brokers: &[i32], partitions: i32) -> Client {
-        let assigned = |index| {
-            let assignment = CreatableReplicaAssignment::default().with_partition_index(index);
-            assignment.with_broker_ids(brokers.iter().copied().map(BrokerId).collect())
-        };
-        let mut topic = CreatableTopic::default().with_name(topic_name(TOPIC));
-        (topic.num_partitions, topic.replication_factor) = (-1, -1);
-        topic.assignments = (0..partitions).map(assigned).collect();
-        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let request = create_on_request(TOPIC, partitions, brokers, &[]);
         let mut client = self.connect().await;
         assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
         client
@@ -262,16 +250,12 @@ fn a_session_hears_of_each_change_of_a_partition_that_rests() {
             assert_eq!(told(consumer.fetch(0).await), [(index, 1, 0)]);
             assert_eq!(told(consumer.fetch(2_000).await), []);
             // It is answered once the followers have told their new log start offset.
-            let partition = DeleteRecordsPartition::default().with_partition_index(index);
-            let topic = DeleteRecordsTopic::default().with_name(topic_name(TOPIC));
-            let topics = vec![topic.with_partitions(vec![partition.with_offset(1)])];
-            let request = DeleteRecordsRequest::default().with_topics(topics);
+            let request = delete_records_request(TOPIC, index, 1);
             let response = client.ask(1, &request.with_timeout_ms(5_000)).await.unwrap();
             assert_eq!(response.topics[0].partitions[0].low_watermark, 1);
             assert_eq!(told(consumer.fetch(0).await), [(index, 1, 1)]);
         }
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]);
-        client.ask(4, &request.with_timeout_ms(5_000)).await.unwrap();
+        client.ask(4, &delete_request(TOPIC)).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         let gone = consumer.fetch(600_000).await;
         assert_eq!(gone.iter().filter(|it| it.error_code != 0).count(), 60);
@@ -298,8 +282,7 @@ fn a_session_knows_the_name_of_a_deleted_topic() {
         };
         let (session, error) = fetch((0, 0)).await;
         assert_eq!(error, ErrorCode::None);
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]);
-        client.ask(4, &request.with_timeout_ms(5_000)).await.unwrap();
+        client.ask(4, &delete_request(TOPIC)).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         assert_eq!(fetch((session, 1)).await.1, ErrorCode::UnknownTopicOrPartition);
         cluster.create(1).await;

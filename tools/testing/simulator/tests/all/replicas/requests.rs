@@ -6,12 +6,10 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use flowstone_batch::{Limits, Record, batches, records};
 use flowstone_runtime::{now, sleep};
-use flowstone_simulator::client::{Client, fetch_request};
-use flowstone_simulator::scenarios::cluster::reassignment;
+use flowstone_simulator::client::{Client, fetch_request, find_coordinator_request, reassignment};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::FindCoordinatorRequest;
 use flowstone_wire::messages::fetch_response::PartitionData;
-use flowstone_wire::{ErrorCode, string};
 
 /// Lines of `server.properties`: there is one coordinator of each kind.
 pub const ONE_COORDINATOR: &str = "offsets.topic.num.partitions=1\n\
@@ -91,7 +89,7 @@ impl Cluster {
 
     /// The broker that coordinates the transactional id `a`.
     pub async fn transaction_coordinator(&self) -> i32 {
-        let request = FindCoordinatorRequest::default().with_key(string("a")).with_key_type(1);
+        let request = find_coordinator_request("a").with_key_type(1);
         self.have_done(3, &request, |it| it.error_code).await.node_id.0
     }
 

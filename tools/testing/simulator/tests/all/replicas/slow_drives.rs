@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
-use super::data_path::creation;
-use flowstone_links::{Address, Link, Security};
+use flowstone_links::Link;
 use flowstone_runtime::sim::{DiskFaults, NetFaults};
 use flowstone_runtime::{now, sleep};
-use flowstone_simulator::client::{CLIENT_ID, one_record, produce_request};
+use flowstone_simulator::client::{
+    CLIENT_ID, create_on_request, link_to, one_record, produce_request,
+};
 use flowstone_store::gather;
 
 /// The latency of each request to a drive. A write to a segment and its flush are two requests.
@@ -53,10 +54,9 @@ fn a_request_waits_for_the_drives_once() {
         }
         let latency = (L / 80, L / 40);
         control.set_net_faults(NetFaults { latency, split: 0.0, ..NetFaults::default() });
-        let address = cluster.broker(4).unwrap().1;
-        let address = Address { host: address.ip().to_string(), port: address.port() };
-        let link = Link::new(address, CLIENT_ID, &Security::default());
-        let created = link.call_in(5..=5, &creation("slow", 8, &[4, 5, 6]), PATIENCE).await;
+        let link = link_to(cluster.broker(4).unwrap().1, CLIENT_ID);
+        let request = create_on_request("slow", 8, &[4, 5, 6], &[]).with_timeout_ms(1_000);
+        let created = link.call_in(5..=5, &request, PATIENCE).await;
         assert_eq!(created.unwrap().topics[0].error_code, 0);
         sleep(Duration::from_secs(1)).await;
 

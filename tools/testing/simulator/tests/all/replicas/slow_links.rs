@@ -10,11 +10,12 @@ use bytes::Bytes;
 use flowstone_batch::HEADER_LEN;
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{Buffer, Connection, connect, now, sleep, spawn};
-use flowstone_simulator::client::{CLIENT_ID, Client, fetch_request, one_record, produce_request};
+use flowstone_simulator::client::{
+    CLIENT_ID, Client, delete_request, fetch_request, one_record, produce_request,
+};
 use flowstone_simulator::scenarios::cluster::members_with;
 use flowstone_wire::client::{decode, encode};
-use flowstone_wire::messages::{DeleteTopicsRequest, FetchRequest, ProduceRequest};
-use flowstone_wire::topic_name;
+use flowstone_wire::messages::{FetchRequest, ProduceRequest};
 
 const PROPERTIES: &str = "min.insync.replicas=1\nmessage.max.bytes=10000000\nsocket.receive.buffer.bytes=102400\n\
     flowstone.shard.placement=fixed\nlog.segment.delete.delay.ms=1000\nconnections.max.idle.ms=35000\n";
@@ -219,8 +220,7 @@ fn a_waiting_response_outlasts_its_segment_and_lets_its_space_go() {
         }
         sleep(3 * SECOND).await;
         let mut admin = Client::connect(leader.address, TIMEOUT).await.unwrap();
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name("slow")]);
-        let response = admin.ask(5, &request.with_timeout_ms(3_000)).await.unwrap();
+        let response = admin.ask(5, &delete_request("slow")).await.unwrap();
         assert_eq!(response.responses[0].error_code, 0);
         sleep(125 * SECOND).await;
         assert!(slow.is_done());

@@ -23,11 +23,7 @@ async fn begin(cluster: &Cluster) -> Producer {
 
 /// Cuts a broker off from all nodes, and waits until it is fenced.
 async fn replace(cluster: &Cluster, broker: i32) {
-    let (old, _) = cluster.broker(broker).unwrap();
-    for other in cluster.members.iter().filter(|member| member.id != old.id) {
-        cluster.control.cut(old.machine, other.machine);
-        cluster.control.cut(other.machine, old.machine);
-    }
+    cluster.set_isolated(broker, true);
     sleep(Duration::from_secs(3)).await;
 }
 

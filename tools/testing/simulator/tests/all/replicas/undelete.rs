@@ -4,17 +4,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_runtime::sleep;
-use flowstone_simulator::client::Client;
+use flowstone_simulator::client::{
+    Client, delete_records_request, delete_request, list_offsets_request,
+};
 use flowstone_simulator::scenarios::cluster::Member;
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use flowstone_wire::messages::{
-    BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, ListOffsetsRequest,
-};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::undelete::{BrokerLogs, Deleted, Undelete};
-use flowstone_wire::{ErrorCode, topic_name};
 
 use super::cluster::{Cluster, PATIENCE};
 
@@ -30,10 +26,7 @@ async fn prepare(cluster: &Cluster) {
     while offsets(cluster).await != Some((0, 6)) {
         assert!(cluster.produce(1000).await);
     }
-    let partition = DeleteRecordsPartition::default().with_offset(2);
-    let topic = DeleteRecordsTopic::default().with_name(topic_name("t"));
-    let topics = vec![topic.with_partitions(vec![partition])];
-    let request = DeleteRecordsRequest::default().with_topics(topics).with_timeout_ms(2_000);
+    let request = delete_records_request("t", 0, 2).with_timeout_ms(2_000);
     let mut client = connect(cluster, cluster.led().await.0).await.unwrap();
     assert_eq!(client.ask(1, &request).await.unwrap().topics[0].partitions[0].error_code, 0);
 }
@@ -42,10 +35,7 @@ async fn prepare(cluster: &Cluster) {
 async fn offsets(cluster: &Cluster) -> Option<(i64, i64)> {
     let mut client = connect(cluster, cluster.led().await.0).await?;
     let mut ask = async |timestamp| {
-        let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
-        let topic = ListOffsetsTopic::default().with_name(topic_name("t"));
-        let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1));
-        let request = request.with_topics(vec![topic.with_partitions(vec![partition])]);
+        let request = list_offsets_request("t", 0, timestamp);
         let found = client.ask(5, &request).await.ok()?.topics.remove(0).partitions.remove(0);
         (found.error_code == 0).then_some(found.offset)
     };
@@ -53,8 +43,7 @@ async fn offsets(cluster: &Cluster) -> Option<(i64, i64)> {
 }
 
 async fn delete(cluster: &Cluster) {
-    let mut request = DeleteTopicsRequest::default();
-    (request.topic_names, request.timeout_ms) = (vec![topic_name("t")], 2_000);
+    let request = delete_request("t").with_timeout_ms(2_000);
     let response = connect(cluster, 6).await.unwrap().ask(5, &request).await.unwrap();
     assert_eq!(response.responses[0].error_code, 0);
 }

@@ -9,23 +9,13 @@ use flowstone_metadata::{ResourceKind, raw};
 use flowstone_runtime::random_u64;
 use flowstone_types::NodeId;
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use flowstone_wire::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use flowstone_wire::messages::elect_leaders_request::TopicPartitions;
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use flowstone_wire::messages::{
-    CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, ElectLeadersRequest,
-    IncrementalAlterConfigsRequest,
-};
-use flowstone_wire::{string, topic_name};
 
 use super::{Cluster, RISKY, SAFE, one_in, one_of};
-use crate::client::Client;
-use crate::scenarios::cluster::operator::{reassignment, some};
+use crate::client::{
+    Client, alteration, create_request, delete_records_request, delete_request, elect_request,
+    reassignment,
+};
+use crate::scenarios::cluster::operator::some;
 use crate::workload::{TOPIC, pause};
 
 /// How long a request may take.
@@ -66,23 +56,13 @@ pub async fn run(cluster: Rc<Cluster>, topics: Vec<&'static str>) {
 pub async fn create(cluster: &Cluster, name: &'static str, more: &[(&'static str, &str)]) {
     let replicas = one_of(&[2, 3, 3, 3, 3, 4]);
     let min_isr = one_of(&[1, 1, 2, 2, 2, 3]).min(replicas).to_string();
-    let mut configs = vec![("min.insync.replicas", min_isr)];
-    configs.extend(more.iter().map(|(key, value)| (*key, (*value).to_owned())));
+    let mut configs = [&[("min.insync.replicas", &*min_isr)], more].concat();
     if name == RISKY {
-        configs.extend(one_in(3).then(|| (UNCLEAN, "true".to_owned())));
-        configs.extend(one_in(2).then(|| ("flowstone.durability", "written".to_owned())));
+        configs.extend(one_in(3).then_some((UNCLEAN, "true")));
+        configs.extend(one_in(2).then_some(("flowstone.durability", "written")));
     }
     cluster.control.note(format_args!("creates {name} with {replicas} replicas and {configs:?}"));
-    let config = |(key, value): (&'static str, String)| {
-        CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
-    };
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(1)
-        .with_replication_factor(replicas)
-        .with_configs(configs.into_iter().map(config).collect());
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]);
-    let request = request.with_timeout_ms(TIMEOUT_MS);
+    let request = create_request(name, 1, replicas, &configs).with_timeout_ms(TIMEOUT_MS);
     while cluster.partition(name).is_none() && cluster.is_running.get() {
         ask(cluster, 5, &request).await;
         pause(50).await;
@@ -92,8 +72,7 @@ pub async fn create(cluster: &Cluster, name: &'static str, more: &[(&'static str
 /// Deletes a topic, and creates another one with its name.
 pub async fn replace(cluster: &Cluster, name: &'static str, more: &[(&'static str, &str)]) {
     cluster.control.note(format_args!("deletes {name}"));
-    let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]);
-    ask(cluster, 5, &request.with_timeout_ms(TIMEOUT_MS)).await;
+    ask(cluster, 5, &delete_request(name).with_timeout_ms(TIMEOUT_MS)).await;
     create(cluster, name, more).await;
 }
 
@@ -124,9 +103,8 @@ pub async fn rotate_leader(cluster: &Cluster, topic: &str) {
 /// Asks for an election.
 pub async fn elect(cluster: &Cluster, topic: &str, election: Election) {
     cluster.control.note(format_args!("elects a leader of {topic}: {election:?}"));
-    let topic = TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![0]);
-    let request = ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]));
-    ask(cluster, 1, &request.with_election_type(election as i8).with_timeout_ms(TIMEOUT_MS)).await;
+    let request = elect_request(topic, 0).with_election_type(election as i8);
+    ask(cluster, 1, &request.with_timeout_ms(TIMEOUT_MS)).await;
 }
 
 /// Reassigns a partition, or cancels its reassignment.
@@ -155,23 +133,6 @@ pub async fn configure_broker(cluster: &Cluster, node: NodeId, key: &str, value:
     ask_broker(cluster, node, 0, &request).await;
 }
 
-/// The request that sets a config, or deletes it.
-pub fn alteration(
-    (kind, name): (ResourceKind, &str),
-    key: &str,
-    value: Option<&str>,
-) -> IncrementalAlterConfigsRequest {
-    let config = AlterableConfig::default()
-        .with_name(string(key))
-        .with_config_operation(i8::from(value.is_none()))
-        .with_value(value.map(string));
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(kind.number())
-        .with_resource_name(string(name))
-        .with_configs(vec![config]);
-    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
-}
-
 /// Deletes some or all committed records.
 async fn delete_records(cluster: &Cluster, topic: &str) {
     let led = cluster.partition(topic).filter(|(_, told)| told.leader != NodeId::NONE);
@@ -184,10 +145,7 @@ async fn delete_records(cluster: &Cluster, topic: &str) {
 /// Sends DeleteRecords to a leader.
 pub async fn delete_below(cluster: &Cluster, topic: &str, leader: NodeId, offset: i64) {
     cluster.control.note(format_args!("deletes the records of {topic} below {offset}"));
-    let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
-    let topic = DeleteRecordsTopic::default().with_name(topic_name(topic));
-    let request = DeleteRecordsRequest::default().with_timeout_ms(TIMEOUT_MS);
-    let request = request.with_topics(vec![topic.with_partitions(partitions)]);
+    let request = delete_records_request(topic, 0, offset).with_timeout_ms(TIMEOUT_MS);
     ask_broker(cluster, leader, 2, &request).await;
 }
 

@@ -28,8 +28,6 @@ use crate::seeds::Stats;
 use crate::workload::{Plan, TOPIC, Workload};
 use faults::Faults;
 
-pub(crate) use admin::alteration;
-
 /// How many stories a run has.
 const ROUNDS: u32 = 8;
 /// The topic that must not lose committed records.

@@ -13,10 +13,9 @@ use flowstone_types::NodeId;
 use super::faults::FETCHERS;
 use super::writer::Writer;
 use super::{Cluster, DEFAULTS, LOOK};
-use crate::client::Client;
+use crate::client::{Client, alteration};
 use crate::scenarios::cluster::member::{Layout, Member};
 use crate::scenarios::cluster::operator::Operator;
-use crate::scenarios::cluster::races::alteration;
 
 const SECOND: Duration = Duration::from_secs(1);
 

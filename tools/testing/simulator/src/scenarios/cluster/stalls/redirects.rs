@@ -6,13 +6,11 @@ use std::time::Duration;
 use flowstone_runtime::sim::World;
 use flowstone_runtime::sleep;
 use flowstone_types::NodeId;
-use flowstone_wire::messages::MetadataRequest;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::{ErrorCode, topic_name};
+use flowstone_wire::ErrorCode;
 
 use super::writer::Writer;
 use super::{Cluster, DEFAULTS};
-use crate::client::{Client, one_record, produce_request};
+use crate::client::{Client, metadata_request, one_record, produce_request};
 use crate::scenarios::cluster::member::{Layout, Member};
 use crate::scenarios::cluster::operator::Operator;
 use crate::workload::TOPIC;
@@ -53,8 +51,6 @@ pub fn play(world: &World) {
 }
 
 async fn ask_leader(client: &mut Client) -> NodeId {
-    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
-    let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-    let response = client.ask(8, &request).await.expect("the leader answers");
+    let response = client.ask(8, &metadata_request(TOPIC)).await.expect("the leader answers");
     NodeId(response.topics[0].partitions[0].leader_id.0)
 }

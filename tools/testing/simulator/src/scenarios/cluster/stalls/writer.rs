@@ -9,11 +9,8 @@ use bytes::Bytes;
 use flowstone_batch::HEADER_LEN;
 use flowstone_runtime::{now, random_u64, sleep};
 use flowstone_types::Instant;
-use flowstone_wire::messages::MetadataRequest;
-use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
-use flowstone_wire::topic_name;
 
-use crate::client::{Client, one_record, produce_request};
+use crate::client::{Client, metadata_request, one_record, produce_request};
 use crate::seeds::Stats;
 use crate::workload::TOPIC;
 
@@ -115,9 +112,7 @@ impl Writer {
         while !self.stops.get() && self.produce(&mut client).await? {
             sleep(PAUSE).await;
         }
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
-        let response =
-            client.ask(8, &MetadataRequest::default().with_topics(Some(vec![topic]))).await.ok()?;
+        let response = client.ask(8, &metadata_request(TOPIC)).await.ok()?;
         let id = response.topics.first()?.partitions.first()?.leader_id;
         let leader = response.brokers.iter().find(|broker| broker.node_id == id)?;
         Some(SocketAddr::new(leader.host.parse().ok()?, leader.port as u16))

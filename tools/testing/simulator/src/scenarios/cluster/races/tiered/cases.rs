@@ -8,15 +8,11 @@ use flowstone_config::TopicTiering;
 use flowstone_runtime::sim::World;
 use flowstone_runtime::sleep;
 use flowstone_types::{NodeId, Offset};
-use flowstone_wire::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
-};
-use flowstone_wire::messages::{BrokerId, CreateTopicsRequest};
-use flowstone_wire::{string, topic_name};
 
 use super::clients::Clients;
 use super::twin::Retention;
 use super::{Run, reach};
+use crate::client::create_on_request;
 use crate::scenarios::cluster::races::faults::{End, Faults, Traffic, Way};
 use crate::scenarios::cluster::races::{RISKY, SAFE, admin};
 use crate::seeds::Stats;
@@ -73,23 +69,14 @@ fn play(world: &World, story: impl AsyncFnOnce(&Run, Clients, [NodeId; 3]) + 'st
         let cluster = &run.cluster;
         cluster.start().await;
         let brokers = *cluster.brokers().first_chunk().expect("there are four");
-        let replicas = brokers[..2].iter().map(|node: &NodeId| BrokerId(node.0)).collect();
+        let [first, second, _]: [NodeId; 3] = brokers;
         let configs = [
             (TopicTiering::KEY, "true"),
             ("remote.log.delete.on.disable", "true"),
             ("segment.ms", "400"),
             ("min.insync.replicas", "1"),
         ];
-        let config = |(key, value)| {
-            CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
-        };
-        let topic = CreatableTopic::default()
-            .with_name(topic_name(SAFE))
-            .with_num_partitions(-1)
-            .with_replication_factor(-1)
-            .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(replicas)])
-            .with_configs(configs.map(config).into());
-        admin::ask(cluster, 5, &CreateTopicsRequest::default().with_topics(vec![topic])).await;
+        admin::ask(cluster, 5, &create_on_request(SAFE, 1, &[first.0, second.0], &configs)).await;
         admin::create(cluster, RISKY, &[]).await;
         story(&run, Clients::new(&run).await, brokers).await;
         cluster.stats.get()

@@ -12,20 +12,20 @@ use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use flowstone_wire::messages::{
-    self, AddPartitionsToTxnRequest, BrokerId, FindCoordinatorRequest, InitProducerIdRequest,
-    ListOffsetsRequest, TransactionalId, WriteTxnMarkersRequest,
+    self, AddPartitionsToTxnRequest, InitProducerIdRequest, TransactionalId, WriteTxnMarkersRequest,
 };
 use flowstone_wire::{string, topic_name};
 
 use super::answers::Expected;
 use super::twin::Retention;
 use super::{Run, TOPICS, between};
-use crate::client::{Client, fetch_request, produce_request};
+use crate::client::{
+    Client, fetch_request, find_coordinator_request, list_offsets_request, produce_request,
+};
 use crate::scenarios::cluster::races::{SAFE, one_in, one_of};
 use crate::scenarios::transactions::brokers::Brokers;
 use crate::workload::{code, pause};
@@ -60,7 +60,7 @@ impl Clients {
                 .map(|it| cluster.member(*it).address(&cluster.control))
                 .collect(),
         );
-        let find = FindCoordinatorRequest::default().with_key(string("short")).with_key_type(1);
+        let find = find_coordinator_request("short").with_key_type(1);
         brokers.ask((3, 0), &find, |it| it.error_code).await.expect("it has a coordinator");
         let mut producers = Vec::new();
         for (name, batches) in [("short", 2), ("long", 4)] {
@@ -280,19 +280,9 @@ impl Clients {
 
     async fn list(&mut self, topic: &str, asked: i64) -> Option<()> {
         let request = |epoch: LeaderEpoch, isolation| {
-            let wanted = ListOffsetsPartition::default()
-                .with_current_leader_epoch(epoch.0)
-                .with_timestamp(asked);
-            let topics = vec![
-                ListOffsetsTopic::default()
-                    .with_name(topic_name(topic))
-                    .with_partitions(vec![wanted]),
-            ];
-            ListOffsetsRequest::default()
-                .with_replica_id(BrokerId(-1))
-                .with_isolation_level(isolation)
-                .with_topics(topics)
-                .with_timeout_ms(WAIT_MS)
+            let mut request = list_offsets_request(topic, 0, asked);
+            request.topics[0].partitions[0].current_leader_epoch = epoch.0;
+            request.with_isolation_level(isolation).with_timeout_ms(WAIT_MS)
         };
         let (node, state) = self.run.leader(topic)?;
         let (response, expected) = self.ask(topic, node, request).await?;
