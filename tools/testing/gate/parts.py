@@ -31,7 +31,7 @@ PYTHON_TOOLS = ("benches/compare", "tools/testing/gate", "tools/testing/simulato
 GATE_MARKS = "not (jvm or timing or whole)"
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
 # The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
-# The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of failover, and of mirror in each mode.
+# The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of mirror in each mode.
 # They also play one seed each of recover and restore, and the histories in which swarm has found a fault.
 GATE_SEEDS = {
     "storage": 0,
@@ -43,15 +43,12 @@ GATE_SEEDS = {
     "swarm": 1,
     "tiered": 1,
     "sessions": 0,
-    "loss": 2,
     "recover": 0,
     "restore": 0,
     "repair-changes": 4,
     "transactions": 1,
     "share-group": 0,
     "groups": 1,
-    "failover": 0,
-    "backup": 0,
     "mirror": 0,
     "crash-points": 1,
 }

@@ -84,7 +84,6 @@ impl Victim<'_> {
     /// Does `rounds` bad things, one after the other, then mends everything: the program runs anew.
     pub async fn torment(&self, rounds: u64, kinds: Kinds) -> Stats {
         let mut stats = Stats::default();
-        self.control.set_thin(self.machine, kinds.thin_disk);
         for _ in 0..rounds {
             if !self.control.is_running(self.machine) {
                 (self.boot)(); // It gave up: its disk failed while it started.
@@ -112,8 +111,9 @@ impl Victim<'_> {
         stats
     }
 
-    /// Returns whether the disk is (nearly) full now.
-    fn disturb(&self, kinds: Kinds) -> bool {
+    /// Draws faults for the disk and the network. Returns whether the disk is (nearly) full now.
+    pub fn disturb(&self, kinds: Kinds) -> bool {
+        self.control.set_thin(self.machine, kinds.thin_disk);
         let chance = |probability: f64| if self.coin() { probability } else { 0.0 };
         let errors = |probability| if kinds.disk_errors { chance(probability) } else { 0.0 };
         let slow = |probability| if kinds.slow_disk { chance(probability) } else { 0.0 };

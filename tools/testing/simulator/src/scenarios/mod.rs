@@ -8,19 +8,16 @@
 //! | `storage`, `follower`, `broker`, `crash-points` | files, indexes and memory, after torn writes and at each moment of a power loss |
 //! | `cluster`, `sessions`, `races` | aimed races, changes of nodes during faults, and the equality of the replicas' files |
 //! | `stalls` | the floor of the ISR, and a producer's wait for an unresponsive follower, a slow disk or a lost site |
-//! | `loss` | the time in which a killed broker is replaced, and that no living broker is, also on slow networks |
 //! | `tiered` | each answer against an untiered log, and each object in the store |
 //! | `recover`, `restore` | that no producer id is used twice, and repairs with absent brokers or an old backup |
 //! | `repair-changes` | the configs, users and ACLs that a plan must name |
 //! | `transactions`, `share-group`, `groups` | transactions over several partitions, delivery counts, and the owners of partitions |
-//! | `mirror`, `failover` | two mirror processes, `mode = copy`, fork topics, and the configs of each site |
-//! | `backup` | killed backups, a failing archive, and a restore into another cluster |
+//! | `mirror` | faults of the target and of the link under a dense load, and `mode = copy` |
 
 pub mod broker;
 pub mod cluster;
 pub mod follower;
 pub mod groups;
-pub mod loss;
 pub mod share_group;
 pub mod storage;
 pub mod swarm;
@@ -30,7 +27,7 @@ use crate::crash_points;
 use crate::seeds::{Crashing, Scenario};
 
 /// All of them, the cheapest first.
-pub const SCENARIOS: [Scenario; 19] = [
+pub const SCENARIOS: [Scenario; 16] = [
     Scenario {
         name: "storage",
         about: "the logs of one node, below its connections: recovery after every kind of end",
@@ -73,11 +70,6 @@ pub const SCENARIOS: [Scenario; 19] = [
         play: cluster::play_with_sessions,
     },
     Scenario {
-        name: "loss",
-        about: "brokers and controllers that lose each other: who has ended is replaced, and nobody else",
-        play: loss::play,
-    },
-    Scenario {
         name: "recover",
         about: "a cluster loses its quorum, which is rebuilt from the metadata that is left on some node",
         play: cluster::repair::recover,
@@ -106,16 +98,6 @@ pub const SCENARIOS: [Scenario; 19] = [
         name: "groups",
         about: "a consumer group with classic members, and a streams group: one owner for each partition and task",
         play: groups::play,
-    },
-    Scenario {
-        name: "failover",
-        about: "promotions and returns between two clusters: a command that succeeds has lost, exposed and revived nothing",
-        play: transactions::failover::play,
-    },
-    Scenario {
-        name: "backup",
-        about: "a backup and its restore to another cluster: a command that succeeds has lost, exposed and revived nothing",
-        play: transactions::backup::play,
     },
     Scenario {
         name: "mirror",

@@ -2,8 +2,7 @@
 
 use flowstone_runtime::sim::World;
 use flowstone_simulator::scenarios::cluster::{play, races, repair, repair_changes, stalls};
-use flowstone_simulator::scenarios::{groups, loss, share_group, transactions};
-use std::time::Duration;
+use flowstone_simulator::scenarios::{groups, share_group, transactions};
 
 use crate::seeds::{pass, pass_each};
 
@@ -60,20 +59,6 @@ fn a_former_leader_need_not_know_the_sequences_of_its_successor() {
     pass_each(repair::recover, &[3_915_982_610]);
 }
 
-/// The session timeout is 9 s. The controllers see that all connections of the process have ended.
-#[test]
-fn a_killed_broker_is_replaced_at_once_and_a_living_one_is_not() {
-    for (latency_ms, refuse_ms) in [(0, 0), (1, 300), (50, 100)] {
-        let [latency, refuse_for] = [latency_ms, refuse_ms].map(Duration::from_millis);
-        loss::lose_broker(&World::new(latency_ms), latency, refuse_for);
-    }
-}
-
-#[test]
-fn a_controller_that_restarts_fences_nobody() {
-    (0..10).for_each(|seed| loss::restart_controller(&World::new(seed)));
-}
-
 #[test]
 fn a_leader_that_is_cut_off_sends_away_only_the_producers_that_it_refuses() {
     stalls::redirects::play(&World::new(1));
@@ -92,12 +77,6 @@ fn a_paused_leader_does_not_take_itself_for_cut_off() {
 #[test]
 fn a_paused_follower_does_not_make_a_leader_without_a_controller_fail_its_producers() {
     stalls::histories::pause_follower_without_controller(&World::new(1));
-}
-
-/// One of the three is the active controller.
-#[test]
-fn a_combined_node_is_replaced_before_its_session_ends() {
-    (1..=3).for_each(|id| loss::lose_combined(&World::new(1), id));
 }
 
 /// TxnOffsetCommit arrives while too few replicas of `__consumer_offsets` are in sync.

@@ -1,7 +1,6 @@
 //! Simulated nodes and clusters, with fixed seeds and with scripts.
 
 mod audit;
-mod backup;
 mod broker;
 mod cluster;
 mod crash_points;

@@ -1,7 +1,6 @@
-//! A short seed of the scenario `mirror` in each mode, and of `failover`.
+//! A short seed of the scenario `mirror` in each mode.
 
 use flowstone_runtime::sim::World;
-use flowstone_simulator::scenarios::transactions::failover;
 use flowstone_simulator::scenarios::transactions::mirrored::{play_short_copy, play_short_exact};
 use flowstone_simulator::seeds::Stats;
 
@@ -20,9 +19,4 @@ fn exact_gives_the_same_offsets() {
 #[test]
 fn copy_gives_each_record_once() {
     passes(play_short_copy, 1);
-}
-
-#[test]
-fn failovers_and_returns_lose_expose_and_revive_nothing() {
-    passes(failover::play_short, 1);
 }

@@ -230,6 +230,14 @@ histories! {
         "one-node short-timeouts second-site plain acks-all guests; +0 lose-site leader plain 1; +0 revoke leader plain 1",
     a_rebuilt_site_with_early_clients_keeps_old_records:
         "one-node short-timeouts second-site old-records early-clients plain acks-all; +0 rebuild-site leader plain 1",
+    failovers_beside_a_stale_mirror_leave_the_first_site_its_configs:
+        "one-node short-timeouts second-site two-mirrors plain acks-all groups guests own-configs; +0 pause-mirror leader plain 16000; +0 fail-over leader plain 1",
+    a_mirror_that_has_missed_tombstones_revives_no_key:
+        "one-node short-timeouts second-site compacted short-tombstones acks-all; +0 stop-mirror leader compacted 8000",
+    a_copy_that_has_the_records_of_an_unclean_election_can_take_over:
+        "one-controller short-timeouts min-isr-1 unclean-elections second-site plain acks-all; +0 kill follower plain 7000; +0 kill last-follower plain 7000; +4000 kill leader plain 9000",
+    a_disturbed_backup_restores_another_cluster:
+        "one-node short-timeouts compacted plain transactions groups guests live-backup; +0 new-backup leader plain 1; +0 kill-backup leader plain 5000; +5000 second-backup leader plain 3000; +2000 fail-archive leader plain 2000; +0 flaky leader plain 2000",
     a_promoted_copy_may_keep_trimmed_records:
         "one-node second-site plain acks-1; +5263 trim follower plain 1035; +244 fail-over voter plain 1281",
     a_recovered_quorum_keeps_a_trim:
@@ -273,7 +281,7 @@ histories! {
     a_roll_loses_and_doubles_nothing_and_fences_no_other_broker:
         "three-nodes lagging-followers plain acks-1 acks-all; +0 roll leader plain 1",
     a_controller_that_restarts_fences_nobody:
-        "one-controller plain acks-1; +0 roll leader plain 1",
+        "one-controller plain acks-1; +0 roll leader plain 1 x2",
     a_reassignment_loses_and_doubles_nothing:
         "one-controller spare-broker lagging-followers plain acks-1 acks-all; +2000 replace-replica leader plain 1 x3; +0 balance leader plain 1",
     a_slow_disk_loses_and_doubles_nothing:
@@ -281,9 +289,9 @@ histories! {
     a_drain_before_slow_followers_stops_no_producer:
         "one-controller plain acks-1; +0 slow-followers leader plain 8000; +1000 drain leader plain 6000",
     a_killed_broker_is_replaced_at_once_and_a_living_one_is_not:
-        "six-nodes plain acks-1; +0 reset-connections leader plain 1 x3; +0 kill leader plain 2000",
+        "six-nodes plain acks-1; +0 reset-connections leader plain 1 x2; +0 reset-connections leader plain 3000",
     a_killed_controller_that_leads_is_replaced_before_its_session_ends:
-        "three-nodes plain two-partitions acks-1; +0 kill controller plain 6000",
+        "three-nodes plain two-partitions acks-1; +0 kill controller plain 6000; +22000 kill leader plain 6000",
     clients_behind_slow_links_are_served_beside_fast_ones:
         "one-node short-timeouts plain acks-all slow-links",
     records_fill_most_of_a_small_disk:

@@ -21,7 +21,7 @@ use flowstone_batch::Codec;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::sleep;
 
-pub(super) use member::{CLUSTER_ID, DATA, Layout, PORT};
+pub(super) use member::{CLUSTER_ID, DATA, Layout};
 pub use member::{EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES, members, members_with};
 
 use crate::nemesis::{Kinds, Victim};

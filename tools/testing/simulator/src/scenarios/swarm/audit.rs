@@ -10,7 +10,7 @@ use flowstone_runtime::{deadline, now, sleep};
 use super::clients::{Producer, Style};
 use super::ledger::TopicPartition;
 use super::run::{Client, Run};
-use super::{UNDISTURBED, commands, consumers, copies, groups, guests, registry};
+use super::{UNDISTURBED, backups, commands, consumers, copies, groups, guests, registry};
 use crate::scenarios::transactions::mirrored::read;
 
 /// How long one attempt to read a topic may take.
@@ -36,6 +36,7 @@ pub async fn finish(run: &Run) {
     if run.has(registry::ROW) {
         registry::judge(run).await;
     }
+    backups::restore_elsewhere(run).await;
 }
 
 /// Writes to a partition until each consumer has read one of these records, and each group has committed one.
@@ -69,7 +70,8 @@ pub async fn audit(run: &Run) {
     run.clients.release();
 }
 
-async fn judge(run: &Run) {
+/// Judges the active site, whose clients are held.
+pub async fn judge(run: &Run) {
     run.disturbed_at.set(now());
     run.until_calm().await;
     for partition in run.partitions() {

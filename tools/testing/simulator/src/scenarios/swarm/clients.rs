@@ -43,7 +43,7 @@ const KEYS: u32 = 6;
 const VALUE_BYTES_MAX: usize = 200;
 /// The requests that a producer sends at once, with the row `pipelining`.
 const IN_FLIGHT_MAX: u64 = 3;
-const MONTH_MS: i64 = 30 * 24 * 3_600_000;
+pub const MONTH_MS: i64 = 30 * 24 * 3_600_000;
 
 /// The kinds of producers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -65,14 +65,12 @@ async fn create(run: &Run, name: &str) {
     let unclean =
         run.has("unclean-elections").then_some(("unclean.leader.election.enable", "true"));
     // A mirror stops, and asks the operator, if tombstones have expired before it read them.
-    let for_mirror = run.has("second-site").then_some(("delete.retention.ms", "3600000"));
-    let all: Vec<_> = own
-        .iter()
-        .copied()
-        .chain(unclean)
-        .chain(for_mirror)
-        .chain([("retention.ms", "-1")])
-        .collect();
+    let is_mirrored = run.has("second-site") && !run.has("short-tombstones");
+    let for_mirror = is_mirrored.then_some(("delete.retention.ms", "3600000"));
+    // Otherwise the topic inherits it, and a restore must not fall back to the default of another cluster.
+    let retention = (!run.has("live-backup")).then_some(("retention.ms", "-1"));
+    let all: Vec<_> =
+        own.iter().copied().chain(unclean).chain(for_mirror).chain(retention).collect();
     let partitions = run.partition_counts.borrow()[name];
     let replicas = run.site().brokers().count() - usize::from(run.has("spare-broker"));
     let (name, replication_factor) = (name.to_owned(), replicas as i16);
@@ -95,7 +93,8 @@ async fn create_as(run: &Run, topic: NewTopic) {
 
 /// Gives a topic one more partition.
 pub async fn add_partition(run: &Run, step: Step) -> Option<()> {
-    let (topic, count) = (step.topic, run.partition_counts.borrow()[step.topic] + 1);
+    let topic = Some(step.topic).filter(|_| !copies::may_stop(run))?;
+    let count = run.partition_counts.borrow()[topic] + 1;
     run.tell(format_args!("give {topic} {count} partitions"));
     run.insist("CreatePartitions", async |client| {
         let result = client.create_partitions(topic, count).await;
@@ -225,7 +224,7 @@ pub async fn assign(run: &Run, (topic, index): (&str, i32), replicas: Vec<i32>) 
 
 /// Deletes the older half of the records of a partition.
 pub async fn trim(run: &Run, step: Step) -> Option<()> {
-    let topic = Some(step.topic).filter(|it| *it != "compacted")?;
+    let topic = Some(step.topic).filter(|it| *it != "compacted" && !copies::may_stop(run))?;
     let partition = step.partition();
     copies::catch_up(run).await;
     let scope = run.insist("DeleteRecords", async |client| {

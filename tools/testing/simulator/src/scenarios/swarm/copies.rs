@@ -1,84 +1,112 @@
-//! A second copy of the topics: the mirror with its failovers and returns, and the backup with its restores.
+//! A second site: the mirror with its failovers and returns.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_backup::{restore, run as backup};
-use flowstone_batch::Record;
-use flowstone_client::{Error, IsolationLevel};
-use flowstone_mirror::verify::verify;
+use bytes::Bytes;
+use flowstone_batch::BatchBuilder;
+use flowstone_client::{Acl, Configs, Error, IsolationLevel};
 use flowstone_mirror::{Flow, fork_topic, join_all};
 use flowstone_plan::{self as plan, Difference, Effect};
-use flowstone_protect::Comparison;
 use flowstone_runtime::sim::{MachineId, World};
-use flowstone_runtime::{deadline, now, random_u64, sleep};
-use flowstone_types::{Instant, Uuid};
+use flowstone_runtime::{deadline, now, random_u64, sleep, wall_clock};
+use flowstone_types::{Instant, Offset, Timestamp, Uuid};
 
 use super::audit::{audit, read_log};
-use super::commands::delete_topic;
+use super::clients::MONTH_MS;
+use super::commands::{configure, create_unjudged, delete_topic};
 use super::consumers::EARLIEST;
 use super::disasters::halt;
 use super::groups::{self, LOCAL_GROUP, TRAVELLING_GROUP};
 use super::guests;
 use super::history::Step;
+use super::large;
 use super::ledger::{Excuse, Subject, TopicPartition};
+use super::mirror_commands::{flows, give_back, promote, report_equal, returning};
 use super::registry::{self, SCHEMAS};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run, TICK};
 use super::site::Site;
-use crate::client::metadata_request;
+use crate::client::{metadata_request, one_record, produce_request};
 use crate::network::Simulated;
-use crate::scenarios::transactions::backup::processes::{Bucket, Command, Process};
-use crate::scenarios::transactions::failover::{flows, give_back, promote};
 use crate::scenarios::transactions::mirrored;
 
 /// How long a planned promotion waits for the copy.
 const PROMOTION_WAIT: Duration = Duration::from_secs(30);
+/// Longer than the session of a mirror process and a failover.
+const STALE_MAX: Duration = Duration::from_secs(16);
+/// A quiet topic with a reader in each site. Its record is so old that only the first site keeps it.
+const HISTORY: TopicPartition = TopicPartition::first("history");
+
+/// The configs, the ACLs and the values that the first site has for [`HISTORY`].
+type Owned = (Configs, Vec<Acl>, BTreeSet<Bytes>);
 
 pub struct Copies {
-    /// The machine of the mirror or of the backup.
-    machine: MachineId,
+    /// Each has a mirror process.
+    machines: Vec<MachineId>,
     /// Whether the other site has not returned since the last promotion.
     is_split: Cell<bool>,
-    archive: Bucket,
-    /// The backup has all that was acknowledged with `acks=all` before this time.
-    backed_up_at: Cell<Instant>,
-    /// The partitions at that time.
-    backed_up: RefCell<Vec<TopicPartition>>,
-    restores: Cell<u32>,
+    /// The records that unclean elections since the last promotion may have put at offsets which the copy had already.
+    pub diverged: RefCell<Vec<Excuse>>,
+    owned: RefCell<Option<Owned>>,
 }
 
 impl Copies {
-    pub fn new(world: &World) -> Self {
-        let (is_split, archive, backed_up, restores) = Default::default();
-        let (machine, backed_up_at) = (world.machine("copies"), Cell::new(Instant(0)));
-        Self { machine, is_split, archive, backed_up_at, backed_up, restores }
+    pub fn new(world: &World, processes: usize) -> Self {
+        let (is_split, diverged, owned) = Default::default();
+        let machines = (0..processes).map(|_| world.machine("mirror")).collect();
+        Self { machines, is_split, diverged, owned }
     }
 
     pub fn start_mirror(&self, run: &Run) {
-        let flows = Cell::new(Some(both_flows(run)));
-        run.control.crash(self.machine);
-        run.control.boot(self.machine, 1, move |_| {
-            let flows = flows.take().expect("it has one shard");
-            async move { panic!("{:?}", join_all(flows.iter().map(Flow::run), 2).await) }
-        });
+        self.stop_mirror(run);
+        for machine in &self.machines {
+            let flows = Cell::new(Some(both_flows(run)));
+            run.control.boot(*machine, 1, move |_| {
+                let flows = flows.take().expect("it has one shard");
+                async move { panic!("{:?}", join_all(flows.iter().map(Flow::run), 2).await) }
+            });
+        }
     }
 
     pub fn stop_mirror(&self, run: &Run) {
-        run.control.crash(self.machine);
+        self.machines.iter().for_each(|it| run.control.crash(*it));
     }
+}
+
+/// One of two mirror processes sleeps. That is no fault of a cluster, so the next steps do not wait for its end.
+pub fn pause_mirror(run: &Run, step: Step) -> Option<()> {
+    let machine = Some(run.copies.machines[0]).filter(|it| run.control.is_running(*it))?;
+    run.tell("pause a mirror process");
+    run.control.pause(machine, step.length.min(STALE_MAX));
+    Some(())
+}
+
+/// Whether the mirror may stop, and ask the operator. It must if its source has lost records or tombstones.
+pub fn may_stop(run: &Run) -> bool {
+    run.has("second-site") && (run.has("unclean-elections") || run.has("short-tombstones"))
 }
 
 /// The topics that the mirror copies.
 fn topics(run: &Run) -> Vec<&'static str> {
-    run.topics.iter().copied().chain(run.has(registry::ROW).then_some(SCHEMAS.topic)).collect()
+    let others = [(registry::ROW, SCHEMAS), ("own-configs", HISTORY)].into_iter();
+    run.topics
+        .iter()
+        .copied()
+        .chain(others.filter(|it| run.has(it.0)).map(|it| it.1.topic))
+        .collect()
 }
 
 /// The flow from each site.
 fn both_flows(run: &Run) -> [Flow<Simulated>; 2] {
     let host = Rc::new(mirrored::Process(run.control.clone()));
-    let keys = [("topics", &*topics(run).join(",")), ("sync.topic.acls.interval.seconds", "1")];
+    let topics = topics(run).join(",");
+    let mut keys = vec![("topics", &*topics), ("sync.topic.acls.interval.seconds", "1")];
+    keys.extend(
+        run.has("own-configs").then_some(("a->b.config.properties.exclude", "retention.ms")),
+    );
     let configs = flows(&run.sites[0].addresses(), &run.sites[1].addresses(), &keys);
     configs.map(|config| Flow::new(config, Simulated, Simulated, host.clone()))
 }
@@ -88,27 +116,73 @@ pub async fn start_mirror(run: &Run) {
     until_copied(run).await;
 }
 
-/// A planned promotion of the other site. If it fails, the clients stay.
+/// Gives each site its own retention and its own reader of [`HISTORY`]. No failover may change those of the first site.
+pub async fn give_own_configs(run: &Run) {
+    let TopicPartition { topic, index } = HISTORY;
+    create_unjudged(run, topic, 1, 2).await;
+    configure(run, topic, &[("retention.ms", "-1")]).await;
+    let mut batch = BatchBuilder::new(Offset::ZERO);
+    batch.push(Timestamp(wall_clock().0 - MONTH_MS), None, Some(b"old"), &[]);
+    large::write(run, HISTORY, &batch.build()).await;
+    let [clerk, analyst] = ["clerk", "analyst"].map(|user| [guests::allowing(user, topic)]);
+    run.insist("CreateAcls", async |it| it.create_acls(&clerk).await).await;
+    ask_copy(run, "CreateAcls", async |it| it.create_acls(&analyst).await).await;
+    ask_copy(run, "ListOffsets", async |it| it.offsets(topic, &[index], -1).await).await;
+    run.copies.owned.replace(Some(owned(run).await));
+}
+
+async fn owned(run: &Run) -> Owned {
+    let mut configs =
+        run.insist("DescribeConfigs", async |it| it.topic_config(HISTORY.topic).await).await.own;
+    configs.retain(|key, _| !key.starts_with("flowstone.mirror."));
+    let acls = run.insist("DescribeAcls", async |it| it.acls().await).await;
+    let acls = acls.into_iter().filter(|it| it.resource_name == HISTORY.topic).collect();
+    (configs, acls, values(run, run.site(), HISTORY.topic).await)
+}
+
+/// A planned promotion of the other site. If the mirror has had to stop, a forced one follows.
 pub async fn fail_over(run: &Run, _: Step) -> Option<()> {
+    promote_other_site(run).await;
+    Some(())
+}
+
+async fn promote_other_site(run: &Run) {
     reunite(run).await;
     run.clients.hold().await;
     run.until_calm().await;
     excuse_records_of_copy(run).await;
     let flow = &both_flows(run)[run.active.get()];
-    let result =
-        Box::pin(promote(&run.control, flow, Some(PROMOTION_WAIT), &|plan| consent(run, plan)))
-            .await;
+    let attempt = async |wait| {
+        Box::pin(promote(&run.control, flow, Some(wait), &|plan| consent(run, plan))).await
+    };
+    // An attempt that gives up must leave the topics as they were.
+    let is_done = random_u64().is_multiple_of(3) && attempt(Duration::ZERO).await.is_ok();
+    let result = if is_done { Ok(()) } else { attempt(PROMOTION_WAIT).await };
     run.tell(format_args!("promote the other site: {result:?}"));
-    if result.is_ok() {
-        switch(run).await;
+    if let Err(error) = result {
+        let has_cause = run.has("short-tombstones") || !run.copies.diverged.borrow().is_empty();
+        assert!(has_cause, "Live: a planned promotion fails: {error}");
+        return promote_by_force(run).await;
     }
-    audit(run).await;
-    result.ok()
+    for partition @ TopicPartition { topic, index } in run.partitions() {
+        let request = produce_request(topic, index, one_record(b"late"));
+        let response = run.insist("a produce", async |it| {
+            it.call_in(run.site().leader(partition).unwrap_or(-1), 9, &request).await
+        });
+        let code = response.await.responses[0].partition_responses[0].error_code;
+        assert!(code != 0, "Gone: both sites take producers: {partition}");
+    }
+    switch(run).await;
 }
 
 /// The active site is lost with the records that are not mirrored, and the other site is promoted by force.
 pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
     reunite(run).await;
+    promote_by_force(run).await;
+    Some(())
+}
+
+async fn promote_by_force(run: &Run) {
     run.tell("lose the site, and promote the other one by force");
     // The mirror may be among the first processes that end.
     run.copies.stop_mirror(run);
@@ -121,8 +195,6 @@ pub async fn lose_site(run: &Run, _: Step) -> Option<()> {
     repeat(run, "a forced promotion", async || promote(&run.control, flow, None, &|_| {}).await)
         .await;
     switch(run).await;
-    audit(run).await;
-    Some(())
 }
 
 /// The same, and the lost site is built again with empty disks.
@@ -147,6 +219,9 @@ pub async fn rebuild_site(run: &Run, step: Step) -> Option<()> {
 /// Looks at the copy before a forced promotion. The promotion must keep all that the copy has, but for its open transactions.
 async fn excuse_what_copy_lacks(run: &Run) {
     let name = "a forced promotion";
+    for excuse in run.copies.diverged.take() {
+        run.excuse(Excuse { subject: Subject::Everything, ..excuse });
+    }
     let committed = ask_copy(run, "OffsetFetch", async |client| {
         let coordinator = client.coordinator(TRAVELLING_GROUP).await?;
         groups::offsets(run, client, coordinator, TRAVELLING_GROUP).await
@@ -211,12 +286,20 @@ async fn ask_copy<T>(
     run.insist(&what, async |_| call(&mut mirrored::client(&addresses)).await).await
 }
 
-/// At the end, the clients use the first site.
+/// At the end, the clients use the first site. A mirror that may have stopped gets a failover first.
 pub async fn come_home(run: &Run) {
+    if run.active.get() == 0 && may_stop(run) {
+        promote_other_site(run).await;
+    }
     if run.active.get() == 1 {
-        let step = run.history.steps[0];
-        let is_home = fail_over(run, step).await.is_some();
-        assert!(is_home, "Live: the first site cannot take its topics back");
+        promote_other_site(run).await;
+    }
+    if let Some(before) = run.copies.owned.take() {
+        assert_eq!(
+            owned(run).await,
+            before,
+            "Kept: a failover has changed the first site's own topic"
+        );
     }
 }
 
@@ -253,11 +336,13 @@ async fn switch(run: &Run) {
     reached(Irreversible::Promotion);
     run.active.update(|it| 1 - it);
     run.copies.is_split.set(true);
+    run.copies.diverged.take();
     run.site().take_changes();
     run.site().start();
     run.disturbed_at.set(now());
     run.until_calm().await;
     run.kafka.take();
+    audit(run).await;
 }
 
 /// Starts the other site, and makes it the copy of the active one: `flowstone mirror return`.
@@ -275,16 +360,61 @@ async fn reunite(run: &Run) {
         other.start();
         run.wait_again(began, why).await;
     }
+    let flows = both_flows(run);
+    let (flow, backwards) = (&flows[run.active.get()], &flows[1 - run.active.get()]);
+    let in_use = run.insist("a survey", async |_| returning(backwards).await).await;
+    assert!(in_use.is_empty(), "Kept: a return would replace the topics that are in use");
+    let before = values(run, other, "plain").await;
     for topic in run.topics.iter().filter(|_| run.has("early-clients")) {
         _ = mirrored::client(&other.addresses()).call_any(|_| metadata_request(topic)).await;
     }
+    if run.has("short-tombstones") {
+        run.clients.hold().await;
+        until_tombstones_expire(run).await;
+    }
     run.copies.start_mirror(run);
-    let flow = &both_flows(run)[run.active.get()];
     let earlier = forks(run, other);
     repeat(run, "a return", async || return_once(run, flow, other, &earlier).await).await;
     reached(Irreversible::Return);
     run.copies.is_split.set(false);
     until_copied(run).await;
+    if run.has("short-tombstones") {
+        run.clients.release();
+    }
+    let (after, saved) =
+        (values(run, other, "plain").await, values(run, other, &fork_topic("plain")).await);
+    assert!(
+        (&before - &after).is_subset(&saved),
+        "Kept: a return has removed records that no fork topic has"
+    );
+    // A fork begins before the transactions that were open.
+    assert!(
+        saved.is_disjoint(&after) || run.has("transactions"),
+        "Kept: a fork topic has records that were not removed"
+    );
+}
+
+/// The committed values in all partitions of a topic, if the site has that topic.
+async fn values(run: &Run, site: &Site, topic: &str) -> BTreeSet<Bytes> {
+    let (image, mut all) = (site.image(), BTreeSet::new());
+    for (index, _) in image.topics.named(topic).iter().flat_map(|it| it.partitions()) {
+        let found = run.insist("a read", async |_| {
+            mirrored::read(&mut mirrored::client(&site.addresses()), topic, index).await
+        });
+        all.extend(found.await.0.into_iter().filter_map(|it| it.value));
+    }
+    all
+}
+
+async fn until_tombstones_expire(run: &Run) {
+    for TopicPartition { topic, index } in run.partitions_of("compacted") {
+        run.insist("the expiry of tombstones", async |client| {
+            let (records, _) = mirrored::read(client, topic, index).await?;
+            let tombstone = records.iter().find(|it| it.value.is_none());
+            tombstone.map_or(Ok(()), |it| Err(Error::Invalid(format!("{it:?} stays"))))
+        })
+        .await;
+    }
 }
 
 /// The name and the id of each fork topic of a site.
@@ -347,29 +477,6 @@ pub async fn judge_mirror(run: &Run) {
     }
 }
 
-async fn report_equal(flow: &Flow<Simulated>) -> Result<(), Error> {
-    let (mut source, mut target) = flow.clients();
-    let topics = flow.survey(&mut source, &mut target).await?;
-    let mut status = flow.status(&mut source, &mut target, &topics).await?;
-    flow.find_differences(&topics, &mut status, false).await?;
-    if let Some(behind) = status.iter().flatten().find(|it| it.lag() > 0) {
-        return Err(Error::Invalid(format!("{behind:?}")));
-    }
-    for (topic, index) in
-        topics.iter().flat_map(|it| it.source.indices().into_iter().map(move |index| (it, index)))
-    {
-        let compare = |own: &Record, copy: Option<&Record>| {
-            Ok(if copy == Some(own) { Comparison::Equal } else { Comparison::Different })
-        };
-        let found =
-            Box::pin(verify(&mut source, &mut target, (topic, index), compare, |_, _| {})).await?;
-        if let Some(difference) = found.difference {
-            return Err(Error::Invalid(difference));
-        }
-    }
-    Ok(())
-}
-
 /// Interrupts a command at a random moment, and then repeats it until it succeeds.
 async fn repeat(run: &Run, what: &str, command: impl AsyncFn() -> Result<(), Error>) {
     let limit = Duration::from_millis(random_u64() % (50 << (random_u64() % 6)));
@@ -377,41 +484,4 @@ async fn repeat(run: &Run, what: &str, command: impl AsyncFn() -> Result<(), Err
         sleep(TICK).await;
         run.insist(what, async |_| command().await).await;
     }
-}
-
-/// `flowstone backup run --once`.
-pub async fn back_up(run: &Run) {
-    run.until_calm().await;
-    run.copies.backed_up_at.set(now().before(Duration::from_secs(1)));
-    run.copies.backed_up.replace(run.partitions());
-    let options = backup::Options { once: true, ..backup::Options::default() };
-    run.insist("a backup", async |_| perform(run, Command::Run(options.clone())).await).await;
-}
-
-/// `flowstone backup restore --as`, into the cluster of the original.
-pub async fn restore_copy(run: &Run, step: Step) -> Option<()> {
-    run.copies.restores.update(|it| it + 1);
-    let (topic, name) = (step.topic, format!("restored-{}", run.copies.restores.get()));
-    run.tell(format_args!("restore {topic} as {name}"));
-    let (topics, new_name) = (vec![topic.to_owned()], Some(name.clone()));
-    let options =
-        restore::Options { topics, new_name, no_groups: true, ..restore::Options::default() };
-    run.until_calm().await;
-    run.insist("a restore", async |_| perform(run, Command::Restore(options.clone())).await).await;
-    let partitions = run.copies.backed_up.borrow().clone();
-    for partition in partitions.into_iter().filter(|it| it.topic == topic) {
-        let log = run.insist("a read", async |it| read_log(run, it, &name, partition).await).await;
-        run.judge(|ledger| ledger.judge_copy(partition, &log, run.copies.backed_up_at.get()));
-    }
-    guests::judge(run, topic, &name).await;
-    Some(())
-}
-
-async fn perform(run: &Run, command: Command) -> Result<(), Error> {
-    let Copies { machine, archive, .. } = &run.copies;
-    let (control, cluster) = (run.control.clone(), run.site().addresses().into());
-    let process = Process { control, machine: *machine, cluster, bucket: archive.clone(), command };
-    let result = process.boot().await.expect("nothing kills it");
-    run.control.ended(*machine).await;
-    result.map_err(|error| Error::Invalid(error.to_string()))
 }

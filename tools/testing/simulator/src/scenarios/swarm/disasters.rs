@@ -215,7 +215,8 @@ async fn restore_tiered(run: &Run, last_epoch: i32) {
 /// The voters lose the metadata, but for the active controller of combined nodes. `flowstone metadata recover` follows.
 pub async fn lose_quorum(run: &Run, _: Step) -> Option<()> {
     let site = run.site();
-    let survivor = site.controller().filter(|_| site.members.len() > 1)?;
+    let survivor =
+        site.controller().filter(|_| site.members.len() > 1 && !run.faults.has(Harm::Flaky))?;
     // Some broker must have the last changes.
     sleep(Duration::from_millis(300)).await;
     site.brokers().find(|it| run.faults.spare(it.id) && site.image().is_active(NodeId(it.id)))?;

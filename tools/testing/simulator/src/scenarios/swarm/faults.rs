@@ -17,6 +17,7 @@ use super::report::{Irreversible, reached};
 use super::run::Run;
 use super::site::SECOND_DISK;
 use super::trouble::Trouble;
+use crate::nemesis::{Kinds, Victim};
 use crate::scenarios::cluster::Member;
 use crate::scenarios::cluster::stalls::{FETCHERS, ROOMS};
 
@@ -33,7 +34,8 @@ pub enum Harm {
     /// The node hears nothing of the metadata log. Its heartbeats go on.
     StaleMetadata,
     StalledDisk,
-    /// These four end with a restart.
+    /// These five end with a restart. Here the node's disk, its links and the whole network fail at random.
+    Flaky,
     HangingMetadataLog,
     /// One disk of two.
     HangingDisk,
@@ -45,6 +47,8 @@ pub enum Harm {
     RoomsCut,
     FailingStore,
     StoppedMirror,
+    StoppedBackup,
+    SecondBackup,
     Flood,
 }
 
@@ -159,6 +163,7 @@ impl Faults {
                     Harm::Down | Harm::HangingMetadataLog | Harm::HangingDisk | Harm::BrokenDisk,
                     Some((member, true)),
                 ) => run.crash(member),
+                (Harm::Flaky, Some((member, _))) => self.end_flaky(run, member),
                 (Harm::StalledDisk, Some((member, _))) => {
                     control.set_disk_faults(member.machine, site.healthy_disk.clone());
                 }
@@ -204,6 +209,23 @@ impl Faults {
         before.difference(&cuts).for_each(|(from, to)| control.heal(*from, *to));
         cuts.difference(&before).for_each(|(from, to)| control.cut(*from, *to));
         self.store_fails.set(self.has(Harm::FailingStore));
+    }
+
+    /// Restarts the node, and breaks all connections between nodes, since some may be half-open.
+    fn end_flaky(&self, run: &Run, member: &Member) {
+        let (control, site) = (&run.control, run.site());
+        run.crash(member);
+        control.set_disk_faults(member.machine, site.healthy_disk.clone());
+        control.set_capacity(member.machine, site.capacity.get());
+        control.set_thin(member.machine, false);
+        control.set_net_faults(run.healthy_network.clone());
+        let nodes = || run.sites.iter().flat_map(|it| &it.members).map(|it| it.machine);
+        for (one, other) in nodes().flat_map(|one| nodes().map(move |other| (one, other))) {
+            control.heal(one, other);
+            control.reset_connections(one, other);
+        }
+        self.cuts.take();
+        run.kafka.borrow_mut().lose_controller();
     }
 
     /// Notes a fault, unless the node has it already.
@@ -316,6 +338,22 @@ pub fn set_lagging(control: &Control, leaders: &[MachineId], follower: MachineId
 pub fn fail_disk(run: &Run, step: Step) -> Option<()> {
     let machine = strike(run, step, Harm::BrokenDisk)?.machine;
     run.control.fail_next(machine, DiskOperation::Write, "", 1);
+    Some(())
+}
+
+/// The random faults of the other scenarios. Other steps add the kills and the power losses.
+pub fn make_flaky(run: &Run, step: Step) -> Option<()> {
+    let machine =
+        strike(run, Some(step).filter(|_| !run.faults.has(Harm::Flaky))?, Harm::Flaky)?.machine;
+    let (control, members) = (&run.control, &run.site().members);
+    let others: Vec<_> = members.iter().map(|it| it.machine).filter(|it| *it != machine).collect();
+    Victim { control, machine, others: &others, boot: &|| {}, stops: true }
+        .disturb(Kinds::draw(control));
+    run.struck.borrow_mut().extend(members.iter().map(|it| it.id));
+    run.excuse_recent(Excuse {
+        acks: Acks::Zero,
+        ..Excuse::all("acks=0 on a connection that breaks")
+    });
     Some(())
 }
 

@@ -19,7 +19,7 @@ const PORT: u16 = 9094;
 /// May read each topic by its name, until that is revoked.
 pub const READER: &str = "alice";
 /// May read all topics, but for the prefixes of the run's topics.
-const OUTSIDER: &str = "bob";
+pub const OUTSIDER: &str = "bob";
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const DENY: i8 = 2;
@@ -48,9 +48,9 @@ pub fn admitting(control: &Control, member: &Member) -> Member {
 }
 
 pub async fn grant(run: &Run) {
-    let mut acls = vec![read_acl(OUTSIDER, ALLOW, LITERAL, "*")];
+    let mut acls = vec![allowing(OUTSIDER, "*")];
     for topic in &run.topics {
-        acls.push(read_acl(READER, ALLOW, LITERAL, topic));
+        acls.push(allowing(READER, topic));
         acls.push(read_acl(OUTSIDER, DENY, PREFIXED, &topic[..3]));
     }
     run.insist("CreateAcls", async |client| client.create_acls(&acls).await).await;
@@ -61,7 +61,7 @@ pub async fn grant(run: &Run) {
 
 pub async fn revoke(run: &Run, step: Step) -> Option<()> {
     run.tell(format_args!("revoke the permission of {READER} on {}", step.topic));
-    let acl = read_acl(READER, ALLOW, LITERAL, step.topic);
+    let acl = allowing(READER, step.topic);
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(acl.resource_type)
         .with_resource_name_filter(Some(string(&acl.resource_name)))
@@ -102,6 +102,10 @@ pub async fn may_read(site: &Site, broker: i32, user: &str, topic: &str) -> Resu
     let response = connection.call_in(11, &fetch_request(topic, 0, 0)).await?;
     let code = response.responses[0].partitions[0].error_code;
     Ok(code != ErrorCode::TopicAuthorizationFailed as i16)
+}
+
+pub fn allowing(user: &str, topic: &str) -> Acl {
+    read_acl(user, ALLOW, LITERAL, topic)
 }
 
 fn read_acl(user: &str, permission: i8, pattern_type: i8, name: &str) -> Acl {

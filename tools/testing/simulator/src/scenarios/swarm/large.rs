@@ -67,7 +67,7 @@ pub async fn use_slow_links(run: &Run) {
 }
 
 /// Returns the broker that has acknowledged the batch.
-async fn write(run: &Run, partition: TopicPartition, batch: &Bytes) -> i32 {
+pub async fn write(run: &Run, partition: TopicPartition, batch: &Bytes) -> i32 {
     let request = produce_request(partition.topic, partition.index, batch.clone());
     run.insist("a write to a disk with space", async |client| {
         let leader = run.site().leader(partition).ok_or(Error::UnknownBroker(-1))?;

@@ -13,10 +13,13 @@
 //! | `registry.rs` | writers of the schema registry, and the rules for their schemas |
 //! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
 //! | `faults.rs` | faults, which overlap |
-//! | `commands.rs`, `nodes.rs`, `damage.rs`, `disasters.rs`, `copies.rs` | the operator: changes of topics and nodes, damaged records, lost and restored disks, the mirror and the backup |
+//! | `commands.rs`, `nodes.rs`, `damage.rs`, `disasters.rs` | the operator: changes of topics and nodes, damaged records, lost and restored disks |
+//! | `copies.rs`, `mirror_commands.rs`, `backups.rs`, `backup_process.rs` | the mirror and the backup |
 //! | `shrink.rs`, `report.rs` | the shortest history that still fails, and what the seeds have not reached |
 
 mod audit;
+mod backup_process;
+mod backups;
 mod clients;
 mod commands;
 mod consumers;
@@ -31,6 +34,7 @@ mod history;
 mod kafka;
 mod large;
 pub mod ledger;
+mod mirror_commands;
 mod monitor;
 mod nodes;
 mod registry;
@@ -74,7 +78,7 @@ fn play_history(world: &World, given: Option<&History>) -> Stats {
     report::begin(&run.history);
     world.run(async move {
         run.control.set_time_limit(now().after(STEP_MAX));
-        for site in &run.sites {
+        for site in &run.sites[..=usize::from(run.has("second-site"))] {
             site.install().await;
         }
         spawn(watch::watch(Rc::clone(&run)));

@@ -12,10 +12,12 @@ use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::{BrokerId, UnregisterBrokerRequest};
 
 use super::commands::{assign, elect, or_done};
+use super::faults;
 use super::history::Step;
 use super::ledger::{Acks, Excuse};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
+use super::table::Row;
 use super::trouble::Trouble;
 use crate::scenarios::cluster::Member;
 
@@ -115,6 +117,7 @@ async fn carry_out(run: &Run, plan: impl FnOnce(&mut Planner<'_>)) {
 }
 
 /// A broker loses its connections to the controllers, which refuse new ones for a moment. That is no fault, so it stays active.
+/// If the step is long, the broker is then killed on the same slow network.
 pub async fn reset_connections(run: &Run, step: Step) -> Option<()> {
     run.until_calm().await;
     let (control, broker) = (&run.control, run.site().find(step).filter(|it| it.is_broker())?);
@@ -128,6 +131,12 @@ pub async fn reset_connections(run: &Run, step: Step) -> Option<()> {
     sleep(Duration::from_millis(refused_ms)).await;
     control.set_net_faults(slow);
     sleep(super::UNDISTURBED).await;
+    if step.length > super::UNDISTURBED {
+        run.latency.set(latency);
+        faults::kill(run, Step { row: Row::named("kill")?, ..step });
+        sleep(super::UNDISTURBED).await;
+        run.latency.take();
+    }
     control.set_net_faults(run.healthy_network.clone());
     Some(())
 }

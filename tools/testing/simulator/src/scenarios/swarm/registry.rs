@@ -30,7 +30,7 @@ const PORT: u16 = 8081;
 const PAUSE: Duration = Duration::from_millis(700);
 /// The steps that lose no committed record of a site, and that need no knowledge of `_schemas`.
 const STEPS: &str = "kill cut-power stop pause isolate cut-rooms stall-disk hang-metadata-log delay-metadata \
-    slow-followers stop-mirror move-leader reset-connections roll add-partition reset-offsets trim revoke \
+    slow-followers stop-mirror pause-mirror move-leader reset-connections roll add-partition reset-offsets trim revoke \
     fail-over lose-site";
 
 /// What the writers were told.
@@ -55,7 +55,9 @@ struct Schema {
 pub fn suits(history: &History) -> bool {
     let is_listed = |name| STEPS.split_whitespace().any(|it| it == name);
     history.steps.iter().all(|step| is_listed(step.row.name))
-        && !["backup", "small-disks", "many-partitions"].iter().any(|row| history.has(row))
+        && !["backup", "live-backup", "small-disks", "many-partitions"]
+            .iter()
+            .any(|row| history.has(row))
 }
 
 /// The node with the registry's listener.

@@ -13,6 +13,7 @@ use flowstone_runtime::sim::{Control, MachineId, NetFaults, World};
 use flowstone_runtime::{now, random_u64, sleep};
 use flowstone_types::{Instant, NodeId};
 
+use super::backups::Backups;
 use super::clients::Clients;
 use super::copies::Copies;
 use super::faults::Faults;
@@ -56,6 +57,7 @@ pub struct Run {
     pub faults: Faults,
     pub clients: Clients,
     pub copies: Copies,
+    pub backups: Backups,
     pub schemas: Schemas,
     /// The last time at which the cluster had been settled for a while, without a fault or a command.
     pub calm_at: Cell<Instant>,
@@ -70,6 +72,8 @@ pub struct Run {
     pub struck: RefCell<BTreeSet<i32>>,
     /// What the network is like without a fault.
     pub healthy_network: NetFaults,
+    /// What a step has added to the time of each message.
+    pub latency: Cell<Duration>,
     /// The brokers that have led a partition of the tiered topic since its tiering was turned off.
     pub untiered_leaders: RefCell<BTreeSet<(TopicPartition, i32)>>,
     /// The crashes and the power losses of nodes.
@@ -86,7 +90,7 @@ impl Run {
             healthy_network.latency = (Duration::from_millis(2), Duration::from_millis(10));
         }
         world.set_net_faults(healthy_network.clone());
-        let sites = 0..=usize::from(history.has("second-site"));
+        let sites = 0..=usize::from(history.has("second-site") || history.has("live-backup"));
         Rc::new(Self {
             control: world.control(),
             topics: history.topics(),
@@ -98,7 +102,8 @@ impl Run {
             kafka: RefCell::default(),
             faults: Faults::new(world),
             clients: Clients::default(),
-            copies: Copies::new(world),
+            copies: Copies::new(world, 1 + usize::from(history.has("two-mirrors"))),
+            backups: Backups::new(world),
             schemas: Schemas::default(),
             calm_at: Cell::new(Instant(0)),
             disturbed_at: Cell::new(Instant(0)),
@@ -107,6 +112,7 @@ impl Run {
             trouble: Cell::default(),
             struck: RefCell::default(),
             healthy_network,
+            latency: Cell::default(),
             untiered_leaders: RefCell::default(),
             partition_counts: RefCell::default(),
             stats: Cell::default(),

@@ -33,6 +33,8 @@ const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.
 const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\ndefault.replication.factor=1\nmin.insync.replicas=1\n\
     transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
     share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n";
+/// Defaults with which a restored topic would lose its records.
+const FORGETFUL: &str = "log.retention.ms=1000\nlog.cleanup.policy=compact,delete\n";
 /// The other log directory of a broker with two disks. It gets the first partition.
 pub const SECOND_DISK: &str = "/second";
 
@@ -88,10 +90,10 @@ impl Seen {
 }
 
 impl Site {
-    /// The cluster of the history. A second site has one node.
+    /// The cluster of the history. A second site has one node, unless it is there for a restore.
     pub fn new(world: &World, history: &History, store: SocketAddr, is_second: bool) -> Self {
         let (mut properties, mut shape) = (PROPERTIES.to_owned(), (1, true));
-        for row in history.rows.iter().filter(|_| !is_second) {
+        for row in history.rows.iter().filter(|_| !is_second || history.has("live-backup")) {
             match row.kind {
                 Kind::Cluster(controllers, combined) => shape = (controllers, combined),
                 Kind::Properties(lines) => properties += lines,
@@ -100,6 +102,9 @@ impl Site {
         }
         if shape == (1, true) {
             properties += ONE_REPLICA;
+        }
+        if history.has("live-backup") {
+            properties += if is_second { FORGETFUL } else { "log.retention.ms=-1\n" };
         }
         if history.has("tiered") {
             writeln!(

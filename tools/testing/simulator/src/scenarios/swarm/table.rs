@@ -6,7 +6,8 @@ use super::clients::Style;
 use super::history::Step;
 use super::run::Run;
 use super::{
-    commands, copies, damage, disasters, faults, groups, guests, large, monitor, nodes, registry,
+    backups, commands, copies, damage, disasters, faults, groups, guests, large, monitor, nodes,
+    registry,
 };
 
 /// The future of a row.
@@ -80,6 +81,16 @@ const TIERED: [(&str, &str); 5] = [
     ("segment.jitter.ms", "700"),
     ("local.retention.ms", "1000"),
 ];
+/// A cluster whose equal can be built, and whose groups a backup has.
+const PLAIN_CLUSTER: &[&str] = &[
+    "!second-site",
+    "!tiered",
+    "!two-rooms",
+    "!two-disks",
+    "!many-partitions",
+    "!soft-deletes",
+    "!share-group",
+];
 const SEVERAL: &[&str] = &["!one-node"];
 
 /// All rows.
@@ -103,7 +114,8 @@ pub static ROWS: &[Row] = &[
     row("slow-drives", 25, &[], Kind::Choice),
     row("soft-deletes", 15, &[], Kind::Properties("flowstone.undelete.ms=600000\n")),
     row("unclean-elections", 10, SEVERAL, Kind::Choice),
-    row("second-site", 35, &["!two-rooms", "!six-nodes", "!unclean-elections"], work!(Preparation, copies::start_mirror)),
+    row("second-site", 35, &["!two-rooms", "!six-nodes"], work!(Preparation, copies::start_mirror)),
+    row("two-mirrors", 30, &["second-site"], Kind::Choice),
     row("two-disks", 30, &["!second-site"], Kind::Choice),
     row("dynamic-quorum", 30, &["!one-node", "!one-controller", "!two-rooms", "!second-site"], Kind::Choice),
     row("spare-broker", 20, &["!one-node", "!two-rooms", "!second-site", "!dynamic-quorum"], Kind::Choice),
@@ -113,6 +125,7 @@ pub static ROWS: &[Row] = &[
 
     row("tiered", 40, &["!second-site"], Kind::Topic(&TIERED)),
     row("compacted", 25, &[], Kind::Topic(&COMPACTED)),
+    row("short-tombstones", 50, &["second-site", "compacted"], Kind::Choice),
     row("plain", 25, &[], Kind::Topic(&[])),
     row("two-partitions", 40, &[], Kind::Choice),
     row("copy-last-tiered", 50, &["tiered"], Kind::Properties("follower.fetch.last.tiered.offset.enable=true\n")),
@@ -131,8 +144,10 @@ pub static ROWS: &[Row] = &[
     row(registry::ROW, 40, &[], work!(Work, registry::race)),
     row("monitoring", 55, &[], work!(Work, monitor::monitor)),
     row("guests", 65, &[], work!(Preparation, guests::grant)),
-    row("backup", 35, &["!second-site"], work!(Preparation, copies::back_up)),
-    row("small-disks", 20, &["!second-site", "!little-memory", "!soft-deletes"], work!(Preparation, large::fill_small_disks)),
+    row("own-configs", 40, &["second-site", "guests", "!old-records"], work!(Preparation, copies::give_own_configs)),
+    row("backup", 35, &["!second-site"], work!(Preparation, backups::back_up)),
+    row("live-backup", 40, PLAIN_CLUSTER, work!(Preparation, backups::start)),
+    row("small-disks", 20, &["!second-site", "!little-memory", "!soft-deletes", "!live-backup"], work!(Preparation, large::fill_small_disks)),
     row("slow-links", 8, &["!second-site", "!small-disks"], work!(Work, large::use_slow_links)),
 
     row("kill", 20, &[], Kind::Fault(faults::kill)),
@@ -147,9 +162,14 @@ pub static ROWS: &[Row] = &[
     row("delay-metadata", 18, SEVERAL, Kind::Fault(faults::delay_metadata)),
     row("slow-followers", 20, SEVERAL, Kind::Fault(faults::slow_followers)),
     row("fail-disk", 5, &[], Kind::Fault(faults::fail_disk)),
+    row("flaky", 15, &[], Kind::Fault(faults::make_flaky)),
     row("fill-disk", 16, &[], Kind::Fault(faults::fill_disk)),
     row("fail-store", 15, &["tiered"], Kind::Fault(faults::fail_store)),
     row("stop-mirror", 30, &["second-site"], Kind::Fault(faults::stop_mirror)),
+    row("pause-mirror", 60, &["two-mirrors"], Kind::Fault(copies::pause_mirror)),
+    row("kill-backup", 50, &["live-backup"], Kind::Fault(backups::kill)),
+    row("second-backup", 50, &["live-backup"], Kind::Fault(backups::take_over)),
+    row("fail-archive", 50, &["live-backup"], Kind::Fault(faults::fail_store)),
     row("flood", 40, &["little-memory", "!second-site"], Kind::Fault(faults::flood)),
 
     row("move-leader", 24, SEVERAL, command!(commands::move_leader)),
@@ -164,9 +184,9 @@ pub static ROWS: &[Row] = &[
     row("drain", 6, SEVERAL, command!(commands::drain)),
     row("replace-replica", 8, SEVERAL, command!(commands::replace_replica)),
     row("change-disk", 25, &["two-disks"], command!(commands::change_disk)),
-    row("trim", 12, &[], command!(commands::trim)),
-    row("shorten-retention", 4, &["!second-site", "!backup"], command!(commands::shorten_retention)),
-    row("create-again", 4, &["!second-site"], command!(commands::create_again)),
+    row("trim", 12, &["!live-backup"], command!(commands::trim)),
+    row("shorten-retention", 4, &["!second-site", "!backup", "!live-backup"], command!(commands::shorten_retention)),
+    row("create-again", 4, &["!second-site", "!live-backup"], command!(commands::create_again)),
     row("switch-tiering", 30, &["tiered"], command!(commands::switch_tiering)),
     row("revoke", 50, &["guests"], command!(guests::revoke)),
     row("wipe-broker", 6, &["!one-node", "!dynamic-quorum"], command!(disasters::wipe_broker)),
@@ -175,15 +195,16 @@ pub static ROWS: &[Row] = &[
     row("lose-object", 25, &["tiered", "!backup", "!unclean-elections"], command!(damage::lose_object)),
     row("damage-batch", 15, &["plain"], command!(damage::damage_batch)),
     row("remove-directory", 6, &["!second-site", "!two-disks", "!share-group"], command!(disasters::remove_directory)),
-    row("restore-disks", 16, &["!second-site"], command!(disasters::restore_disks)),
-    row("restore-snapshots", 5, &["!second-site"], command!(disasters::restore_snapshots)),
+    row("restore-disks", 16, &["!second-site", "!live-backup"], command!(disasters::restore_disks)),
+    row("restore-snapshots", 5, &["!second-site", "!live-backup"], command!(disasters::restore_snapshots)),
     row("lose-quorum", 8, SEVERAL, command!(disasters::lose_quorum)),
     row("wipe-voters", 24, &["!one-node", "!one-controller", "!dynamic-quorum"], command!(disasters::wipe_voters)),
     row("lose-all-disks", 16, &["tiered", "!two-disks", "!dynamic-quorum"], command!(disasters::lose_all_disks)),
-    row("restore-copy", 110, &["backup"], command!(copies::restore_copy)),
+    row("restore-copy", 110, &["backup"], command!(backups::restore_copy)),
+    row("new-backup", 50, &["live-backup", "!unclean-elections"], command!(backups::start_again)),
     row("fail-over", 40, &["second-site"], command!(copies::fail_over)),
     row("lose-site", 60, &["second-site"], command!(copies::lose_site)),
-    row("rebuild-site", 40, &["second-site"], command!(copies::rebuild_site)),
+    row("rebuild-site", 40, &["second-site", "!own-configs"], command!(copies::rebuild_site)),
 ];
 
 impl Row {

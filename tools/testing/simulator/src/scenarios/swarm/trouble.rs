@@ -21,6 +21,8 @@ const MOVE_MAX: Duration = Duration::from_secs(30);
 const REPLACED_WITHIN: Duration = Duration::from_millis(1_100);
 /// The same if another controller may have to be elected first.
 const REPLACED_WITH_CONTROLLER_WITHIN: Duration = Duration::from_secs(5);
+/// The messages that this takes, one after the other.
+const MESSAGES: u32 = 10;
 
 /// What has happened to the cluster lately, beside planned moves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -129,6 +131,7 @@ impl Run {
         let (Trouble::Kill(node, at), site) = (self.trouble.get(), self.site()) else { return };
         let is_voter = site.voters().any(|it| it.id == node);
         let limit = if is_voter { REPLACED_WITH_CONTROLLER_WITHIN } else { REPLACED_WITHIN };
+        let limit = limit + self.latency.get() * MESSAGES;
         if site.members.len() > 1 && now().since(at) > limit && !site.runs(node) {
             for partition in self.partitions() {
                 assert!(

@@ -40,6 +40,7 @@ pub async fn watch(run: Rc<Run>) {
                 site.boot(member);
             }
         }
+        run.backups.supervise(&run);
         for change in site.take_changes() {
             follow(&run, &change);
         }
@@ -135,6 +136,7 @@ fn excuse_unclean_election(run: &Run, partition: TopicPartition) {
     let excuse =
         Excuse { times: since..Instant::NEVER, ..Excuse::of(partition, "unclean election") };
     run.ledger.borrow_mut().excuse_revival(&excuse);
+    run.copies.diverged.borrow_mut().push(excuse.clone());
     run.excuse(excuse);
 }
 
@@ -168,7 +170,8 @@ fn may_delete(run: &Run, partition: TopicPartition, node: i32) -> bool {
 fn expected(run: &Run) -> Vec<(Service, Expected)> {
     let mut all = Vec::new();
     let (claims, partitions) = (run.clients.claims.get(), run.partitions());
-    if run.clients.is_held() {
+    // Nobody can tell what Apache Kafka would serve on a network that fails at random.
+    if run.clients.is_held() || run.faults.has(Harm::Flaky) {
         return all;
     }
     for row in run.history.rows.iter().filter(|_| !run.clients.is_quiet.get()) {

@@ -32,7 +32,7 @@ use crate::seeds::Stats;
 const FAULTS: usize = 5;
 /// Faults of a short run.
 const SHORT_FAULTS: usize = 2;
-pub(super) const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
+const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
     transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 const COMPACTED: &str = "c";
 const KEYS: u64 = 5;
@@ -40,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the session of a mirror process, so that the other process takes over.
 const OUTAGE_MS_MAX: u64 = 13_000;
 
-pub(crate) type Client = Cluster<Simulated>;
+type Client = Cluster<Simulated>;
 
 pub(crate) struct Process(pub Control);
 
@@ -189,7 +189,7 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
     })
 }
 
-pub(super) fn list(addresses: &[SocketAddr]) -> String {
+pub(crate) fn list(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
@@ -231,7 +231,7 @@ fn start(
 }
 
 /// Repeats a call until it succeeds.
-pub(super) async fn surely<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
+async fn surely<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
     loop {
         match call().await {
             Ok(done) => return done,

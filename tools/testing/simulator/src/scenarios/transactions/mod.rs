@@ -5,11 +5,9 @@
 //! and with the group's offset; and consumers that read meanwhile have seen the same. They read from followers too.
 //! Transactions also write to a compacted topic (`table.rs`), and some producers run out of epochs (`epochs.rs`).
 
-pub mod backup;
 pub(super) mod brokers;
 pub(super) mod consumer;
 mod epochs;
-pub mod failover;
 pub mod mirrored;
 mod producer;
 mod table;

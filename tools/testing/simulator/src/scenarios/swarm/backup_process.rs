@@ -10,21 +10,14 @@ use flowstone_backup::{
     Action, Archive, CommandError, Event, Host, Sizes, Started, Store, StoreError, Writer, restore,
     run,
 };
-use flowstone_client::Cluster;
 use flowstone_runtime::sim::{Control, MachineId};
 use flowstone_runtime::{local, random_u64, sleep, spawn, wall_clock};
 
-use crate::network::Simulated;
+use crate::scenarios::transactions::mirrored::client;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
 /// So small that a run has indexes of several levels, and merges some of them.
 const SIZES: Sizes =
     Sizes { segment_bytes: 8 << 10, buffered_bytes_max: 16 << 10, index_entries: 2 };
-
-pub fn client(addresses: &[SocketAddr]) -> Cluster<Simulated> {
-    let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    Cluster::new(Simulated, &list.join(","), TIMEOUT).expect("the addresses are right")
-}
 
 /// A store whose actions overtake each other. Clones are the same.
 #[derive(Clone, Default)]
