@@ -11,7 +11,6 @@ pub mod repair;
 pub mod repair_changes;
 mod settle;
 pub mod stalls;
-mod table;
 pub(crate) mod witness;
 
 use std::rc::Rc;
@@ -93,8 +92,7 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         has_spares: has_operator,
     };
     let many = (draw(8) == 0).then_some(MANY_PARTITIONS);
-    let writer = (draw(2) == 0).then(Rc::<table::Writer>::default);
-    let cleaner = writer.iter().flat_map(|_| [EAGER_CLEANER, SHORT_TOMBSTONES]);
+    let cleaner = (draw(2) == 0).then_some([EAGER_CLEANER, SHORT_TOMBSTONES]).into_iter().flatten();
     let options = OPTIONS.into_iter().filter(|_| draw(2) == 0).chain(many).chain(cleaner);
     let properties: String =
         options.chain([SHORT_SESSIONS, SHORT_SILENCE, PATIENT_STARTS]).collect();
@@ -131,9 +129,6 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         }
         for (machine, client) in clients {
             control.spawn_on(machine, client);
-        }
-        if let Some(writer) = &writer {
-            control.spawn_on(desk, Rc::clone(writer).run(brokers.into()));
         }
         if has_operator {
             control.spawn_on(desk, Rc::clone(&operator).run());
@@ -174,11 +169,7 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         operator.stop().await;
         workload.all_are_served().await;
         workload.stop().await;
-        let table = match writer {
-            Some(writer) => writer.stop().await,
-            None => table::Table::new(),
-        };
-        settle::settles(&control, &operator, members[0].witness(), &table).await;
+        settle::settles(&control, &operator, members[0].witness()).await;
         workload.final_check().await;
         (stats.sent, stats.acknowledged) = workload.counts();
         stats

@@ -28,7 +28,7 @@ use flowstone_wire::messages::{InitProducerIdRequest, MetadataRequest};
 
 use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
 use super::operator::Operator;
-use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle, table};
+use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle};
 use crate::client::{create_request, elect_request, link_to, produce_request, reassignment};
 use crate::link::Link;
 use crate::seeds::Stats;
@@ -187,7 +187,7 @@ fn play(world: &World, restores: bool) -> Stats {
         producers.run_one().await;
         workload.all_are_served().await;
         workload.stop().await;
-        settle::settles(&control, &operator, members[0].witness(), &table::Table::new()).await;
+        settle::settles(&control, &operator, members[0].witness()).await;
         workload.final_check().await;
         let (sent, acknowledged) = workload.counts();
         Stats { sent, acknowledged, ..Stats::default() }

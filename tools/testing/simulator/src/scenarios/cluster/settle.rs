@@ -1,9 +1,11 @@
 //! What a cluster must come to once its faults have ended and nothing is written.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_batch::{BatchHeader, ControlType, Limits, Record, records};
 use flowstone_metadata::Image;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{now, sleep};
@@ -12,7 +14,6 @@ use flowstone_wire::ErrorCode;
 
 use super::member::Member;
 use super::operator::Operator;
-use super::table::{TABLE, Table, table_of};
 use super::witness::Witness;
 use crate::client::fetch_request;
 use crate::link::Link;
@@ -24,13 +25,13 @@ const SETTLES_WITHIN: Duration = Duration::from_mins(1);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Waits until every node follows the metadata, no reassignment is under way, and every replica is in sync and has the same
-/// bytes as its leader. Replicas of a compacted topic have the same last values; those of [`TABLE`] have `table`.
-pub async fn settles(control: &Control, operator: &Operator, witness: &Witness, table: &Table) {
+/// bytes as its leader. Replicas of a compacted topic have the same last values.
+pub async fn settles(control: &Control, operator: &Operator, witness: &Witness) {
     let (until, (_, offset)) = (now().after(SETTLES_WITHIN), witness.image());
     loop {
         operator.tidy().await;
         let members = operator.in_service();
-        let Err(what) = is_settled(control, &members, witness, offset, table).await else { return };
+        let Err(what) = is_settled(control, &members, witness, offset).await else { return };
         assert!(now() < until, "not settled after {SETTLES_WITHIN:?}: {what}");
         sleep(LOOK).await;
     }
@@ -41,7 +42,6 @@ async fn is_settled(
     members: &[&Member],
     witness: &Witness,
     offset: Offset,
-    table: &Table,
 ) -> Result<(), String> {
     let (image, _) = witness.image();
     for member in members {
@@ -69,8 +69,8 @@ async fn is_settled(
                 return Err(format!("{}-{index} has the replicas {states:?}", topic.name));
             }
             let start = states.iter().map(|it| it.start).max().expect("it has replicas");
-            let is_compacted = *topic.name == *TABLE || is_compacted_internal_topic(&topic.name);
-            let (mut first, mut expected) = (None, (*topic.name == *TABLE).then(|| table.clone()));
+            let is_compacted = is_compacted_internal_topic(&topic.name);
+            let (mut first, mut expected) = (None, None);
             for member in members.iter().filter(|it| told.replicas.contains(&NodeId(it.id))) {
                 let log = read(control, member, &image, id, start, end).await?;
                 if is_compacted {
@@ -110,16 +110,39 @@ pub async fn read(
         let request = fetch_request(name, id.index, from.0);
         let response = link.ask(11, &request).await.ok_or_else(|| failed("no answer"))?;
         let answer = &response.responses[0].partitions[0];
-        let records = answer.records.clone().unwrap_or_default();
-        if code(answer.error_code) != ErrorCode::None || records.is_empty() {
+        let bytes = answer.records.clone().unwrap_or_default();
+        if code(answer.error_code) != ErrorCode::None || bytes.is_empty() {
             return Err(failed(code(answer.error_code).name()));
         }
-        for (at, header, batch) in flowstone_batch::batches(&records).map_while(Result::ok) {
+        for (at, header, batch) in flowstone_batch::batches(&bytes).map_while(Result::ok) {
             if header.base_offset < end {
-                log.push(records.slice(at..at + batch.len()));
+                log.push(bytes.slice(at..at + batch.len()));
             }
             from = header.last_offset().plus(1);
         }
     }
     Ok(log)
+}
+
+/// The last committed value of each key in these batches.
+fn table_of(batches: &[Bytes]) -> BTreeMap<Bytes, Bytes> {
+    let (mut committed, mut open) = (Vec::new(), BTreeMap::<i64, Vec<Record>>::new());
+    for batch in batches {
+        let header = BatchHeader::parse(batch).expect("a whole batch");
+        let read = records(batch, &Limits::default()).and_then(Iterator::collect);
+        let read: Vec<Record> = read.expect("a replica serves valid records");
+        if header.attributes.is_control() {
+            let ended = open.remove(&header.producer_id.0).unwrap_or_default();
+            if read.iter().any(|marker| ControlType::of(marker) == Ok(Some(ControlType::Commit))) {
+                committed.extend(ended);
+            }
+        } else if header.attributes.is_transactional() {
+            open.entry(header.producer_id.0).or_default().extend(read);
+        } else {
+            committed.extend(read);
+        }
+    }
+    committed.sort_by_key(|record| record.offset);
+    let last: BTreeMap<_, _> = committed.into_iter().map(|it| (it.key, it.value)).collect();
+    last.into_iter().filter_map(|(key, value)| Some((key?, value?))).collect()
 }

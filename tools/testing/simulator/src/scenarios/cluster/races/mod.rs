@@ -22,7 +22,7 @@ use flowstone_types::{NodeId, PartitionId};
 use super::member::{Layout, Member};
 use super::operator::Operator;
 use super::witness::Witness;
-use super::{FINISHES_WITHIN, PATIENT_STARTS, QUICK_ELECTIONS, settle, table};
+use super::{FINISHES_WITHIN, PATIENT_STARTS, QUICK_ELECTIONS, settle};
 use crate::records::{Style, Times};
 use crate::seeds::Stats;
 use crate::workload::{Plan, TOPIC, Workload};
@@ -174,7 +174,7 @@ pub fn play(world: &World) -> Stats {
             workload.all_are_served().await;
             workload.stop().await;
         }
-        settle::settles(&control, &operator, cluster.witness(), &table::Table::new()).await;
+        settle::settles(&control, &operator, cluster.witness()).await;
         if let Some(workload) = &workload {
             workload.final_check().await;
         }

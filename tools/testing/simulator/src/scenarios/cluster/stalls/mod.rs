@@ -27,7 +27,7 @@ use flowstone_types::{NodeId, Offset, PartitionId};
 use super::member::{Layout, Member};
 use super::operator::Operator;
 use super::witness::Witness;
-use super::{FINISHES_WITHIN, settle, table};
+use super::{FINISHES_WITHIN, settle};
 use crate::seeds::Stats;
 use crate::workload::{TOPIC, pause};
 pub(crate) use faults::FETCHERS;
@@ -91,7 +91,7 @@ impl Cluster {
 
     /// The batches of the partition, once all its replicas are equal.
     async fn settled_log(&self, operator: &Operator) -> Vec<Bytes> {
-        settle::settles(&self.control, operator, self.witness(), &table::Table::new()).await;
+        settle::settles(&self.control, operator, self.witness()).await;
         let (id, told) = self.partition().expect("it was created");
         let (image, _) = self.witness().image();
         let end = self.witness().committed(id);
