@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -194,9 +193,8 @@ def seeds(run: Run) -> None:
 
 def mutants(run: Run) -> None:
     script = [sys.executable, str(SIMULATOR / "mutants.py")]
-    entries = tomllib.loads((SIMULATOR / "mutants.toml").read_text())["mutant"]
     run.step(Job("Build the simulators with all mutants", [*script, "--build"], prepares=True))
-    names = [*dict.fromkeys(entry["scenario"] for entry in entries), *(entry["name"] for entry in entries)]
+    names = subprocess.check_output([*script, "--list"], text=True).splitlines()
     run.steps("Each scenario without a mutant, and each mutant", [Job(f"Mutants: {name}", [*script, "--play", name], of_mutant) for name in names], CPUS)
 
 

@@ -26,7 +26,11 @@ CPU_SECONDS_MAX = 600  # A broken core may also run in circles: that is seen, to
 CORE_SCENARIO = "raft"
 STORE_SCENARIO = "conflicts"
 STORE_TESTS = TARGET / "store-tests"
-MUTANTS: list[Mutant] = tomllib.loads((HERE / "mutants.toml").read_text())["mutant"]
+ENTRIES = tomllib.loads((HERE / "mutants.toml").read_text())
+CONFLICT = {"scenario": STORE_SCENARIO, "seeds": 1, "file": "storage/log/src/activities.rs", "replace": ""}
+MUTANTS: list[Mutant] = ENTRIES["mutant"] + [
+    CONFLICT | {"name": f"{pair.replace(',', ' and')} run at once", "rule": test, "find": f"({pair}),"} for pair, test in ENTRIES["conflicts"].items()
+]
 
 
 def copy_repo(changed: dict[str, str]) -> None:
@@ -96,18 +100,23 @@ def main() -> None:
     parser.add_argument("names", nargs="*", default=[""], help="scenarios, or parts of the names of mutants")
     parser.add_argument("--build", action="store_true", help="only build")
     parser.add_argument("--play", metavar="NAME", help="only play this mutant, or this scenario without a mutant, with the last build")
+    parser.add_argument("--list", action="store_true", help="only print the names that --play takes")
     arguments = parser.parse_args()
     if arguments.play:
         sys.exit(0 if play(arguments.play) else 1)
     chosen = [mutant for mutant in MUTANTS if any(name in mutant["name"] or name == mutant["scenario"] for name in arguments.names)]
     if not chosen:
         parser.error("no mutant has such a name or scenario")
+    names = [*sorted({it["scenario"] for it in chosen}), *(it["name"] for it in chosen)]
+    if arguments.list:
+        print(*names, sep="\n")
+        return
     try:
         build()
     except MutantError as error:
         sys.exit(str(error))
     if not arguments.build:
-        results = [play(name) for name in (*sorted({it["scenario"] for it in chosen}), *(it["name"] for it in chosen))]
+        results = [play(name) for name in names]
         sys.exit(0 if all(results) else 1)
 
 
