@@ -191,9 +191,7 @@ pub async fn restore_elsewhere(run: &Run) {
     while let Err(why) = run.site().check_settled(&[]) {
         run.wait_again(began, why).await;
     }
-    let topics = run.topics.iter().map(ToString::to_string).collect();
-    let options = restore::Options { topics, ..restore::Options::default() };
-    perform_under_faults(run, &bucket, Command::Restore(options)).await;
+    perform_under_faults(run, &bucket, Command::Restore(restore::Options::default())).await;
     if run.has("guests") {
         let acls = [guests::allowing(OUTSIDER, "*")];
         run.insist("CreateAcls", async |it| it.create_acls(&acls).await).await;
