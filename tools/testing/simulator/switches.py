@@ -23,7 +23,7 @@ mod mutant {{
 }}
 """
 CHOSEN = "*crate::mutant::CHOSEN"
-FUNCTION = re.compile(r"^(?P<head>(?P<indent> *)(?:pub\S* |const |async |unsafe )*fn (?:[^{;]|;(?=\ ))*\{)(?P<body>\n.*?^)(?P=indent)\}$", re.M | re.S)
+FUNCTION = re.compile(r"^(?P<head>(?P<indent> *)(?:pub\S* |const |async |unsafe )*fn (?P<name>\w+)(?:[^{;]|;(?=\ ))*\{)(?P<body>\n.*?^)(?P=indent)\}$", re.M | re.S)
 CONSTANT = re.compile(r"^(?P<public>pub\S* |)const (?P<name>\w+): (?P<type>[^=]+) =(?P<body>[^\n]*[(\[{]\n.*?^[)\]}]+|[^\n]*?|\n.*?);(?=$| +//)", re.M | re.S)
 
 
@@ -53,14 +53,18 @@ class Source:
         self.copies[item][arm] = self.copies[item].get(arm, item["body"]).replace(find, replace)
 
     def switched(self) -> str:
-        """A constant with a mutant becomes a static, and so do the constants that are computed from it."""
-        text, statics = self.text, {item["name"] for item in self.copies if item.re is CONSTANT}
+        """A constant with a mutant becomes a static, and a `const fn` a plain function. So do those that are computed from them."""
+        text, changed = self.text, {item["name"] for item in self.copies if is_constant(item)}
         for item in reversed(self.items):
-            if item in self.copies or (item.re is CONSTANT and statics & set(re.findall(r"\w+", item["body"]))):
+            if item in self.copies or (is_constant(item) and changed & set(re.findall(r"\w+", item["body"]))):
                 text = text[: item.start()] + switch(item, self.copies[item]) + text[item.end() :]
         for find, replace in self.in_place:
             text = text.replace(find, replace)
         return text
+
+
+def is_constant(item: re.Match[str]) -> bool:
+    return item.re is CONSTANT or "const fn " in item["head"]
 
 
 def switch(item: re.Match[str], copies: dict[str, str]) -> str:

@@ -25,6 +25,10 @@ impl Quorum {
         }
         self.0 / 2 + 1
     }
+
+    const fn needed(&self) -> u32 {
+        self.majority([])
+    }
 }
 
 fn doubled() -> impl Iterator<Item = u32> {
@@ -32,7 +36,7 @@ fn doubled() -> impl Iterator<Item = u32> {
 }
 
 fn main() {
-    host::print!("{} {} {}", COUNT[0], Quorum(4).majority([]), doubled().count());
+    host::print!("{} {} {}", COUNT[0], Quorum(4).needed(), doubled().count());
 }
 """
 FILE = "crate/src/lib.rs"
