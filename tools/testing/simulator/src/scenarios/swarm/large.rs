@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flowstone_batch::HEADER_LEN;
 use flowstone_client::{Error, check};
 use flowstone_mirror::join_all;
-use flowstone_runtime::{Buffer, connect, deadline, now, random_u64, sleep};
+use flowstone_runtime::{Buffer, Connection, connect, random_u64, sleep};
 use flowstone_wire::client::{Request, decode, encode};
 
 use super::commands::create_unjudged;
@@ -88,12 +88,12 @@ async fn exchange_slowly<R: Request>(
     let connection = connect(address).await.ok()?;
     while !frame.is_empty() {
         let piece = frame.split_to(SLOW_BYTES_PER_SECOND.min(frame.len()));
-        deadline(now().after(SILENCE_MAX), connection.send(vec![piece])).await?.ok()?;
+        patiently(&connection, connection.send(vec![piece])).await.ok()?;
         sleep(Duration::from_secs(1)).await;
     }
     let receive = async |bytes| {
         let receiving = connection.recv_exact(Buffer::with_capacity(bytes), bytes);
-        let (result, buffer) = deadline(now().after(SILENCE_MAX), receiving).await?;
+        let (result, buffer) = patiently(&connection, receiving).await;
         result.is_ok().then(|| buffer.freeze())
     };
     let length = u32::from_be_bytes(*receive(4).await?.first_chunk()?) as usize;
@@ -103,4 +103,14 @@ async fn exchange_slowly<R: Request>(
         sleep(Duration::from_secs(1)).await;
     }
     Some(decode::<R>(version, frame.into()).expect("the response is valid"))
+}
+
+/// Ends the connection if a transfer takes too long. A transfer must not be dropped.
+async fn patiently<T>(connection: &Connection, transfer: impl Future<Output = T>) -> T {
+    let watch = async {
+        sleep(SILENCE_MAX).await;
+        connection.shutdown();
+        std::future::pending().await
+    };
+    futures_lite::future::or(transfer, watch).await
 }
