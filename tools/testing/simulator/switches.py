@@ -23,7 +23,9 @@ mod mutant {{
 }}
 """
 CHOSEN = "*crate::mutant::CHOSEN"
-FUNCTION = re.compile(r"^(?P<head>(?P<indent> *)(?:pub\S* |const |async |unsafe )*fn (?P<name>\w+)(?:[^{;]|;(?=\ ))*\{)(?P<body>\n.*?^)(?P=indent)\}$", re.M | re.S)
+FUNCTION = re.compile(
+    r"^(?P<head>(?P<indent> *)(?:pub\S* |const |async |unsafe )*fn (?P<name>\w+)(?:[^{;]|;(?=\ ))*\{)(?P<body>\n.*?^)(?P=indent)\}$", re.M | re.S
+)
 CONSTANT = re.compile(r"^(?P<public>pub\S* |)const (?P<name>\w+): (?P<type>[^=]+) =(?P<body>[^\n]*[(\[{]\n.*?^[)\]}]+|[^\n]*?|\n.*?);(?=$| +//)", re.M | re.S)
 
 
