@@ -133,8 +133,14 @@ fn a_request_does_not_wait_while_100_segments_roll() {
         for _ in 0..50 {
             let (logs, waits) = (logs.clone(), waits.clone());
             spawn(async move {
-                let all = gather(logs, |log| async move { write(&log, 200).await }).await;
-                waits.borrow_mut().push(percentile(all, 100));
+                // As for a produce request, all batches are appended in one turn.
+                let began = now();
+                let next = |(log, _): &Opened| append(log, batch(log.log_end().0 as u64, 200));
+                let all: Vec<_> = logs.iter().map(next).collect();
+                for ((_, ear), appended) in logs.iter().zip(all) {
+                    ear.until_durable(appended.last_offset.0 + 1).await;
+                }
+                waits.borrow_mut().push(now().since(began).div_duration_f64(L));
             });
             sleep(10 * L).await;
         }
