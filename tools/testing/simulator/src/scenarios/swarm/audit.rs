@@ -15,6 +15,9 @@ use crate::scenarios::transactions::mirrored::read;
 
 /// How long one attempt to read a topic may take.
 const READ_WITHIN: Duration = Duration::from_secs(20);
+/// A fetch gets one remote segment, so a backlog can take minutes. After this time, each progress of the slowest consumer
+/// begins the wait anew.
+const BACKLOG_AFTER: Duration = Duration::from_secs(50);
 
 /// The end of a run. Each partition takes another record. Then each replica leads once, and must have everything.
 pub async fn finish(run: &Run) {
@@ -41,9 +44,9 @@ pub async fn finish(run: &Run) {
 
 /// Writes to a partition until each consumer has read one of these records, and each group has committed one.
 async fn use_again(run: &Run, partition: TopicPartition) {
-    let began = now();
+    let mut began = now();
     let mut producer = Producer::new(run, partition, "audit", Style::AcksAll);
-    let mut first = None;
+    let (mut first, mut slowest) = (None, None);
     loop {
         let why = if let Err(error) = producer.write().await {
             format!("a write fails: {partition}: {error}")
@@ -53,9 +56,15 @@ async fn use_again(run: &Run, partition: TopicPartition) {
             let groups = groups::all(run)
                 .into_iter()
                 .filter(|it| ledger.last_commit((partition, *it)) < first);
+            let position = |name| positions.get(&(partition, name)).copied();
             let consumers = consumers::LEVELS.into_iter().map(|(_, name)| name);
-            let consumers =
-                consumers.filter(|it| positions.get(&(partition, *it)).copied() <= first);
+            let consumers = consumers.filter(|it| position(*it) <= first);
+            let lowest = consumers.clone().filter_map(position).min();
+            if std::mem::replace(&mut slowest, lowest) < lowest
+                && now().since(began) > BACKLOG_AFTER
+            {
+                began = now();
+            }
             let Some(name) = consumers.chain(groups).next() else { return };
             format!("a consumer makes no progress: {name} in {partition}")
         };
