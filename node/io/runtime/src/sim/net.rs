@@ -300,6 +300,8 @@ pub fn deliver(packet: Packet) {
             return;
         };
         match packet.what {
+            // The reset may have dropped earlier bytes, and a stream has no holes.
+            What::Data(_) if endpoint.failed.is_some() => {}
             What::Data(bytes) => {
                 endpoint.under_way_bytes -= bytes.len();
                 let numbers = [to.0, bytes.len() as u64, 0];
