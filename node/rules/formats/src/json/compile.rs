@@ -90,7 +90,6 @@ pub(super) enum Check {
 /// `properties`, `required`, `patternProperties` and `additionalProperties`.
 #[derive(Debug)]
 pub(super) struct Members {
-    pub named: Option<Id>,
     pub properties: Properties,
     pub patterns: Box<[(Arc<Pattern>, Id)]>,
     pub other: Option<Id>,
@@ -308,9 +307,9 @@ impl<'a> Compiler<'a> {
         self.memory_bytes += size_of_val(&*patterns);
         let other = self.subschema("additionalProperties");
         if named.is_some() || required.is_some() || !patterns.is_empty() || other.is_some() {
-            let (properties, named) = (Properties::new(named, required), named.map(|it| it.id));
+            let properties = Properties::new(named, required);
             self.memory_bytes += properties.memory_bytes();
-            self.checks.push(Check::Members(Members { named, properties, patterns, other }));
+            self.checks.push(Check::Members(Members { properties, patterns, other }));
         }
         let names = self.subschema("propertyNames");
         self.add(names.map(Check::Names));

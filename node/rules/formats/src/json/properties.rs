@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::tape::{Id, Value};
+use super::tape::{Id, Value, find_member};
 
 #[derive(Debug)]
 pub(super) struct Properties {
@@ -35,11 +35,7 @@ impl Properties {
     /// `hash` is that of the name in its tape.
     #[inline]
     pub fn find(&self, hash: u32, name: &[u8]) -> Option<&Property> {
-        let mut rest = &self.all[self.all.partition_point(|it| it.hash < hash)..];
-        if rest.get(1).is_some_and(|it| it.hash == hash) {
-            rest = &rest[rest.partition_point(|it| it.hash == hash && it.name.as_bytes() < name)..];
-        }
-        rest.first().filter(|it| it.hash == hash && it.name.as_bytes() == name)
+        find_member(&self.all, (hash, name), |it| it.hash, |it| it.name.as_bytes())
     }
 
     pub fn memory_bytes(&self) -> usize {

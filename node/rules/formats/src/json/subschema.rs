@@ -7,7 +7,7 @@ use super::Schema;
 use super::compile::{Check, Members};
 use super::pattern::Pattern;
 use super::resolve::Draft;
-use super::tape::{Id, Kind, Value};
+use super::tape::{Id, Kind, Value, hash_of};
 use crate::json_tree::Json;
 
 /// A schema within a schema or its references. Two are equal if they are the same place.
@@ -66,11 +66,11 @@ impl<'a> Subschema<'a> {
 
     /// The subschemas of one member of an object.
     pub fn member(self, name: &str) -> Vec<Self> {
-        let Some(Members { named, patterns, other, .. }) = self.members() else {
+        let Some(Members { properties, patterns, other }) = self.members() else {
             return Vec::new();
         };
         let matching = patterns.iter().filter(|(it, _)| it.is_found_soon(name)).map(|(_, id)| *id);
-        let named = named.and_then(|id| self.schema.tape.at(id).get(name)).map(|it| it.id);
+        let named = properties.find(hash_of(name.as_bytes()), name.as_bytes()).map(|it| it.schema);
         let mut all: Vec<_> = matching.chain(named).map(|id| self.schema.at(id)).collect();
         all.extend(other.filter(|_| all.is_empty()).map(|id| self.schema.at(id)));
         all

@@ -216,13 +216,8 @@ impl<'a> Value<'a> {
     /// The name, as this tape has it, and the value of a member.
     pub(crate) fn member(self, name: &str) -> Option<(Self, Self)> {
         let (children, name) = (self.children(Kind::Object), name.as_bytes());
-        let hash = hash_of(name);
-        let mut rest = &children[children.partition_point(|it| it.name_hash < hash)..];
-        let text = |it: &Child| self.tape.at(it.name).bytes();
-        if rest.get(1).is_some_and(|it| it.name_hash == hash) {
-            rest = &rest[rest.partition_point(|it| it.name_hash == hash && text(it) < name)..];
-        }
-        let child = rest.first().filter(|it| it.name_hash == hash && text(it) == name)?;
+        let name_of = |it: &Child| self.tape.at(it.name).bytes();
+        let child = find_member(children, (hash_of(name), name), |it| it.name_hash, name_of)?;
         Some((self.tape.at(child.name), self.tape.at(child.value)))
     }
 
@@ -270,8 +265,24 @@ impl<'a> Value<'a> {
     }
 }
 
+/// Searches members that are sorted by the hash of their name, and then by the name.
+#[inline]
+pub(super) fn find_member<'a, 'n, T>(
+    members: &'a [T],
+    (hash, name): (u32, &[u8]),
+    hash_of: impl Fn(&T) -> u32,
+    name_of: impl Fn(&'a T) -> &'n [u8],
+) -> Option<&'a T> {
+    let mut rest = &members[members.partition_point(|it| hash_of(it) < hash)..];
+    if rest.get(1).is_some_and(|it| hash_of(it) == hash) {
+        let same = &rest[..rest.partition_point(|it| hash_of(it) == hash)];
+        rest = &same[same.binary_search_by(|it| name_of(it).cmp(name)).ok()?..];
+    }
+    rest.first().filter(|it| hash_of(it) == hash && name_of(it) == name)
+}
+
 /// Mixes the length and both ends of a name. Names with the same hash only make a search slower by a constant factor.
-fn hash_of(bytes: &[u8]) -> u32 {
+pub(super) fn hash_of(bytes: &[u8]) -> u32 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
     let ends = match (bytes.first_chunk(), bytes.last_chunk()) {
         (Some(first), Some(last)) => {
@@ -414,8 +425,7 @@ impl<'a> Parser<'a> {
         if digits == 0 { Err(self.expected("a digit")) } else { Ok(()) }
     }
 
-    #[allow(clippy::inline_always, reason = "the call would cost as much as a short string")]
-    #[inline(always)]
+    #[inline]
     fn string(&mut self) -> Result<Id, Malformed> {
         let start = self.at + 1;
         let end = plain_text_end(self.text.as_bytes(), start);

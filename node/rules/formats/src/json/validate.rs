@@ -298,7 +298,7 @@ impl<'a> Validator<'a> {
     /// Returns how many of the members are required properties.
     fn each_member(
         &mut self,
-        Members { properties, patterns, other, .. }: &'a Members,
+        Members { properties, patterns, other }: &'a Members,
         object: Value<'_>,
         seen: &mut [bool],
     ) -> Checked<'a, usize> {
