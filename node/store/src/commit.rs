@@ -31,7 +31,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::drive::Drive;
 use crate::journal::{Journal, Piece};
-use crate::log::{Inner, Pending, State};
+use crate::log::{Inner, State};
 use crate::progress::Meter;
 use crate::tail::Run;
 use group::Member;
@@ -216,11 +216,9 @@ impl Committer {
 
     /// The bytes of the batches that wait for free disk space. They do not count towards the limit of unwritten bytes.
     pub fn bytes_without_space(&self) -> usize {
-        let bytes = |pending: &Pending| match pending {
-            Pending::Batch(batch) => batch.bytes.len(),
-            Pending::Seal(_) | Pending::Move(_) => 0,
+        let of_log = |log: &Rc<Inner>| -> usize {
+            log.state.borrow().waiting().map(|batch| batch.bytes.len()).sum()
         };
-        let of_log = |log: &Rc<Inner>| log.state.borrow().pending.iter().map(bytes).sum::<usize>();
         self.full.borrow().iter().map(of_log).sum()
     }
 

@@ -108,10 +108,8 @@ impl Log {
 
     /// Shows the simulator the batches that wait for the next group, each with its base offset and leader epoch.
     pub fn show_waiting(&self, mut look: impl FnMut(Offset, LeaderEpoch, &[u8])) {
-        for pending in &self.0.state.borrow().pending {
-            if let Pending::Batch(batch) = pending {
-                look(batch.base, batch.epoch, &batch.bytes);
-            }
+        for batch in self.0.state.borrow().waiting() {
+            look(batch.base, batch.epoch, &batch.bytes);
         }
     }
 

@@ -316,8 +316,7 @@ impl Log {
 /// Copies of batches that wait for their write. Followers get them before they are on disk, and so do consumers in `memory` mode.
 fn waiting(pending: &std::collections::VecDeque<Pending>, wanted: Wanted) -> ReadOut {
     let mut out = ReadOut::nothing(wanted.from);
-    for item in pending {
-        let Pending::Batch(batch) = item else { continue };
+    for batch in pending.iter().filter_map(Pending::batch) {
         if batch.last < wanted.from {
             continue;
         }

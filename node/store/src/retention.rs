@@ -135,12 +135,10 @@ fn is_stuck(log: &Inner) -> bool {
 /// says whether retention wants all of the segment. Returns whether the segment has ended.
 fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
     let mut state = log.state.borrow_mut();
-    let header = |pending: &Pending| match pending {
-        Pending::Batch(batch) => {
-            let header = BatchHeader::parse(&batch.bytes).ok()?;
-            Some(BatchHeader { base_offset: batch.base, leader_epoch: batch.epoch, ..header })
-        }
-        Pending::Seal(_) | Pending::Move(_) => None,
+    let header = |pending: &Pending| {
+        let batch = pending.batch()?;
+        let header = BatchHeader::parse(&batch.bytes).ok()?;
+        Some(BatchHeader { base_offset: batch.base, leader_epoch: batch.epoch, ..header })
     };
     let waiting: Vec<_> =
         state.pending.iter().map(header).collect::<Option<_>>().unwrap_or_default();

@@ -44,10 +44,7 @@ pub fn batches<'a>(
     pending: impl IntoIterator<Item = &'a Pending, IntoIter: Clone>,
     count: usize,
 ) -> impl Iterator<Item = &'a Waiting> + Clone {
-    pending.into_iter().take(count).map_while(|pending| match pending {
-        Pending::Batch(batch) => Some(batch),
-        Pending::Seal(_) | Pending::Move(_) => None,
-    })
+    pending.into_iter().take(count).map_while(Pending::batch)
 }
 
 impl State {

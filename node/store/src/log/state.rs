@@ -27,6 +27,16 @@ pub(crate) enum Pending {
     Move(Offset),
 }
 
+impl Pending {
+    /// The batch, unless this is the end of a segment.
+    pub const fn batch(&self) -> Option<&Waiting> {
+        match self {
+            Self::Batch(batch) => Some(batch),
+            Self::Seal(_) | Self::Move(_) => None,
+        }
+    }
+}
+
 pub(crate) type Health = LogState;
 
 /// Where the next write goes. This lags behind the core's active segment while a seal waits in the
@@ -195,11 +205,12 @@ impl State {
 
     /// The offset after the last batch that has been copied into pages.
     pub fn built_end(&self) -> Offset {
-        let begins = |pending: &Pending| match pending {
-            Pending::Batch(batch) => Some(batch.begins),
-            Pending::Seal(_) | Pending::Move(_) => None,
-        };
-        self.pending.iter().find_map(begins).unwrap_or_else(|| self.core.end())
+        self.waiting().next().map_or_else(|| self.core.end(), |batch| batch.begins)
+    }
+
+    /// The batches that wait to be copied into pages.
+    pub fn waiting(&self) -> impl Iterator<Item = &Waiting> {
+        self.pending.iter().filter_map(Pending::batch)
     }
 
     /// Drops the bytes that are in pages and not yet written to the segment. Returns how many they

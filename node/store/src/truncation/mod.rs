@@ -230,10 +230,7 @@ fn drop_waiting(log: &Inner, to: Offset) {
     let to = to.max(state.ends.submitted()); // What the journal has is flushed before its cut.
     let goes = |pending: &Pending| matches!(pending, Pending::Batch(batch) if batch.last >= to);
     let Some(from) = state.pending.iter().position(goes) else { return };
-    let bytes = |pending: Pending| match pending {
-        Pending::Batch(batch) => batch.bytes.len(),
-        Pending::Seal(_) | Pending::Move(_) => 0,
-    };
+    let bytes = |pending: Pending| pending.batch().map_or(0, |batch| batch.bytes.len());
     let dropped: usize = state.pending.drain(from..).map(bytes).sum();
     let dropped = dropped.min(state.room_waiting); // On a full disk they are in no room.
     state.room_waiting -= dropped;
