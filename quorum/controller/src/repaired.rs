@@ -25,7 +25,7 @@ pub(crate) fn is_repair_pending(image: &Image) -> bool {
 pub fn mark_inspected(broker: &mut RegisterBrokerRecord, epoch: i64) {
     broker.incarnation_id = INSPECTED_INCARNATION;
     let field = epoch.to_be_bytes().to_vec().into();
-    broker.unknown_tags = UnknownTags(vec![(INSPECTED_EPOCH, field)]);
+    broker.unknown_tags = UnknownTags::from(vec![(INSPECTED_EPOCH, field)]);
 }
 
 /// Refuses an inspected broker whose last run is later than the inspection. The repair has not seen the records of that run.
@@ -33,8 +33,8 @@ pub(crate) fn check_inspection(
     inspected: &RegisterBrokerRecord,
     last_epoch: i64,
 ) -> Result<(), ApiError> {
-    let field = inspected.unknown_tags.0.iter().find(|(tag, _)| *tag == INSPECTED_EPOCH);
-    let epoch = field.and_then(|(_, bytes)| bytes.first_chunk().copied()).map(i64::from_be_bytes);
+    let field = inspected.unknown_tags.get(INSPECTED_EPOCH);
+    let epoch = field.and_then(|bytes| bytes.first_chunk().copied()).map(i64::from_be_bytes);
     if epoch.is_some_and(|epoch| epoch < last_epoch) {
         let message = "The metadata was repaired with an outdated state file of this broker.";
         return Err(ApiError::new(ErrorKind::StaleBrokerEpoch, message));

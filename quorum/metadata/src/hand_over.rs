@@ -81,14 +81,14 @@ pub fn records(leaders: &[(PartitionId, Request)]) -> impl Iterator<Item = Metad
         let partitions = leaders.iter().map(partition).collect();
         let field = HandOverField { partitions, ..HandOverField::default() };
         let bytes = field.to_vec(0).expect("it has no texts");
-        NoOpRecord { unknown_tags: UnknownTags(vec![(HAND_OVER, bytes.into())]) }.into()
+        NoOpRecord { unknown_tags: UnknownTags::from(vec![(HAND_OVER, bytes.into())]) }.into()
     })
 }
 
 /// The leaders that a record asks. A field that cannot be read counts as missing, as it does in Apache Kafka.
 pub fn asked(record: &NoOpRecord) -> impl Iterator<Item = (PartitionId, Request)> + use<> {
-    let field = record.unknown_tags.0.iter().find(|(tag, _)| *tag == HAND_OVER);
-    let field = field.and_then(|(_, bytes)| HandOverField::decode(0, bytes).ok());
+    let field = record.unknown_tags.get(HAND_OVER);
+    let field = field.and_then(|bytes| HandOverField::decode(0, bytes).ok());
     field.into_iter().flat_map(|field| field.partitions).map(|it| {
         let successors = it.successors.into_iter().map(NodeId).collect();
         let request = Request { leader_epoch: LeaderEpoch(it.leader_epoch), successors };

@@ -197,11 +197,13 @@ fn removal(
 }
 
 fn written(field: &impl Message) -> UnknownTags {
-    UnknownTags(vec![(KEPT_TOPIC, field.to_vec(0).expect("its texts came from records").into())])
+    UnknownTags::from(vec![(
+        KEPT_TOPIC,
+        field.to_vec(0).expect("its texts came from records").into(),
+    )])
 }
 
 /// A field that cannot be read counts as missing, as it does in Apache Kafka.
 fn read<M: Message>(tags: &UnknownTags) -> Option<M> {
-    let (_, bytes) = tags.0.iter().find(|(tag, _)| *tag == KEPT_TOPIC)?;
-    M::decode(0, bytes).ok()
+    M::decode(0, tags.get(KEPT_TOPIC)?).ok()
 }

@@ -2,6 +2,7 @@
 
 use crate::reader::{DecodeError, Problem, Reader};
 use crate::{Encoding, Field, Writer, varint};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -164,28 +165,49 @@ impl FieldSpec {
 }
 
 /// Tagged fields that the declaration does not have: kept, and written back as they came.
+///
+/// Each struct of a message has this field, and nearly all have no such tags. `None` is small, and quick to drop.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct UnknownTags(pub Vec<(u32, Bytes)>);
+pub struct UnknownTags(Option<Box<[(u32, Bytes)]>>);
+
+impl From<Vec<(u32, Bytes)>> for UnknownTags {
+    fn from(tags: Vec<(u32, Bytes)>) -> Self {
+        Self((!tags.is_empty()).then(|| tags.into()))
+    }
+}
 
 impl UnknownTags {
+    /// All tags with their values.
+    #[inline]
+    pub fn all(&self) -> &[(u32, Bytes)] {
+        self.0.as_deref().unwrap_or_default()
+    }
+
     /// The value of a tag.
+    #[inline]
     pub fn get(&self, tag: u32) -> Option<&Bytes> {
-        self.0.iter().rfind(|(other, _)| *other == tag).map(|(_, value)| value)
+        self.all().iter().rfind(|(other, _)| *other == tag).map(|(_, value)| value)
     }
 
     /// Sets the value of a tag.
     pub fn insert(&mut self, tag: u32, value: Bytes) {
-        self.0.retain(|(other, _)| *other != tag);
-        self.0.push((tag, value));
+        let others = self.0.take().into_iter().flatten().filter(|(other, _)| *other != tag);
+        self.0 = Some(others.chain([(tag, value)]).collect());
     }
 }
 
 /// Writes the tagged fields: count, then tag, length and bytes of each, the lowest tag first.
-pub fn write_tags(mut known: Vec<(u32, Vec<u8>)>, unknown: &UnknownTags, out: &mut Writer) {
-    if known.is_empty() && unknown.0.is_empty() {
-        return out.put(&[0]);
+#[inline]
+pub fn write_tags(known: Vec<(u32, Vec<u8>)>, unknown: &UnknownTags, out: &mut Writer) {
+    if known.is_empty() && unknown.0.is_none() {
+        out.put(&[0]);
+    } else {
+        write_each_tag(known, unknown, out);
     }
-    known.extend(unknown.0.iter().map(|(tag, value)| (*tag, value.to_vec())));
+}
+
+fn write_each_tag(mut known: Vec<(u32, Vec<u8>)>, unknown: &UnknownTags, out: &mut Writer) {
+    known.extend(unknown.all().iter().map(|(tag, value)| (*tag, value.to_vec())));
     known.sort_by_key(|(tag, _)| *tag);
     varint::write(known.len() as u32, &mut out.bytes);
     for (tag, value) in known {
@@ -225,7 +247,7 @@ fn read_each_tag(
         }
     }
     unknown.sort_by_key(|(tag, _)| *tag);
-    Ok(UnknownTags(unknown))
+    Ok(unknown.into())
 }
 
 /// A message that cannot be written in the version asked for.

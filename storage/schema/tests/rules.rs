@@ -96,7 +96,8 @@ fn tags_are_written_in_order_and_only_when_they_differ_from_the_default() {
 #[test]
 fn unknown_tags_are_kept_and_written_back() {
     let mut message = Everything { isr: Some(vec![7]), ..Everything::default() };
-    message.unknown_tags = UnknownTags(vec![(2, Bytes::from_static(b"x")), (9, Bytes::new())]);
+    message.unknown_tags =
+        UnknownTags::from(vec![(2, Bytes::from_static(b"x")), (9, Bytes::new())]);
     let bytes = message.to_vec(2).unwrap();
     assert_eq!(Everything::decode(2, &bytes).unwrap(), message);
     assert!(bytes.ends_with(&[3, 2, 1, b'x', 4, 5, 2, 0, 0, 0, 7, 9, 0]));

@@ -78,7 +78,7 @@ fn without_a_time_the_record_is_kafkas_and_nothing_is_kept() {
     let (mut cluster, _) = cluster();
     delete(&mut cluster, "t", DELETED, 0);
     let [MetadataRecord::RemoveTopicRecord(record)] = &cluster.last[..] else { panic!() };
-    assert!(record.unknown_tags.0.is_empty());
+    assert!(record.unknown_tags.all().is_empty());
     assert_eq!(cluster.controller.image().kept.count(), 0);
 }
 
@@ -231,8 +231,8 @@ fn a_snapshot_has_the_kept_topics_in_tagged_fields_only() {
     assert_eq!((&load(records.clone()), image.kept.count()), (image, 2));
     for record in &mut records {
         match record {
-            MetadataRecord::RemoveTopicRecord(record) => record.unknown_tags.0.clear(),
-            MetadataRecord::NoOpRecord(record) => record.unknown_tags.0.clear(),
+            MetadataRecord::RemoveTopicRecord(record) => record.unknown_tags = Vec::new().into(),
+            MetadataRecord::NoOpRecord(record) => record.unknown_tags = Vec::new().into(),
             MetadataRecord::ConfigRecord(record) => assert_eq!(record.name, "retention.ms"),
             _ => {}
         }

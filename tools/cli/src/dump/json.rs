@@ -19,8 +19,8 @@ pub fn to_json(view: View<'_>) -> Value {
         View::Struct(fields, unknown) => {
             let mut object: Map<_, _> =
                 fields.into_iter().map(|(name, view)| (name.to_owned(), to_json(view))).collect();
-            if !unknown.0.is_empty() {
-                let tags = unknown.0.iter().map(|(tag, bytes)| json!([tag, escaped(bytes)]));
+            if !unknown.all().is_empty() {
+                let tags = unknown.all().iter().map(|(tag, bytes)| json!([tag, escaped(bytes)]));
                 object.insert("unknown_tags".to_owned(), tags.collect());
             }
             Value::Object(object)
@@ -71,7 +71,7 @@ mod tests {
             bytes: Bytes::from_static(b"k\x00\""),
             some: Some(inner()),
             many: vec![inner(), Inner { rate: f64::NAN, ..Inner::default() }],
-            unknown_tags: UnknownTags(vec![(9, Bytes::from_static(b"x"))]),
+            unknown_tags: UnknownTags::from(vec![(9, Bytes::from_static(b"x"))]),
         };
         let want = json!({ "list": [1, -2], "none": null, "rate": 0.5 });
         let odd = json!({ "list": [], "none": null, "rate": "NaN" });

@@ -77,6 +77,7 @@ thread_local! {
 }
 
 /// The shard that runs on this thread.
+#[inline]
 pub(super) fn shard() -> &'static Shard {
     SHARD.get().expect("I/O, time and tasks belong to a shard: this thread is none")
 }
@@ -131,6 +132,7 @@ pub(crate) fn now() -> Instant {
     Instant(nanos_of(libc::CLOCK_MONOTONIC).saturating_sub(start) + 1)
 }
 
+#[inline]
 pub(crate) fn turn_began() -> Instant {
     shard().turn_began.get()
 }
