@@ -4,55 +4,52 @@
 //! Invariant: bytes never change while a slice of them exists. A write or a send holds its slices
 //! until the kernel is done with them.
 
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_runtime::Buffer;
 
-/// A buffer that reads as [`Bytes`].
+/// A buffer that several owners share.
 #[derive(Clone)]
-pub struct Pages {
-    buffer: Arc<Buffer>,
-    /// All of `buffer`. This value and its slices together hold one reference to the buffer.
-    bytes: Bytes,
-}
+pub struct Pages(Arc<Buffer>);
 
 impl Pages {
     pub fn new(buffer: Buffer) -> Self {
-        let buffer = Arc::new(buffer);
-        Self { bytes: bytes_of(&buffer), buffer }
+        Self(Arc::new(buffer))
     }
 
-    /// Changes the buffer, unless a clone or a slice exists. The buffer must come from
-    /// `Buffer::with_capacity`, because the kernel may still refer to the pages of other buffers
-    /// after their last slice is gone.
-    pub fn change<T>(&mut self, change: impl FnOnce(&mut Buffer) -> T) -> Option<T> {
-        self.bytes = Bytes::new();
-        let changed = Arc::get_mut(&mut self.buffer).map(change);
-        self.bytes = bytes_of(&self.buffer);
-        changed
+    /// The memory of the buffer.
+    pub fn capacity(&self) -> usize {
+        self.0.capacity()
+    }
+
+    /// Some of the bytes, without a copy.
+    pub fn slice(&self, range: Range<usize>) -> Bytes {
+        struct Slice(Pages, Range<usize>);
+
+        impl AsRef<[u8]> for Slice {
+            fn as_ref(&self) -> &[u8] {
+                &self.0[self.1.clone()]
+            }
+        }
+
+        Bytes::from_owner(Slice(self.clone(), range))
+    }
+
+    /// The buffer, unless a clone or a slice exists. Bytes that were sent to a client must not be
+    /// changed, because the kernel may still refer to them after their last slice is gone.
+    pub fn unshared(&mut self) -> Option<&mut Buffer> {
+        Arc::get_mut(&mut self.0)
     }
 }
 
 impl Deref for Pages {
-    type Target = Bytes;
+    type Target = [u8];
 
-    fn deref(&self) -> &Bytes {
-        &self.bytes
+    fn deref(&self) -> &[u8] {
+        &self.0
     }
-}
-
-fn bytes_of(buffer: &Arc<Buffer>) -> Bytes {
-    struct Owner(Arc<Buffer>);
-
-    impl AsRef<[u8]> for Owner {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-
-    Bytes::from_owner(Owner(Arc::clone(buffer)))
 }
 
 #[cfg(test)]
@@ -62,11 +59,11 @@ mod tests {
     #[test]
     fn pages_change_only_while_nobody_else_has_them() {
         let mut pages = Pages::new(Buffer::with_capacity(1));
-        let append = |pages: &mut Pages| pages.change(|it| it.extend_from_slice(b"a")).is_some();
+        let append =
+            |pages: &mut Pages| pages.unshared().map(|it| it.extend_from_slice(b"a")).is_some();
         assert!(append(&mut pages));
-        let slice = pages.slice(..1);
+        let slice = pages.slice(0..1);
         assert!(!append(&mut pages));
-        assert!(!append(&mut pages), "the slice is older than the last attempt");
         drop(slice);
         let clone = pages.clone();
         assert!(!append(&mut pages));

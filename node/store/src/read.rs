@@ -77,14 +77,20 @@ impl ReadOut {
         Self::of(Vec::new(), from, 0)
     }
 
-    /// Adds the batches that were found in `window`, if there are any. Its buffer has `memory` bytes.
-    pub(crate) fn push(&mut self, window: &Bytes, found: &Cut, memory: usize) {
+    /// Adds the batches that were found, if there are any. `slice` takes them from their buffer,
+    /// which has `memory` bytes.
+    pub(crate) fn push(
+        &mut self,
+        found: &Cut,
+        memory: usize,
+        slice: impl FnOnce(Range<usize>) -> Bytes,
+    ) {
         if self.bytes == 0 {
             self.left_out = found.left_out;
         }
         if !found.range.is_empty() {
             self.held_bytes += memory;
-            self.parts.push(window.slice(found.range.clone()));
+            self.parts.push(slice(found.range.clone()));
             self.bytes += found.range.len();
             self.next = found.next;
             self.has_empty_batch |= found.has_empty_batch;
@@ -390,7 +396,7 @@ impl Inner {
             let is_within = |bytes: usize| at + bytes as u64 <= place.limit;
             if !found.range.is_empty() || found.end == CutEnd::Enough && is_within(found.left_out) {
                 let mut out = ReadOut::nothing(wanted.from);
-                out.push(&window, &found, read.memory);
+                out.push(&found, read.memory, |range| window.slice(range));
                 self.has_served(place.segment(), &(place.position..at), Some(out.next), out.bytes);
                 return Ok(Some(out));
             }

@@ -4,7 +4,8 @@
 //! batches into such pages. The first page repeats the end of the previous run, because direct I/O
 //! writes whole pages. A run is replaced by the next if that repeats all of it.
 //!
-//! A small run grows in place, into the zeros of its last page. That happens only while no reader and no write has its pages.
+//! Batches are appended to the last run in place, if its buffer has room, and no reader and no write has its pages.
+//! A log whose small batches fill their buffers quickly gets larger ones, so that few bytes are copied twice.
 //!
 //! A batch is copied into its run, and not received there. The copy leaves it in the processor's cache. Without the copy, the
 //! checksum would read it from memory, which costs as much.
@@ -27,6 +28,11 @@ const SLOW_COMMIT: Duration = Duration::from_millis(10);
 const READ_LASTS: Duration = Duration::from_mins(1);
 /// A run up to this size is small: about half of it is padding, or repeats the run before.
 const SMALL_BYTES_MAX: usize = 2 * PAGE_BYTES;
+/// The largest buffer in which a run of small batches grows.
+const GROWING_BYTES_MAX: usize = 32 << 10;
+/// If small batches have filled a buffer within this time, the next one is twice as large. So the
+/// unused room in all buffers is at most about twice what arrives in this time.
+const QUICK_FILL: Duration = Duration::from_secs(1);
 /// How many consecutive small runs are merged into one.
 const MERGED_RUNS: usize = 16;
 
@@ -69,12 +75,14 @@ pub struct Run {
     pub start: u64,
     /// Position after its last batch.
     pub end: u64,
-    /// Position of the first byte of `pages`: the page with `start`, or the one before it if the run was built in place.
+    /// Position of the first byte of `pages`: the page with `start`, or an earlier one if the run was built in place.
     pub pages_at: u64,
     /// Whole pages: the segment's bytes before `start`, then the batches, then zeros.
     pub pages: Pages,
     /// When it was built.
     pub built: Instant,
+    /// When its buffer was allocated.
+    allocated: Instant,
 }
 
 impl Run {
@@ -89,15 +97,17 @@ impl Run {
         tail: &Tail,
     ) -> Self {
         let first = batches.clone().next().expect("a write has something to write").begins;
-        let bytes = before.len() + batches.clone().map(|batch| batch.bytes.len()).sum::<usize>();
-        let mut pages = tail.buffer(bytes);
+        let new_bytes = bytes_of(batches.clone());
+        let bytes = before.len() + new_bytes;
+        let mut pages = tail.buffer(bytes.max(tail.room_to_grow(new_bytes, turn_began())));
         pages.extend_from_slice(before);
         let next = append_stamped(&mut pages, batches);
         pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
         let pages_at = start - before.len() as u64;
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let (end, built) = (pages_at + bytes as u64, turn_began());
-        Self { segment, first, next, start, end, pages_at, pages: Pages::new(pages), built }
+        let pages = Pages::new(pages);
+        Self { segment, first, next, start, end, pages_at, pages, built, allocated: built }
     }
 
     /// The run's batches.
@@ -115,6 +125,11 @@ impl Run {
         at(self.start)..at(self.end)
     }
 
+    /// The part of `pages` that has the run's batches, in whole pages.
+    pub fn page_range(&self) -> std::ops::Range<usize> {
+        (page_of(self.start) - self.pages_at) as usize..self.pages.len()
+    }
+
     /// Its pages between two positions of the segment.
     fn slice(&self, from: u64, to: u64) -> Bytes {
         self.pages.slice((from - self.pages_at) as usize..(to - self.pages_at) as usize)
@@ -122,8 +137,17 @@ impl Run {
 
     /// The memory that the run holds.
     fn memory(&self) -> usize {
-        self.pages.len()
+        self.pages.capacity()
     }
+
+    /// Whether so many bytes fit behind the run's batches.
+    fn has_room(&self, bytes: usize) -> bool {
+        self.range().end + bytes <= self.memory()
+    }
+}
+
+fn bytes_of<'a>(batches: impl Iterator<Item = &'a Waiting>) -> usize {
+    batches.map(|batch| batch.bytes.len()).sum()
 }
 
 /// Appends batches with their offsets and epochs. Returns the offset after the last.
@@ -194,8 +218,17 @@ impl Tail {
         }
     }
 
-    /// As [`Run::build`], but in the pages of the last run, if that run is small, has room, and no
-    /// reader or write holds it. [`Tail::push`] must follow.
+    /// The size of the buffer for a new run with `bytes` of batches, if further batches are likely
+    /// to be appended to that run soon. Otherwise 0.
+    fn room_to_grow(&self, bytes: usize, now: Instant) -> usize {
+        let is_filled_quickly =
+            |last: &&Run| !last.has_room(bytes) && now < last.allocated.after(QUICK_FILL);
+        let last = self.runs.back().filter(|_| bytes < SMALL_BYTES_MAX).filter(is_filled_quickly);
+        last.map_or(0, |last| (2 * last.memory()).min(GROWING_BYTES_MAX))
+    }
+
+    /// As [`Run::build`], but in the buffer of the last run, if the batches fit, and
+    /// no reader or write holds that buffer. [`Tail::push`] must follow.
     pub fn build_in_place<'a>(
         &mut self,
         segment: Offset,
@@ -204,17 +237,17 @@ impl Tail {
     ) -> Option<Run> {
         let last = self.runs.back_mut().filter(|run| run.segment == segment && run.end == start)?;
         let first = batches.clone().next()?.begins;
-        let bytes: usize = batches.clone().map(|batch| batch.bytes.len()).sum();
-        let (used, padded) = (last.range().end, last.memory());
-        if padded > SMALL_BYTES_MAX || used + bytes > padded {
+        let bytes = bytes_of(batches.clone());
+        if !last.has_room(bytes) {
             return None;
         }
-        let next = last.pages.change(|pages| {
-            pages.truncate(used);
-            let next = append_stamped(pages, batches);
-            pages.set_len(padded); // The rest of the zeros.
-            next
-        })?;
+        let used = last.range().end;
+        let buffer = last.pages.unshared()?;
+        let zeros_end = buffer.len();
+        buffer.truncate(used);
+        let next = append_stamped(buffer, batches);
+        buffer.set_len(buffer.len().max(zeros_end));
+        buffer.extend_with_zeros(buffer.len().next_multiple_of(PAGE_BYTES));
         let (end, pages) = (start + bytes as u64, last.pages.clone());
         Some(Run { first, next, start, end, pages, built: turn_began(), ..*last })
     }
@@ -253,12 +286,12 @@ impl Tail {
     pub fn copy_newest(&self, bytes_max: usize) -> Self {
         let mut copy = Self { read_until: self.read_until.clone(), ..Self::default() };
         for run in self.runs.iter().rev() {
-            if copy.memory + run.memory() > bytes_max {
+            if copy.memory + run.pages.len() > bytes_max {
                 break;
             }
             let mut pages = copy.buffer(run.pages.len());
             pages.extend_from_slice(&run.pages);
-            copy.memory += run.memory();
+            copy.memory += pages.capacity();
             copy.runs.push_front(Run { pages: Pages::new(pages), built: now(), ..*run });
         }
         copy
@@ -317,7 +350,7 @@ impl Tail {
             parts.extend((taken_to < next.pages_at).then(|| run.slice(taken_to, next.pages_at)));
             taken_to = next.pages_at;
         }
-        parts.push(last.slice(taken_to, last.pages_at + last.memory() as u64));
+        parts.push(last.slice(taken_to, last.pages_at + last.pages.len() as u64));
         let Run { segment, next, end, .. } = *last;
         Some(Unwritten { segment, at, parts, end, next })
     }
@@ -380,17 +413,18 @@ impl Tail {
         let at = self.run_with(wanted.from)?;
         let mut out = ReadOut::nothing(wanted.from);
         for run in self.runs.range(at..) {
-            let mut batches = run.pages.slice(run.range());
+            let mut range = run.range();
             if run.first < wanted.from && run.segment == active {
                 let indexed = u64::from(index.floor(wanted.from));
                 if (run.start..run.end).contains(&indexed) {
-                    batches = batches.slice((indexed - run.start) as usize..);
+                    range.start += (indexed - run.start) as usize;
                 }
             }
             let at_least_one = wanted.at_least_one && out.bytes == 0;
             let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
-            let found = cut(&batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
-            out.push(&batches, &found, run.memory());
+            let (at, batches) = (range.start, &run.pages[range]);
+            let found = cut(batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
+            out.push(&found, run.memory(), |it| run.pages.slice(at + it.start..at + it.end));
             match found.end {
                 CutEnd::Enough => break,
                 CutEnd::Window(_) => {} // All of this run: on with the next.
@@ -460,10 +494,27 @@ mod tests {
             assert_eq!([1000, 1096].map(|len| writer.append(len)), [false, true]);
             assert_eq!(in_flight.parts.concat(), before);
             assert_eq!(writer.tail.memory(), PAGE_BYTES);
-            // The page is full. Then a run of two pages grows, and a large one does not.
+            // The page is full. Then small batches fill the padding of any run.
             let in_place = [5000, 100, 20_000, 100].map(|len| writer.append(len));
-            assert_eq!(in_place, [false, true, false, false]);
+            assert_eq!(in_place, [false, true, false, true]);
             writer.write(2, 2000);
+        });
+    }
+
+    #[test]
+    fn only_a_log_that_fills_its_buffers_quickly_gets_larger_ones() {
+        block_on(async {
+            let mut writer = Writer::default();
+            for _ in 0..124 {
+                writer.append(1024);
+            }
+            writer.write(0, 0);
+            let (tail, now) = (&writer.tail, turn_began());
+            let kib: Vec<_> = tail.runs.iter().map(|run| run.memory() >> 10).collect();
+            assert_eq!((kib, tail.memory()), (vec![4, 8, 16, 32, 32, 32], 124 << 10));
+            assert_eq!(tail.room_to_grow(1024, now), GROWING_BYTES_MAX);
+            assert_eq!(tail.room_to_grow(1024, now.after(QUICK_FILL)), 0);
+            assert_eq!(tail.room_to_grow(SMALL_BYTES_MAX, now), 0);
         });
     }
 

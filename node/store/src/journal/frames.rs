@@ -10,7 +10,6 @@ use flowstone_types::PartitionId;
 
 use super::Piece;
 use crate::pages::Pages;
-use crate::tail::Run;
 
 const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
 
@@ -32,7 +31,7 @@ pub(super) fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
     std::iter::from_fn(move || {
         let (mut bytes, mut count) = (0, 0);
         for piece in left {
-            let next = piece.head_bytes() + piece.run.pages.len();
+            let next = piece.head_bytes() + piece.content_bytes();
             if count > 0 && bytes + next > FRAME_BYTES {
                 break;
             }
@@ -64,7 +63,7 @@ impl Layout {
             if run.len() < PAGED_BYTES_MIN {
                 copied += run.len();
             } else {
-                pages += run.pages.len();
+                pages += run.page_range().len();
             }
         }
         let padded = copied.next_multiple_of(PAGE_BYTES);
@@ -88,17 +87,14 @@ impl FrameBuffer {
                 self.zeros_from = KEPT_BYTES;
                 Pages::new(Buffer::with_capacity(KEPT_BYTES))
             });
-            let written = pages.change(|buffer| {
+            if let Some(buffer) = pages.unshared() {
                 buffer.clear();
                 write(buffer);
                 let len = buffer.len();
                 buffer.extend_with_zeros(self.zeros_from);
                 buffer.set_len(padded);
-                len
-            });
-            if let Some(len) = written {
                 self.zeros_from = len;
-                return Bytes::clone(pages);
+                return pages.slice(0..padded);
             }
         }
         in_new_pages(padded, write)
@@ -135,7 +131,7 @@ pub(super) fn frame(
     let layout = Layout::of(pieces);
     parts.push(kept.padded(layout.padded, |head| write_head(pieces, &layout, stamp, head)));
     let paged = pieces.iter().filter(|piece| piece.run.len() >= PAGED_BYTES_MIN);
-    parts.extend(paged.map(|piece| Bytes::clone(&piece.run.pages)));
+    parts.extend(paged.map(|piece| piece.run.pages.slice(piece.run.page_range())));
 }
 
 /// Writes the heads of a frame and its small runs into an empty buffer.
@@ -144,13 +140,13 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
     head.extend_with_zeros(FRAME_HEAD_BYTES);
     let (mut copied_at, mut paged_at) = (heads, padded);
     for piece in pieces {
-        let Run { start, pages_at, pages, .. } = &piece.run;
         let at = if piece.run.len() < PAGED_BYTES_MIN {
             copied_at += piece.run.len();
             copied_at - piece.run.len()
         } else {
-            paged_at += pages.len();
-            paged_at - pages.len() + (start - pages_at) as usize
+            let pages_bytes = piece.run.page_range().len();
+            paged_at += pages_bytes;
+            paged_at - pages_bytes + piece.run.start as usize % PAGE_BYTES
         };
         let (bytes, end) = (at..at + piece.run.len(), piece.run.next);
         let content = Content { bytes, checksum: piece.checksum, end };
@@ -174,6 +170,11 @@ impl Piece {
     /// Bytes of its entry's head, and of its mark.
     fn head_bytes(&self) -> usize {
         self.place().head_bytes() + self.missing.mark().map_or(0, |_| MARK_BYTES)
+    }
+
+    /// Bytes of its run in a frame.
+    fn content_bytes(&self) -> usize {
+        if self.run.len() < PAGED_BYTES_MIN { self.run.len() } else { self.run.page_range().len() }
     }
 
     fn place(&self) -> Place<'_> {

@@ -105,7 +105,7 @@ impl Drop for Cache {
     }
 }
 
-/// Bytes whose pages are never written again, so the kernel may refer to them for any time.
+/// Bytes that are never written again, so the kernel may refer to them for any time.
 pub struct Lent {
     bytes: Bytes,
     loan: Loan,

@@ -1,4 +1,4 @@
-//! Places cached records in chunks, so that a page that was lent to the kernel is never written again.
+//! Places cached records in chunks, so that a page that was lent to the kernel is never used for another buffer.
 //!
 //! Separate because it is only arithmetic, without addresses or unsafe code.
 //!

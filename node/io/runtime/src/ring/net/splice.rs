@@ -287,7 +287,7 @@ impl Pipe {
     fn pass(&self, parts: &[Lent], socket: &Socket, is_all: bool) -> Result<Taken, Failure> {
         let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
         let (pipe, vectors) = (self.writer.as_raw_fd(), slices.as_ptr().cast());
-        // SAFETY: an `IoSlice` is an `iovec`. The kernel only reads the pages, and they are never written again.
+        // SAFETY: an `IoSlice` is an `iovec`. The kernel only reads the bytes, and they are never written again.
         let piped = unsafe { libc::vmsplice(pipe, vectors, slices.len(), libc::SPLICE_F_NONBLOCK) };
         let piped = count(piped).map_err(Failure::Refused)?;
         let is_last = is_all && piped == parts.iter().map(|part| part.len()).sum::<usize>();
