@@ -16,10 +16,39 @@ use crate::{NO_VALGRIND, callgrind};
 /// The functions through which Rust gets memory from its allocator.
 const ALLOCATORS: [&str; 3] = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"];
 
+/// The caches of a Xeon core: 32 KiB each for code and data, and 1 MiB behind them.
+const CACHES: [&str; 4] =
+    ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"];
+
+/// What callgrind has counted. The misses are 0 unless it simulates the caches.
+#[derive(Clone, Copy, Default)]
+pub struct Events {
+    pub instructions: u64,
+    pub code_misses: u64,
+    pub data_misses: u64,
+    pub second_level_misses: u64,
+}
+
+impl Events {
+    /// Adds the line `totals:` of a profile, whose columns are `Ir Dr Dw I1mr D1mr D1mw ILmr DLmr DLmw`.
+    fn add(&mut self, totals: &str) -> Result<()> {
+        let numbers: Vec<u64> =
+            totals.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+        let sum = |first: usize, count: usize| numbers.iter().skip(first).take(count).sum::<u64>();
+        self.instructions += sum(0, 1);
+        self.code_misses += sum(3, 1);
+        self.data_misses += sum(4, 2);
+        self.second_level_misses += sum(6, 3);
+        Ok(())
+    }
+}
+
 /// How the nodes run.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub enum Run {
     UnderCallgrind,
+    /// Under callgrind with [`CACHES`]. It counts nothing before [`Daemon::start_counting`].
+    WithCaches,
     /// At their own speed, for a count that depends on the rate.
     Natively,
 }
@@ -39,9 +68,8 @@ pub struct Daemon {
 
 impl Daemon {
     /// Starts one node of the `flowstoned` beside this program.
-    pub fn single() -> Result<Self> {
-        let mut daemon =
-            Self::start("single", Run::UnderCallgrind, &["--set=flowstone.metrics.listener="])?;
+    pub fn single(run: Run) -> Result<Self> {
+        let mut daemon = Self::start("single", run, &["--set=flowstone.metrics.listener="])?;
         daemon.address = daemon.process.ready(PATIENCE)?.listener("PLAINTEXT");
         daemon.nodes.push(daemon.process.pid().as_raw_nonzero().to_string());
         Ok(daemon)
@@ -57,11 +85,7 @@ impl Daemon {
             "--set=controller.quorum.election.timeout.ms=5000",
             "--set=offsets.topic.num.partitions=1",
         ];
-        let name = match run {
-            Run::UnderCallgrind => "cluster",
-            Run::Natively => "native-cluster",
-        };
-        let mut daemon = Self::start(name, run, &keys)?;
+        let mut daemon = Self::start("cluster", run, &keys)?;
         for node in ["node1", "node2", "node3"] {
             let pid = until("the node runs", || {
                 daemon.process.must_run()?;
@@ -87,10 +111,13 @@ impl Daemon {
         let program = std::env::current_exe()?.with_file_name("flowstoned");
         ensure!(program.exists(), "{} is missing: `make micro` builds it", program.display());
         let directory =
-            program.with_file_name(format!("instructions-{}-{name}", std::process::id()));
+            program.with_file_name(format!("instructions-{}-{name}-{run:?}", std::process::id()));
         fs::create_dir(&directory)?;
         let command = match run {
-            Run::UnderCallgrind => callgrind(&program, "counts.%p"),
+            Run::UnderCallgrind => callgrind(&program, "counts.%p", &[]),
+            Run::WithCaches => {
+                callgrind(&program, "counts.%p", &[&CACHES[..], &["--instr-atstart=no"]].concat())
+            }
             Run::Natively => Command::new(&program),
         };
         let mut command = flowstone_launcher::dev(command, &directory.join("data"), &[]);
@@ -115,8 +142,13 @@ impl Daemon {
         })
     }
 
-    /// The instructions of all nodes during `work`.
-    pub fn count(&mut self, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+    /// Ends the quick start of [`Run::WithCaches`].
+    pub fn start_counting(&self) -> Result<()> {
+        self.nodes.iter().try_for_each(|pid| self.tell_callgrind(pid, &["instrumentation", "on"]))
+    }
+
+    /// The counts of all nodes during `work`.
+    pub fn count(&mut self, work: impl FnOnce() -> Result<()>) -> Result<Events> {
         self.dump()?;
         work()?;
         self.dump()
@@ -165,21 +197,26 @@ impl Daemon {
         self.directory.join(format!("counts.{pid}.{}", self.dumps))
     }
 
-    /// The instructions since the last call.
-    fn dump(&mut self) -> Result<u64> {
+    /// The counts since the last call.
+    fn dump(&mut self) -> Result<Events> {
         self.dumps += 1;
-        let mut sum = 0;
+        let mut sum = Events::default();
         for pid in &self.nodes {
-            let mut vgdb = Command::new("vgdb");
-            // It waits until the daemon runs, instead of waking the daemon by ptrace.
-            vgdb.args([&format!("--pid={pid}"), "--max-invoke-ms=0", "dump"]);
-            let done = vgdb.env("TMPDIR", &self.directory).output().context(NO_VALGRIND)?;
-            ensure!(done.status.success(), "vgdb: {}", String::from_utf8_lossy(&done.stderr));
+            self.tell_callgrind(pid, &["dump"])?;
             let counts = fs::read_to_string(self.profile(pid))?;
             let totals = counts.lines().find_map(|line| line.strip_prefix("totals: "));
-            sum += totals.context("callgrind wrote no totals")?.parse::<u64>()?;
+            sum.add(totals.context("callgrind wrote no totals")?)?;
         }
         Ok(sum)
+    }
+
+    fn tell_callgrind(&self, pid: &str, command: &[&str]) -> Result<()> {
+        let mut vgdb = Command::new("vgdb");
+        // It waits until the daemon runs, instead of waking the daemon by ptrace.
+        vgdb.args([&format!("--pid={pid}"), "--max-invoke-ms=0"]).args(command);
+        let done = vgdb.env("TMPDIR", &self.directory).output().context(NO_VALGRIND)?;
+        ensure!(done.status.success(), "vgdb: {}", String::from_utf8_lossy(&done.stderr));
+        Ok(())
     }
 
     fn end(&mut self) -> Result<()> {

@@ -1,8 +1,8 @@
 //! `flowstone-instructions`: how many instructions a request takes, compared with a budget. It
 //! counts the pure part of a produce, a whole produce and a whole fetch through `flowstoned`
-//! (`single.rs`), and a record through three brokers (`replicated.rs`). The kernel's instructions
-//! are not counted. For that record, it also counts the allocations, the reads of a partition, and
-//! the followers' fetches with offset commits.
+//! (`single.rs`), a keyed record with its cache misses (`keyed.rs`), and a record through three
+//! brokers (`replicated.rs`). The kernel's instructions are not counted. For the last, it also counts
+//! the allocations, the reads of a partition, and the followers' fetches with offset commits.
 //!
 //! A count is repeatable where a time is not. The pure part runs twice under callgrind, with few
 //! and with many requests, and the difference gives the count of one request, without the program's
@@ -14,10 +14,12 @@
 
 mod broker;
 mod daemon;
+mod keyed;
+mod load;
 mod replicated;
 mod single;
 
-use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
@@ -25,7 +27,8 @@ use anyhow::{Context, Result, bail};
 use flowstone_batch::Rules;
 use flowstone_micro::{batch, log, produce_frame, produce_path};
 
-use daemon::{Daemon, Run};
+use daemon::{Daemon, Events, Run};
+use load::{PARTITIONS, Shape};
 use replicated::Counts;
 
 /// Lines of `path records value_bytes count`.
@@ -33,8 +36,9 @@ const BUDGET: &str = include_str!("../budget.txt");
 /// How far a count may be from its budget. Other compilers and processors give slightly different
 /// counts.
 const MARGIN_PERCENT: u64 = 8;
-/// The counts of a cluster also depend on how its nodes take turns, and on its disk.
-const CLUSTER_MARGIN_PERCENT: u64 = 25;
+/// The counts of a cluster also depend on how its nodes take turns, and on its disk. Cache misses
+/// also depend on addresses.
+const WIDE_MARGIN_PERCENT: u64 = 25;
 /// The numbers of requests in the short run and in the long run.
 const FEW: u64 = 100;
 const MANY: u64 = 1_100;
@@ -71,8 +75,8 @@ fn guard() -> Result<()> {
         let budget: u64 = budget.parse().context("budget.txt")?;
         let each = daemons.count(path, records, value_bytes)?;
         println!("{path} {records} {value_bytes} {each}");
-        let margin =
-            if path.starts_with("replicated") { CLUSTER_MARGIN_PERCENT } else { MARGIN_PERCENT };
+        let varies = path.starts_with("replicated") || path.ends_with("misses");
+        let margin = if varies { WIDE_MARGIN_PERCENT } else { MARGIN_PERCENT };
         if each.abs_diff(budget) * 100 > budget * margin {
             misses.push(format!(
                 "{path}, {records} records of {value_bytes} bytes: {each}, more than {margin} % from the budget of {budget}"
@@ -92,57 +96,84 @@ fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
     if let Some(Counts { allocations, reads, .. }) = daemons.replicated.values().next() {
         println!("# {allocations} allocations and {reads} reads of a partition for a record");
     }
-    daemons.single.or(daemons.cluster).map_or(Ok(()), |it| it.save_profiles(Path::new(".")))
+    let daemon = daemons.single.or(daemons.with_caches).or(daemons.cluster);
+    daemon.map_or(Ok(()), |it| it.save_profiles(Path::new(".")))
 }
 
 /// The daemons under test. Each is started when a count first needs it.
 #[derive(Default)]
 struct Daemons {
     single: Option<Daemon>,
+    with_caches: Option<Daemon>,
     cluster: Option<Daemon>,
-    /// The counts of replicated records, by the number of records and their size. One run gives the
-    /// counts of several lines.
-    replicated: BTreeMap<(usize, usize), Counts>,
+    /// One run gives the counts of several lines.
+    keyed: BTreeMap<Shape, Events>,
+    replicated: BTreeMap<Shape, Counts>,
 }
 
 impl Daemons {
-    /// The instructions of one request, or for the "replicated" paths a count of one record.
+    /// The instructions of one request, or for the "keyed" and "replicated" paths a count of one record.
     fn count(&mut self, path: &str, records: &str, value_bytes: &str) -> Result<u64> {
         let requests = MANY - FEW;
         let (count, bytes) = (records.parse::<u16>()?, value_bytes.parse()?);
+        let keyed = Shape {
+            partitions: PARTITIONS,
+            replicas: 1,
+            records: count.into(),
+            value_bytes: bytes,
+        };
+        let wide = Shape { partitions: keyed::WIDE_PARTITIONS, ..keyed };
+        let replicated = Shape { replicas: 3, ..keyed };
         let pure = |requests| count_pure(records, value_bytes, requests);
         let mut on_single = |api: single::Api| {
-            let daemon = started(&mut self.single, Daemon::single)?;
+            let daemon = started(&mut self.single, || Daemon::single(Run::UnderCallgrind))?;
             single::count(daemon, api, &batch(count.into(), bytes), requests)
         };
         let all = match path {
             "pure-produce" => pure(MANY)? - pure(FEW)?,
             "produce" => on_single(single::produce)?,
             "fetch" => on_single(single::fetch)?,
-            "replicated" => return Ok(self.replicated(count.into(), bytes)?.instructions),
+            "keyed" => return Ok(self.keyed(keyed)?.instructions),
+            "keyed-misses" => return Ok(self.keyed(keyed)?.second_level_misses),
+            "keyed-wide" => return Ok(self.keyed(wide)?.instructions),
+            "replicated" => return Ok(self.replicated(replicated)?.instructions),
             "replicated-allocations" => {
-                return Ok(self.replicated(count.into(), bytes)?.allocations);
+                return Ok(self.replicated(replicated)?.allocations);
             }
-            "replicated-reads" => return Ok(self.replicated(count.into(), bytes)?.reads),
+            "replicated-reads" => return Ok(self.replicated(replicated)?.reads),
             "replicated-commits" => {
                 self.cluster = None; // It would take the cores.
                 let mut daemon = Daemon::cluster(Run::Natively)?;
-                return replicated::fetches_with_commits(&mut daemon, count.into(), bytes);
+                return replicated::fetches_with_commits(&mut daemon, replicated);
             }
             _ => bail!("no path is named {path:?}"),
         };
         Ok(all / requests)
     }
 
-    fn replicated(&mut self, records: usize, value_bytes: usize) -> Result<Counts> {
-        Ok(match self.replicated.entry((records, value_bytes)) {
-            Entry::Occupied(counts) => *counts.get(),
-            Entry::Vacant(entry) => {
-                let daemon = started(&mut self.cluster, || Daemon::cluster(Run::UnderCallgrind))?;
-                *entry.insert(replicated::count(daemon, records, value_bytes)?)
-            }
+    fn keyed(&mut self, shape: Shape) -> Result<Events> {
+        remembered(&mut self.keyed, shape, || {
+            keyed::count(started(&mut self.with_caches, || Daemon::single(Run::WithCaches))?, shape)
         })
     }
+
+    fn replicated(&mut self, shape: Shape) -> Result<Counts> {
+        remembered(&mut self.replicated, shape, || {
+            let daemon = started(&mut self.cluster, || Daemon::cluster(Run::UnderCallgrind))?;
+            replicated::count(daemon, shape)
+        })
+    }
+}
+
+/// Counts each shape only once.
+fn remembered<T: Copy>(
+    known: &mut BTreeMap<Shape, T>,
+    shape: Shape,
+    count: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let counted = known.get(&shape).copied().map_or_else(count, Ok)?;
+    known.insert(shape, counted);
+    Ok(counted)
 }
 
 fn started(daemon: &mut Option<Daemon>, start: fn() -> Result<Daemon>) -> Result<&mut Daemon> {
@@ -154,7 +185,7 @@ fn started(daemon: &mut Option<Daemon>, start: fn() -> Result<Daemon>) -> Result
 
 /// The instructions of one run of this program under callgrind.
 fn count_pure(records: &str, value_bytes: &str, requests: u64) -> Result<u64> {
-    let done = callgrind(&std::env::current_exe()?, "/dev/null")
+    let done = callgrind(&std::env::current_exe()?, "/dev/null", &[])
         .args(["run", records, value_bytes, &requests.to_string()])
         .output()
         .context(NO_VALGRIND)?;
@@ -165,11 +196,11 @@ fn count_pure(records: &str, value_bytes: &str, requests: u64) -> Result<u64> {
 }
 
 /// A command that runs `program` under callgrind, which writes its counts to the file `counts`.
-fn callgrind(program: &Path, counts: &str) -> Command {
+fn callgrind(program: &Path, counts: &str, options: &[&str]) -> Command {
     let mut command = Command::new("valgrind");
     // A shard keeps valgrind's lock while it sleeps. Without fair scheduling, the other threads would hardly run.
     command.args(["--tool=callgrind", "--fair-sched=yes", "--trace-children=yes"]);
-    command.arg(format!("--callgrind-out-file={counts}")).arg(program);
+    command.arg(format!("--callgrind-out-file={counts}")).args(options).arg(program);
     command
 }
 

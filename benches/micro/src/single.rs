@@ -24,7 +24,7 @@ pub fn count(daemon: &mut Daemon, api: Api, batch: &Bytes, requests: u64) -> Res
     until("the topic has a leader", || Ok((broker.produce(&first)? == 0).then_some(())))?;
     let mut repeat = |requests| (0..requests).try_for_each(|_| api(&mut broker, topic, batch));
     repeat(WARM_UP_REQUESTS)?;
-    daemon.count(|| repeat(requests))
+    Ok(daemon.count(|| repeat(requests))?.instructions)
 }
 
 /// Appends the batch with `acks=all`.
