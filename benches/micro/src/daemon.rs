@@ -69,7 +69,15 @@ pub struct Daemon {
 impl Daemon {
     /// Starts one node of the `flowstoned` beside this program.
     pub fn single(run: Run) -> Result<Self> {
-        let mut daemon = Self::start("single", run, &["--set=flowstone.metrics.listener="])?;
+        let mut keys = vec!["--set=flowstone.metrics.listener="];
+        if matches!(run, Run::Natively) {
+            // Otherwise the time includes the first use of each page.
+            keys.extend([
+                "--set=flowstone.memory.bytes=268435456",
+                "--set=flowstone.memory.pretouch=true",
+            ]);
+        }
+        let mut daemon = Self::start("single", run, &keys)?;
         daemon.address = daemon.process.ready(PATIENCE)?.listener("PLAINTEXT");
         daemon.nodes.push(daemon.process.pid().as_raw_nonzero().to_string());
         Ok(daemon)
@@ -152,6 +160,20 @@ impl Daemon {
         self.dump()?;
         work()?;
         self.dump()
+    }
+
+    /// The CPU time of the nodes' threads so far.
+    pub fn cpu_nanos(&self) -> Result<u64> {
+        let mut sum = 0;
+        for pid in &self.nodes {
+            for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+                // A kernel worker may have ended meanwhile.
+                let times =
+                    fs::read_to_string(thread?.path().join("schedstat")).unwrap_or_default();
+                sum += times.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+            }
+        }
+        Ok(sum)
     }
 
     /// The allocations of all nodes during the last count.

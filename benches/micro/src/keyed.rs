@@ -9,6 +9,8 @@ use crate::load::{COUNTED_REQUESTS, Load, Shape};
 
 /// The number of partitions in the lines `keyed-wide`.
 pub const WIDE_PARTITIONS: usize = 10_000;
+/// The records of one measurement of time.
+const TIMED_RECORDS: usize = 30_000;
 
 /// The counts for one record: its produce, and the fetch that it wakes.
 pub fn count(daemon: &mut Daemon, shape: Shape) -> Result<Events> {
@@ -28,4 +30,14 @@ pub fn count(daemon: &mut Daemon, shape: Shape) -> Result<Events> {
         "# {instructions} instructions; misses of the first-level caches: {code_misses} for code, {data_misses} for data; of the second-level cache: {second_level_misses}"
     );
     Ok(events)
+}
+
+/// The CPU time of the broker for one record, with its time in the kernel. It shows whether a count predicts the time.
+pub fn nanos(daemon: &mut Daemon, shape: Shape) -> Result<u64> {
+    let mut load = Load::new(daemon, shape)?;
+    let requests = TIMED_RECORDS / shape.records;
+    load.repeat(requests / 4)?;
+    let before = daemon.cpu_nanos()?;
+    load.repeat(requests)?;
+    Ok((daemon.cpu_nanos()? - before) / (requests * shape.records) as u64)
 }

@@ -136,6 +136,8 @@ impl Daemons {
             "keyed" => return Ok(self.keyed(keyed)?.instructions),
             "keyed-misses" => return Ok(self.keyed(keyed)?.second_level_misses),
             "keyed-wide" => return Ok(self.keyed(wide)?.instructions),
+            "keyed-nanos" => return keyed::nanos(&mut Daemon::single(Run::Natively)?, keyed),
+            "keyed-wide-nanos" => return keyed::nanos(&mut Daemon::single(Run::Natively)?, wide),
             "replicated" => return Ok(self.replicated(replicated)?.instructions),
             "replicated-allocations" => {
                 return Ok(self.replicated(replicated)?.allocations);
