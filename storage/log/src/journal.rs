@@ -18,7 +18,6 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use flowstone_types::{Offset, PartitionId, Uuid};
 
-mod derived;
 mod first;
 mod marks;
 pub mod size;
@@ -26,7 +25,6 @@ pub mod size;
 mod tests;
 mod walk;
 
-pub use derived::checksum_of_batches;
 pub use marks::{MARK_BYTES, MARKS_MAX, Mark, Missing, mark_frame, seal_marked_frame};
 pub use walk::{Contents, Next, Walk};
 

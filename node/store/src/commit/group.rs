@@ -4,7 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use flowstone_log::Activity;
-use flowstone_log::journal::{Missing, checksum_of_batches};
+use flowstone_log::journal::{Missing, checksum};
 use flowstone_log::routing::Route;
 use flowstone_runtime::local::Permit;
 use flowstone_runtime::{spawn, turn_began};
@@ -76,7 +76,7 @@ impl Member {
         }
         // The checksum is computed now, while the processor's cache still has the batches.
         let for_journal = run.as_ref().filter(|_| route == Route::Journal);
-        let checksum = for_journal.map(|run| checksum_of_batches(run.batches()));
+        let checksum = for_journal.map(|run| checksum(run.batches()));
         Self { log, run, checksum, missing: Missing::Nothing }
     }
 }
