@@ -100,6 +100,12 @@ impl Log {
         Ok(Appended { base_offset, last_offset, log_append_time, log_start, duplicate: false })
     }
 
+    /// Begins to load the state that an append needs into the processor's cache.
+    #[inline]
+    pub fn prefetch(&self) {
+        flowstone_runtime::prefetch(&*self.0);
+    }
+
     /// Notes that the leader has refused a batch temporarily. No later batch of its producer is
     /// appended before it.
     pub fn note_refusal(&self, header: &BatchHeader, epoch: LeaderEpoch) {

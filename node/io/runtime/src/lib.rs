@@ -45,6 +45,7 @@ pub mod local;
 mod mail;
 mod memory;
 mod net;
+mod prefetch;
 mod ring;
 mod task;
 mod yielder;
@@ -67,6 +68,7 @@ pub use memory::{
 pub use net::{
     Connection, Detached, Listener, Sent, SocketOptions, Traffic, Unsent, connect, host_name,
 };
+pub use prefetch::prefetch;
 pub use ring::{DiskTraits, block_on, catch_termination, set_disks};
 pub use task::{
     busy_nanos, deadline, give_way, hangups, loop_delays, now, offload, offload_costly,

@@ -29,7 +29,7 @@ use flowstone_partition::{
     Acks, Broker, ConsumerAnswer, ConsumerRead, EpochEnd, Isolation, Metadata, NotCommitted, On,
     Rack, Refused, Replica, Role, Rules, WaitKey, WhyOffline,
 };
-use flowstone_runtime::{now, wall_clock};
+use flowstone_runtime::{now, prefetch, wall_clock};
 use flowstone_store::{AppendError, Appended, Log, LogState};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use flowstone_wire::ErrorCode;
@@ -197,6 +197,14 @@ impl Partition {
     #[inline]
     pub fn high_watermark(&self) -> Offset {
         self.shell.replica().high_watermark()
+    }
+
+    /// Begins to load the state that an append needs into the processor's cache.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch(self);
+        prefetch(&*self.shell);
+        self.log.prefetch();
     }
 
     /// Appends a batch as the leader. `acks` is what the producer waits for, or `None` for

@@ -23,12 +23,13 @@ use flowstone_batch::{Checked, Origin};
 use flowstone_partition::Acks;
 use flowstone_quotas::Kind;
 use flowstone_replicas::causes::Cause;
-use flowstone_replicas::partition::{Acknowledged, CommitWait};
+use flowstone_replicas::partition::{Acknowledged, CommitWait, Partition};
 use flowstone_runtime::{deadline, now, wall_clock};
 use flowstone_security::permissions::Permissions;
 use flowstone_store::Appended;
 use flowstone_transactions::{Producer, Version};
 use flowstone_types::{AclOperation, AclResource, Instant, PartitionId, millis};
+use flowstone_wire::fetch::Few;
 use flowstone_wire::messages::produce_request::TopicProduceData;
 use flowstone_wire::messages::produce_response::{
     BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
@@ -39,6 +40,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::rc::Rc;
 use std::time::Duration;
+use std::vec::Drain;
 
 /// From this version on, a broker that does not lead a partition tells who does (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 10;
@@ -123,16 +125,39 @@ impl Entry {
     fn producer(&self) -> Producer {
         Producer { id: self.batch.header.producer_id, epoch: self.batch.header.producer_epoch }
     }
+}
 
-    /// Appends on the shard that owns the partition. Refuses the batch if its partition is in
-    /// `hanging`, the list of partitions whose disks hang.
-    #[inline]
-    fn append(self, owner: &Shard, acking: Acking, hanging: &[PartitionId]) -> Appending {
-        if hanging.contains(&self.id) {
-            owner.replicas.get(self.id)?.note_refusal(&self.batch.header);
-            return Err(disk_hangs());
+/// Appends on the shard that owns the partitions. Refuses the batches of those in `hanging`, the
+/// list of partitions whose disks hang.
+///
+/// All partitions are looked up before the first append. Their state is seldom in the processor's
+/// cache, and so the waits for the memory overlap.
+fn append_entries(
+    owner: &Shard,
+    entries: Drain<'_, Entry>,
+    acking: Acking,
+    hanging: &[PartitionId],
+    mut appended: impl FnMut(Position, Appending),
+) {
+    let has_several = entries.len() > 1;
+    let look_up = |entry: &Entry| {
+        let partition = owner.replicas.find(entry.id)?;
+        if has_several {
+            partition.prefetch();
         }
-        append(owner, self.id, self.batch, acking)
+        Some(partition)
+    };
+    let partitions: Few<_> = entries.as_slice().iter().map(look_up).collect();
+    for (Entry { position, id, batch, .. }, found) in entries.zip(partitions) {
+        let appending = match found.map_or_else(|| owner.replicas.get(id), Ok) {
+            Ok(partition) if hanging.contains(&id) => {
+                partition.note_refusal(&batch.header);
+                Err(disk_hangs())
+            }
+            Ok(partition) => append(owner, &partition, batch, acking),
+            Err(refusal) => Err(refusal),
+        };
+        appended(position, appending);
     }
 }
 
@@ -223,7 +248,8 @@ pub async fn append_own(
     }
     let until = now().after(time);
     let work = move |owner: &Rc<Shard>| {
-        let appending = append(owner, id, batch, Acking { acks: Some(Acks::All), until });
+        let acking = Acking { acks: Some(Acks::All), until };
+        let appending = owner.replicas.get(id).and_then(|it| append(owner, &it, batch, acking));
         async move {
             let (appended, mut waits) = appending?;
             commit(appended, &mut waits, until).await.map(drop)
@@ -329,23 +355,22 @@ impl Begun {
     }
 
     /// Appends the batches, owner by owner. Partitions may move during each wait, so their owners are looked up again after it.
-    async fn append_all(&mut self, shard: &Rc<Shard>, client: &Client, entries: Vec<Entry>) {
-        let mut entries = entries.into_iter();
+    async fn append_all(&mut self, shard: &Rc<Shard>, client: &Client, mut entries: Vec<Entry>) {
         let mut routed_in = None;
-        while !entries.as_slice().is_empty() {
+        while !entries.is_empty() {
             if routed_in != Some(shard.owners.generation()) {
                 if shard.owners.holds_any() {
-                    Box::pin(shard.owners.settled(entries.as_slice().iter().map(|it| it.id))).await;
+                    Box::pin(shard.owners.settled(entries.iter().map(|it| it.id))).await;
                     self.timeline.waited(Stage::Local, Cause::Move, None);
                 }
                 routed_in = Some(shard.owners.generation());
-                sort_by_owner(shard, entries.as_mut_slice());
+                sort_by_owner(shard, &mut entries);
             }
-            let owner = entries.as_slice()[0].owner;
+            let owner = entries[0].owner;
             client.touches(owner);
-            let count = entries.as_slice().partition_point(|entry| entry.owner == owner);
+            let count = entries.partition_point(|entry| entry.owner == owner);
             if self.acking.acks.is_none() && produce_tiered::is_needed(shard) {
-                let of_owner = &entries.as_slice()[..count];
+                let of_owner = &entries[..count];
                 let ids = of_owner.iter().map(|entry| entry.id).collect();
                 Box::pin(produce_tiered::wait(shard, owner, ids)).await;
                 self.timeline.waited(Stage::Local, Cause::TieredStorage, None);
@@ -355,7 +380,7 @@ impl Begun {
             }
             let mut hanging = Vec::new();
             if !produce_room::is_at(shard, owner) {
-                let of_owner = &entries.as_slice()[..count];
+                let of_owner = &entries[..count];
                 let ids = of_owner.iter().map(|entry| entry.id);
                 // A producer with acks=0 would not retry, so it is not refused early to free its
                 // memory.
@@ -370,7 +395,7 @@ impl Begun {
                     continue;
                 }
             }
-            let of_owner = entries.by_ref().take(count);
+            let of_owner = entries.drain(..count);
             if owner == shard.index {
                 self.append_here(shard, of_owner, &hanging);
             } else {
@@ -381,20 +406,18 @@ impl Begun {
 
     /// Appends batches whose partitions this shard owns. Refuses those of the partitions in
     /// `hanging`.
-    fn append_here(
-        &mut self,
-        shard: &Shard,
-        entries: impl ExactSizeIterator<Item = Entry>,
-        hanging: &[PartitionId],
-    ) {
+    fn append_here(&mut self, shard: &Shard, entries: Drain<'_, Entry>, hanging: &[PartitionId]) {
         self.local.reserve_exact(entries.len());
-        for entry in entries {
-            let position = entry.position;
-            match entry.append(shard, self.acking, hanging) {
+        append_entries(
+            shard,
+            entries,
+            self.acking,
+            hanging,
+            |position, appending| match appending {
                 Ok((appended, waits)) => self.local.push((position, appended, waits)),
                 Err(refusal) => self.fill(position, &Err(refusal)),
-            }
-        }
+            },
+        );
     }
 
     /// Sends batches to the shard `owner`, which appends them. Returns once they are in its
@@ -403,13 +426,15 @@ impl Begun {
         &mut self,
         shard: &Shard,
         owner: usize,
-        entries: Vec<Entry>,
+        mut entries: Vec<Entry>,
         hanging: Vec<PartitionId>,
     ) {
         let Self { acking, until, .. } = *self;
         let work = move |owner: &Rc<Shard>| {
-            let append = |it: Entry| (it.position, it.append(owner, acking, &hanging));
-            commit_all(owner.index, entries.into_iter().map(append).collect(), until)
+            let mut appended = Vec::with_capacity(entries.len());
+            let note = |position, appending| appended.push((position, appending));
+            append_entries(owner, entries.drain(..), acking, &hanging, note);
+            commit_all(owner.index, appended, until)
         };
         self.remote.push(shard.post(owner, work).await);
     }
@@ -484,10 +509,9 @@ fn refuse_whole(permissions: &Permissions<'_>, request: &ProduceRequest) -> Opti
 }
 
 /// Appends on the shard that owns the partition.
-fn append(shard: &Shard, id: PartitionId, batch: Checked, acking: Acking) -> Appending {
-    let partition = shard.replicas.get(id)?;
+fn append(shard: &Shard, partition: &Partition, batch: Checked, acking: Acking) -> Appending {
     // The topic may have become a mirror topic since the batch was checked.
-    shard.view.settings(id.topic)?.check_writable()?;
+    shard.view.settings(partition.id.topic)?.check_writable()?;
     let appended = partition.append(batch, Origin::Client, acking.acks)?;
     shard.replicas.room.tell(shard.index, shard.store.has_room());
     // With acks=0, the batch is still awaited, so that an error of this broker's disk closes the
