@@ -10,12 +10,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::socket_table::SocketTable;
-use crate::memory::Loan;
+use crate::memory::{Loan, shard_share};
 use crate::{sleep, spawn};
 
-/// The peer's socket is looked up after so many bytes were sent,
-const LOOK_BYTES: u64 = 2 << 20;
-/// and in this interval, while there are loans.
+/// The peer's socket is looked up after one in this many bytes of the shard's memory was sent. A
+/// lookup costs as much as sending 200 KB.
+const LOOK_SHARE: usize = 64;
+/// The limits of those bytes.
+const LOOK_BYTES_MIN: usize = 2 << 20;
+const LOOK_BYTES_MAX: usize = 32 << 20;
+/// The socket is also looked up in this interval, while there are loans.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The loans to one peer.
@@ -69,7 +73,8 @@ impl Loans {
 
     /// Ends loans if enough was sent since the last look. The connection has sent `sent` bytes in all.
     pub(super) fn end_those_read_if_due(&self, sent: u64) {
-        if sent - self.looked_at.get() >= LOOK_BYTES {
+        let interval = (shard_share() / LOOK_SHARE).clamp(LOOK_BYTES_MIN, LOOK_BYTES_MAX);
+        if sent - self.looked_at.get() >= interval as u64 {
             self.looked_at.set(sent);
             self.end_those_read();
         }
