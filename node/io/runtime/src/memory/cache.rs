@@ -122,6 +122,15 @@ impl Lent {
         is_lent.then(|| Self { bytes, loan: Loan { cache, pages } })
     }
 
+    /// Notes that a small response has `len` bytes, of which `part` is the longest part. Returns whether to lend them.
+    pub fn is_worthwhile(part: &[u8], len: usize) -> bool {
+        let address = part.as_ptr().addr();
+        Cache::with_address(address).is_some_and(|cache| {
+            let page = (address - cache.region.addresses().start) / PAGE_BYTES;
+            cache.chunks().is_worth_lending(page, len / PAGE_BYTES)
+        })
+    }
+
     /// Releases the buffer, once the kernel has the pages.
     pub fn into_loan(self) -> Loan {
         self.loan

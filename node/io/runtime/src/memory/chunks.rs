@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::ops::Range;
 
+use super::readers::Readers;
+
 /// A chunk is sparse if buffers use at most one in this many of its pages.
 const SPARSE_PART: usize = 4;
 /// One chunk may be sparse for this many that may have loans. Beyond that, the unused pages of the oldest are discarded.
@@ -48,6 +50,8 @@ struct Chunk {
     /// Whether the kernel may refer to its pages.
     is_lent: bool,
     is_sparse: bool,
+    /// Whether its buffers are of [`Kind::Tail`].
+    has_tails: bool,
     /// Pages in buffers.
     live: usize,
     /// Pages that were discarded while it was sparse.
@@ -81,6 +85,7 @@ pub struct Chunks {
     used_pages: usize,
     on_loan: usize,
     on_loan_max: usize,
+    readers: Readers,
 }
 
 impl Chunks {
@@ -101,6 +106,7 @@ impl Chunks {
             used_pages: 0,
             on_loan: 0,
             on_loan_max,
+            readers: Readers::default(),
         }
     }
 
@@ -157,8 +163,12 @@ impl Chunks {
         for index in self.chunks_of(&pages) {
             if !self.all[index].is_used {
                 self.begin(index);
+                self.all[index].has_tails = kind == Kind::Tail;
             }
             self.all[index].live += self.overlap(index, &pages);
+        }
+        if kind == Kind::Tail {
+            self.readers.add(len);
         }
         self.live_pages += len;
         self.buffers.insert(first, pages.end);
@@ -183,6 +193,12 @@ impl Chunks {
             self.all[index].live -= self.overlap(index, &pages);
             self.settle(index);
         }
+    }
+
+    /// Notes that a small response has so many `pages`, which begin at the page `first`. Returns whether to lend them.
+    pub fn is_worth_lending(&mut self, first: usize, pages: usize) -> bool {
+        let Chunk { has_tails, is_lent, .. } = self.all[first / self.chunk_pages];
+        !has_tails || self.readers.send(pages) || is_lent
     }
 
     /// Notes that the kernel gets these pages of a buffer. Returns false, and notes nothing, if too much is on loan.

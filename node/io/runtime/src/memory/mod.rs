@@ -20,6 +20,7 @@ mod cache;
 mod chunks;
 mod numa;
 mod pages;
+mod readers;
 mod region;
 
 use std::cell::RefCell;

@@ -37,6 +37,10 @@ const PARTS_MAX: usize = 256;
 /// Smaller parts are copied: they are the fields between the records of two partitions.
 const RECORDS_BYTES_MIN: usize = 1 << 10;
 
+/// Fewer bytes of one partition are a small response, as at the end of a log. With the default
+/// `max.partition.fetch.bytes`, a consumer that is behind gets more.
+const BACKLOG_BYTES_MIN: usize = 512 << 10;
+
 static REFUSED: Once = Once::new();
 static NO_CACHE: Once = Once::new();
 
@@ -59,6 +63,8 @@ pub(super) struct Splicing {
     sending: Sending,
     pipe: Rc<Pipe>,
     loans: Rc<Loans>,
+    /// For each of the [`stretches`] of the parts, whether to splice it.
+    are_worth_splicing: Vec<bool>,
 }
 
 /// A part that is not sent yet.
@@ -82,20 +88,28 @@ impl Splicing {
             });
             return None;
         }
+        let are_worth_splicing: Vec<_> = stretches(parts).map(is_worth_splicing).collect();
+        if !are_worth_splicing.contains(&true) {
+            return None;
+        }
         let pipe = Pipe::of_shard(socket)?;
         let loans = socket.splice.loans.get_or_init(|| {
             // A splice waits for a full socket unless the socket says not to. io_uring ignores the flag.
             rustix::io::ioctl_fionbio(&socket.fd, true).ok()?;
             Loans::new(&pipe.sockets, socket.peer, socket.local)
         });
-        Some(Self { loans: loans.clone()?, sending: Sending::begin(socket), pipe })
+        Some(Self {
+            loans: loans.clone()?,
+            sending: Sending::begin(socket),
+            pipe,
+            are_worth_splicing,
+        })
     }
 
     pub(super) async fn send(self, parts: Vec<Bytes>) -> io::Result<Sent> {
         let socket = &self.sending.0;
         let mut left = VecDeque::with_capacity(parts.len());
-        for stretch in stretches(&parts) {
-            let is_worth_splicing = are_large(stretch);
+        for (stretch, &is_worth_splicing) in stretches(&parts).zip(&self.are_worth_splicing) {
             let some = stretch.iter().filter(|bytes| !bytes.is_empty());
             left.extend(some.map(|bytes| Part { bytes: bytes.clone(), is_worth_splicing }));
         }
@@ -175,6 +189,12 @@ impl Splicing {
 /// Groups the parts: those with records that follow each other, and each other part alone.
 fn stretches(parts: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     parts.chunk_by(|one, next| one.len().min(next.len()) >= RECORDS_BYTES_MIN)
+}
+
+fn is_worth_splicing(stretch: &[Bytes]) -> bool {
+    let bytes = stretch.iter().map(Bytes::len).sum();
+    let longest = || stretch.iter().max_by_key(|part| part.len()).expect("a stretch has a part");
+    are_large(stretch) && (bytes >= BACKLOG_BYTES_MIN || Lent::is_worthwhile(longest(), bytes))
 }
 
 /// Copies the first part, and those behind it that are not worth splicing.
