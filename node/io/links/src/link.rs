@@ -16,14 +16,17 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// A new connection replaces one whose login is about to expire: after this many tenths of the session.
 const SESSION_TENTHS: u32 = 8;
-/// Kafka's default of `socket.connection.setup.timeout.ms`. The kernel doubles its pause after each SYN, so an older attempt would
-/// be late to find a peer that is back.
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+/// The kernel repeats a SYN after a second, and then doubles its pause. With another socket after this time, a SYN leaves each
+/// second. A follower that needs a new connection is then back in the ISR soon after a brief cut.
+const NEXT_SOCKET_AFTER: Duration = Duration::from_secs(2);
+/// An attempt to connect ends after 10 s, Kafka's default of `socket.connection.setup.timeout.ms`.
+const SOCKETS_MAX: u32 = 5;
 /// The client software name in ApiVersions.
 const SOFTWARE: &str = "flowstone";
 
@@ -247,7 +250,7 @@ impl Inner {
         if !self.is_current(attempt) {
             return Err("given up during the lookup".to_owned());
         }
-        let socket = connect_in_time(address).await;
+        let socket = connect_in_time(address, || self.is_current(attempt)).await;
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         self.is_refused.set(socket.as_ref().is_err_and(is_refused));
         let socket = socket.map_err(|error| error.to_string())?;
@@ -293,12 +296,28 @@ impl Inner {
     }
 }
 
-/// I/O cannot be cancelled, so the attempt has a task of its own. That task closes a connection that comes too late.
-async fn connect_in_time(address: SocketAddr) -> io::Result<flowstone_runtime::Connection> {
+/// The result of the first socket that gets an answer. I/O cannot be cancelled, so each socket has a task of its own. That task closes
+/// a connection that comes too late.
+async fn connect_in_time(
+    address: SocketAddr,
+    is_wanted: impl Fn() -> bool,
+) -> io::Result<flowstone_runtime::Connection> {
     let (done, connected) = oneshot();
-    spawn(async move { drop(done.send(connect(address).await)) });
-    let result = deadline(now().after(CONNECT_WITHIN), connected).await.flatten();
-    result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+    let (done, mut connected) = (Rc::new(Cell::new(Some(done))), pin!(connected));
+    for _ in 0..SOCKETS_MAX {
+        if is_wanted() {
+            let done = Rc::clone(&done);
+            spawn(async move {
+                let result = connect(address).await;
+                drop(done.take().map(|done| done.send(result)));
+            });
+        }
+        let answer = deadline(now().after(NEXT_SOCKET_AFTER), connected.as_mut()).await;
+        if let Some(result) = answer.flatten() {
+            return result;
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
 }
 
 #[cfg(test)]

@@ -186,6 +186,33 @@ fn an_attempt_to_connect_ends_before_a_call_with_a_long_timeout() {
     assert!(matches!(result, Err(CallError::Disconnected { .. })), "{result:?}");
 }
 
+/// The kernel alone would send its next SYN after 3 s and after 7 s.
+#[test]
+fn an_attempt_to_connect_finds_its_peer_within_a_second_after_a_cut() {
+    for (cut_ms, connected_after_s) in [(1_200, 2), (3_200, 4), (8_200, 9)] {
+        let world = World::new(7);
+        let (server, client) = (world.machine("server"), world.machine("client"));
+        let address = SocketAddr::new(world.address(server), 9093);
+        world.spawn_on(server, async move {
+            let listener = Listener::bind(address).await.unwrap();
+            loop {
+                spawn(serve(listener.accept().await.unwrap(), 9, 4));
+            }
+        });
+        world.cut(client, server);
+        let (done, outcome) = oneshot();
+        world.spawn_on(client, async move {
+            let to = Address { host: address.ip().to_string(), port: address.port() };
+            let (link, began) = (Link::new(to, "node-1", &Security::default()), now());
+            link.connect(Duration::from_secs(30)).await.unwrap();
+            _ = done.send(now().since(began).as_secs());
+        });
+        world.run_for(Duration::from_millis(cut_ms));
+        world.heal(client, server);
+        assert_eq!(world.run(outcome), Some(connected_after_s));
+    }
+}
+
 /// Callers give up while a lookup takes long. Once it has ended, only the attempt that somebody waits for connects.
 #[test]
 fn an_attempt_that_was_given_up_does_not_connect() {

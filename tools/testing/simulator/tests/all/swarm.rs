@@ -254,6 +254,8 @@ histories! {
         "one-node short-timeouts plain acks-all monitoring; +0 stall-disk leader plain 14000",
     a_follower_does_not_wait_for_an_old_attempt_to_connect:
         "one-controller plain acks-all; +0 cut-power follower plain 8286; +68 cut-power leader plain 3059; +9500 move-leader leader plain 1; +1000 move-leader leader plain 1; +20000 trim leader plain 1",
+    a_follower_that_connects_during_a_brief_cut_is_soon_in_sync_again:
+        "three-nodes short-timeouts two-shards plain acks-1 two-partitions; +200 isolate leader plain 1450",
     a_broker_that_cannot_store_a_new_epoch_of_the_quorum_is_reported:
         "one-controller short-timeouts plain acks-all monitoring; +0 kill controller plain 600; +100 hang-metadata-log follower plain 16000",
     a_restart_ends_a_hanging_metadata_log:
