@@ -103,3 +103,16 @@ impl<N: Network + Clone> Flow<N> {
         Ok(all)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_0_2_0_and_0_3_0_keeps_its_bytes() {
+        let text = r#"{"lists":["secret.*|hr"],"version":2}"#;
+        let stored: Exclusions = serde_json::from_str(text).unwrap();
+        assert_eq!(stored, Exclusions { version: 2, lists: ["secret.*|hr".to_owned()].into() });
+        assert_eq!(json!(stored).to_string(), text);
+    }
+}

@@ -217,6 +217,23 @@ mod tests {
         assert_eq!(Mark::parse(&wide.to_string()), Mark { offsets: Vec::new(), ..mark });
     }
 
+    /// Each write has the text of the mark, so reading and writing a mark must not change that text.
+    #[test]
+    fn the_marks_of_0_2_0_keep_their_text() {
+        for text in [
+            r#"c/t {"alias":"a","offsets":[[5,1]],"promotion":1,"protected":true,"rule":"r"}"#,
+            r#"c/t/fenced {"original":true}"#,
+            r#"c/t/closing {"original":true,"promotion":1}"#,
+            r#"c/t/saving {"configs":{},"original":true,"promotion":1}"#,
+            r#"c/t/filling {"compacted":true,"configs":{"retention.ms":"1"},"offsets":[[5,1]],"promotion":2}"#,
+        ] {
+            assert_eq!(Mark::parse(text).to_string(), text);
+        }
+        // Only this field has another name. A return that continues writes the mark again.
+        let renamed = Mark::parse(r#"c/t {"owner_unknown":true,"promotion":1}"#);
+        assert_eq!(renamed.to_string(), r#"c/t {"keeps_more":true,"promotion":1}"#);
+    }
+
     #[test]
     fn the_marks_of_0_2_0_and_0_3_0_open_whole() {
         let mark = Mark::parse(

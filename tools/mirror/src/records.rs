@@ -144,6 +144,14 @@ mod tests {
     }
 
     #[test]
+    fn the_progress_of_0_2_0_keeps_its_bytes() {
+        let value = br#"{"leader_epoch":2,"offset":41,"rule":"r","source_id":"a","target_end":50,"target_id":"b"}"#;
+        let progress = Progress::parse(value).unwrap();
+        assert_eq!(progress.next, Position { offset: 42, epoch: 2, batch: None });
+        assert_eq!(progress.value(), value);
+    }
+
+    #[test]
     fn heartbeats_and_checkpoints_have_mirror_makers_bytes() {
         let beat = heartbeat("A", "B", Timestamp(5));
         assert_eq!(beat.key.unwrap(), b"\0\x01A\0\x01B");

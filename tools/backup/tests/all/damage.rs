@@ -100,6 +100,19 @@ fn a_backup_of_version_1_is_read() {
     }
 }
 
+/// The file has each field that 0.2.0 stores, and no later one. It was derived from the types of that release.
+#[test]
+fn a_manifest_of_0_2_0_is_read_whole() {
+    let (store, object) = (Memory::default(), include_str!("../golden/manifest-0.2.0.json"));
+    store.objects.borrow_mut().insert(format!("manifests/{:020}.json", 2), object.into());
+    let manifest = store.manifest().unwrap();
+    assert_eq!(serde_json::to_string(&manifest).unwrap(), object.lines().nth(1).unwrap());
+    assert!(manifest.topics[&1].takes_records() && manifest.topics[&1].unread().is_empty());
+    // That release has not noted what compaction had removed, so only the count of the records shows it.
+    assert_eq!(manifest.wrong_keys_from(FIRST, &(3..4)), Some((0, false)));
+    assert_eq!(store.writer().unwrap().position(FIRST).0, 6);
+}
+
 #[test]
 fn a_generation_with_unknown_transactions_does_not_continue_after_a_gap() {
     let (store, golden) = (Memory::default(), include_str!("../golden/version-1-plain.json"));

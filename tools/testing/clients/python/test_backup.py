@@ -249,6 +249,34 @@ def test_a_second_restore_fails_if_the_backup_has_grown(admin, name, place):
     do(admin, f"{restore} --skip-existing")
 
 
+def test_a_restore_that_0_2_0_has_begun_or_ended_is_recognised(admin, name, place):
+    copy, restore = f"{name}-copy", f"backup restore {place} {name} --as {name}-copy"
+
+    def back_up(*written):
+        produce(admin, name, written)
+        do(admin, f"backup run {place} --once --topics {name}")
+
+    def mark_as_0_2_0():
+        """That release does not record the restored offsets."""
+        mark, _ = admin(f"topics describe {copy}")[0]["configs"]["flowstone.mirror.source"].split(":offsets=")
+        do(admin, f"configs set --topic {copy} flowstone.mirror.source={mark}")
+
+    do(admin, f"topics create {name} -p 1")
+    back_up("a")
+    back_up("b")
+    second = sorted(place.glob("topics/**/*.log"))[1]
+    aside = second.rename(place / "aside")
+    admin.fails(restore, 5)
+    mark_as_0_2_0()
+    aside.rename(second)
+    do(admin, restore)
+    assert values(admin, copy) == ["a", "b"]
+    mark_as_0_2_0()
+    assert "was restored from this backup before" in admin.fails(restore, 0)
+    back_up("c", "d")
+    assert f"an earlier restore of these topics lacks: {copy}" in admin.fails(restore, 1)
+
+
 def test_a_backup_that_could_not_read_the_acls_is_not_complete(admin, new_broker, name, place):
     settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
     user = Command(new_broker(settings=settings).start().bootstrap, "--timeout", "60s")
