@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::flow::Flow;
 use crate::records::keyed;
+use crate::rights::unless_refused;
 use crate::topics::{read_internal, write_internal};
 
 /// The digests of the copied ACLs, by the name of the mirror topic.
@@ -17,10 +18,8 @@ pub(crate) type CopiedAcls = BTreeMap<String, BTreeSet<String>>;
 impl<N: Network + Clone> Flow<N> {
     /// What the target has stored. Without the permission for that topic, it is what this process has copied.
     pub(crate) async fn copied_acls(&self, target: &mut Cluster<N>) -> Result<CopiedAcls, Error> {
-        let stored = match read_internal(target, &self.config.policy.copied_acls()).await {
-            Err(error) if !error.may_pass() => BTreeMap::new(),
-            stored => stored?,
-        };
+        let stored =
+            unless_refused(read_internal(target, &self.config.policy.copied_acls()).await)?;
         let stored = stored.into_iter().filter_map(|(topic, value)| {
             Some((String::from_utf8(topic.into()).ok()?, serde_json::from_slice(&value).ok()?))
         });

@@ -15,7 +15,7 @@ use crate::gaps::{doubtful_key, lacks_offsets};
 use crate::groups::{groups_in, has_members};
 use crate::lane::resume::{EARLIEST, LATEST};
 use crate::mark::{Mark, Stage};
-use crate::names::{fork_topic, is_purged};
+use crate::names::fork_topic;
 use crate::promotion::open_transaction;
 use crate::reader::{Reader, is_promotion};
 use crate::return_steps::ForkTopic;
@@ -81,15 +81,10 @@ impl Surveyed {
     }
 
     /// Names the offsets after the `shared` ones that a partition of the promoted topic with this start has deleted.
-    fn gap(&self, (index, start): (i32, i64), shared: i64) -> Option<String> {
-        let (promoted, name, next) =
-            (&self.source.name, &self.name, self.source_mark.next_record(index, shared));
-        (shared > 0 && next < start && !is_purged(promoted)).then(|| {
-            format!(
-                "{promoted}-{index} has deleted offsets {next} to {}, which {name} lacks",
-                start - 1
-            )
-        })
+    fn name_gap(&self, (index, start): (i32, i64), shared: i64) -> Option<String> {
+        let next = self.gap(index, shared, start).filter(|_| shared > 0)?;
+        let (promoted, name, last) = (&self.source.name, &self.name, start - 1);
+        Some(format!("{promoted}-{index} has deleted offsets {next} to {last}, which {name} lacks"))
     }
 
     /// Whether the promoted topic's records below `end` can complete those of a compacted original: no rule has changed them.
@@ -116,7 +111,8 @@ impl<N: Network + Clone> Flow<N> {
             let (promoted, has_begun) = (&topic.source.name, topic.is_half_returned());
             let starts = clients.0.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
             let shared = |index| topic.source_mark.promoted_at(index).filter(|_| has_begun);
-            let gaps = starts.into_iter().filter_map(|it| topic.gap(it, shared(it.0)?)).collect();
+            let gaps =
+                starts.into_iter().filter_map(|it| topic.name_gap(it, shared(it.0)?)).collect();
             return Ok(ReturnPlan { recreates: has_begun, gaps, ..ReturnPlan::default() });
         };
         let mut plan = self.compare_records(clients, topic, original).await?;
@@ -177,7 +173,7 @@ impl<N: Network + Clone> Flow<N> {
                 )));
             }
             let shared = fork.unwrap_or(end);
-            plan.gaps.extend(topic.gap((index, start), shared));
+            plan.gaps.extend(topic.name_gap((index, start), shared));
             if is_compacted(&topic.source_configs) && is_compacted(&topic.target_configs) {
                 if fork > Some(0) && topic.is_protected() {
                     plan.notes.insert(format!(

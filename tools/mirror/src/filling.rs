@@ -9,7 +9,7 @@ use flowstone_types::Offset;
 use crate::flow::Flow;
 use crate::keys::View;
 use crate::lane::batches::Fetched;
-use crate::reader::{Reader, end_of};
+use crate::reader::Reader;
 use crate::state::Position;
 
 const COPIED_BYTES_AT_ONCE: usize = 4 << 20;
@@ -50,7 +50,7 @@ impl<'a, N: Network + Clone> Filling<'a, N> {
     ) -> Result<(), Error> {
         self.first = self.first.max(from.start().await?);
         from.seek(self.first);
-        while let Some(batch) = from.next().await?.filter(|it| end_of(&it.0) <= until) {
+        while let Some(batch) = from.next_before(until).await? {
             self.push(&flow.viewed(&batch, view).await?).await?;
         }
         self.finish(flow, from, until).await

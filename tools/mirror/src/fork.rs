@@ -21,6 +21,7 @@ use crate::names::fork_topic;
 use crate::promotion::close;
 use crate::reader::{Reader, offset_of};
 use crate::return_steps::{Action, ForkTopic, Original, must_fill_again, new_fork, steps};
+use crate::rights::unless_refused;
 use crate::survey::Surveyed;
 use crate::topic_configs::is_compacted;
 
@@ -385,10 +386,7 @@ pub(crate) async fn fork_rules(
     target: &mut Cluster<impl Network>,
     topic: &str,
 ) -> Result<(Vec<Rule>, Vec<Rule>), Error> {
-    let acls = match target.acls().await {
-        Err(error) if error.may_pass() => return Err(error),
-        acls => acls.unwrap_or_default(),
-    };
+    let acls = unless_refused(target.acls().await)?;
     let [original, fork] = [topic, &fork_topic(topic)].map(|name| Access::of(&acls, name));
     let is_open = target.is_open_without_acls().await?;
     let mut missing = original.for_copy(&fork, is_open.unwrap_or(true));

@@ -98,6 +98,11 @@ impl<'a, N: Network> Reader<'a, N> {
         }
     }
 
+    /// The next batch, if it ends at or before `end`.
+    pub async fn next_before(&mut self, end: i64) -> Result<Option<Batch>, Error> {
+        Ok(self.next().await?.filter(|it| end_of(&it.0) <= end))
+    }
+
     /// The next wanted batch that begins below `end`.
     pub async fn find(
         &mut self,

@@ -53,7 +53,7 @@ impl<N: Network + Clone> Flow<N> {
             let Pair(promoted, saved) = pair;
             let end = deleted.end;
             let mut theirs = next_with_records(promoted.seek(from), end).await?;
-            let mut ours = next_before(saved.seek(from), end).await?;
+            let mut ours = saved.seek(from).next_before(end).await?;
             while ours.is_some() || theirs.is_some() {
                 let own = ours.take_if(|it| !is_after(it, theirs.as_ref()));
                 let other = theirs.take_if(|it| !is_after(it, own.as_ref()));
@@ -62,7 +62,7 @@ impl<N: Network + Clone> Flow<N> {
                     to.push(&batch).await?;
                 }
                 if own.is_some() {
-                    ours = next_before(saved, end).await?;
+                    ours = saved.next_before(end).await?;
                 }
                 if let Some((header, _)) = other {
                     theirs = next_with_records(promoted, end).await?;
@@ -71,7 +71,7 @@ impl<N: Network + Clone> Flow<N> {
                         .as_ref()
                         .is_some_and(|it| it.0.count == 0 && end_of(&it.0) <= end_of(&header))
                     {
-                        ours = next_before(saved, end).await?;
+                        ours = saved.next_before(end).await?;
                     }
                 }
             }
@@ -90,7 +90,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut deleted = Deleted { hashes: BTreeSet::new(), start: 0, end: until };
         let hashes = &mut deleted.hashes;
         saved.seek(from);
-        while let Some(batch) = next_before(saved, until).await? {
+        while let Some(batch) = saved.next_before(until).await? {
             self.each_key(saved, &batch, View::Stored, |hash, _| _ = hashes.insert(hash)).await?;
             if hashes.len() >= KEYS_AT_ONCE && batch.0.count > 0 {
                 deleted.end = end_of(&batch.0);
@@ -108,13 +108,6 @@ impl<N: Network + Clone> Flow<N> {
         deleted.start = promoted.start().await?;
         Ok(deleted)
     }
-}
-
-async fn next_before(
-    reader: &mut Reader<'_, impl Network>,
-    end: i64,
-) -> Result<Option<Batch>, Error> {
-    Ok(reader.next().await?.filter(|it| end_of(&it.0) <= end))
 }
 
 async fn next_with_records(

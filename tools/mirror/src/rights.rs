@@ -14,6 +14,11 @@ use crate::flow::Flow;
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
 
+/// What a read has found, or nothing if the mirror may not read it. An error that may pass is returned.
+pub(crate) fn unless_refused<T: Default>(read: Result<T, Error>) -> Result<T, Error> {
+    read.or_else(|error| if error.may_pass() { Err(error) } else { Ok(T::default()) })
+}
+
 /// The request for one topic. It does not create the topic.
 pub(crate) fn metadata_of(topic: &str) -> MetadataRequest {
     let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));

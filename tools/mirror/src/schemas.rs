@@ -10,6 +10,7 @@ use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::Mark;
 use crate::reader::Reader;
+use crate::rights::unless_refused;
 use crate::selection::LeftOut;
 
 /// What a flow does with the source's `_schemas`.
@@ -159,8 +160,5 @@ impl<N: Network + Clone> Flow<N> {
 
 /// They are empty if the mirror may not read them.
 async fn own_configs(cluster: &mut Cluster<impl Network>) -> Result<Configs, Error> {
-    match cluster.topic_config(SCHEMAS).await {
-        Err(error) if error.may_pass() => Err(error),
-        configs => Ok(configs.unwrap_or_default().own),
-    }
+    Ok(unless_refused(cluster.topic_config(SCHEMAS).await)?.own)
 }

@@ -9,7 +9,7 @@ use flowstone_wire::Uuid;
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::mark::{Mark, Stage};
-use crate::names::{HEARTBEATS, fork_topic};
+use crate::names::{HEARTBEATS, fork_topic, is_purged};
 use crate::state::ADVICE;
 use crate::topic_configs::{BATCH_LIMIT, has_policy, is_compacted, number};
 
@@ -102,6 +102,12 @@ impl Surveyed {
     pub(crate) fn promotion(&self, index: i32) -> Option<(i64, i64)> {
         let recorded = self.source_mark.offsets.get(index as usize).copied();
         recorded.filter(|_| self.returns && self.shares_records())
+    }
+
+    /// The first offset below the source's `start` that a copy needs. `None` if the copy, which ends at `end`, lacks no such offset.
+    pub(crate) fn gap(&self, index: i32, end: i64, start: i64) -> Option<i64> {
+        let next = self.source_mark.next_record(index, end);
+        (next < start && !is_purged(&self.source.name)).then_some(next)
     }
 
     /// Whether a field rule may have changed records that both topics have. Only a recorded promotion tells that there was none.
@@ -404,8 +410,7 @@ impl<N: Network + Clone> Flow<N> {
         if topic.is_half_returned() || (topic.returns && has_fork_topic && topic.target.is_none()) {
             return Step::Return;
         }
-        if is_source_fenced && !topic.target.as_ref().is_some_and(|it| topic.source_mark.names(it))
-        {
+        if is_source_fenced && !topic.has_original() {
             return Step::Refused(Self::abandoned(&topic.source.name, (source, target)));
         }
         if topic.target.is_none() {

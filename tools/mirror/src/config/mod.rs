@@ -294,8 +294,9 @@ impl FlowKeys<'_> {
         };
         let opposite = Self { file, source: target, target: source };
         let source_heartbeats = opposite.interval("emit.heartbeats", is_copy, 1)?;
+        let refresh = self.seconds("refresh.topics", 30)?;
         let every = Intervals {
-            topics: self.seconds("refresh.topics", 30)?.unwrap_or(Duration::from_secs(30)),
+            topics: refresh.unwrap_or(Duration::from_secs(30)),
             acls: self.interval("sync.topic.acls", true, 600)?,
             checkpoints: self.interval("emit.checkpoints", is_copy, 60)?,
             group_offsets: self.interval(
@@ -351,8 +352,7 @@ impl FlowKeys<'_> {
             copies_default_configs: defaults.transpose()?,
             copies_heartbeats: self.flag("heartbeats.replication.enabled", is_copy)?,
             syncs_configs: self.flag("sync.topic.configs.enabled", true)?,
-            finds_new_topics: self.flag("refresh.topics.enabled", true)?
-                && self.seconds("refresh.topics", 30)?.is_some(),
+            finds_new_topics: self.flag("refresh.topics.enabled", true)? && refresh.is_some(),
             starts_at_end,
             // A mirror topic gets aborted records too, with their markers.
             isolation: if is_copy { isolation } else { IsolationLevel::ReadUncommitted },

@@ -8,10 +8,8 @@ use flowstone_client::{Connection, Error, IsolationLevel, Network, batch_identit
 use crate::config::Mode;
 use crate::flow::Flow;
 use crate::groups::following;
-use crate::names::is_purged;
 use crate::records::Progress;
 use crate::state::{ADVICE, Name, Partition, Position, Producing, Shared};
-use crate::survey::Surveyed;
 use crate::tasks::join_all;
 use crate::translation::{Run, Translation};
 
@@ -98,7 +96,8 @@ impl<N: Network + Clone> Flow<N> {
         let (topic, index) = (shared.borrow().topic.clone(), shared.borrow().index);
         let copied = shared.borrow().copied.filter(|it| it.offset == end);
         let (name, mut position) = (&topic.name, copied.unwrap_or(Position::at(end)));
-        if (1..start).contains(&end) && (self.accepts_gaps || is_no_gap(&topic, index, end, start))
+        if (1..start).contains(&end)
+            && (self.accepts_gaps || topic.gap(index, end, start).is_none())
         {
             Box::pin(self.abort_at_gap(&topic, index)).await?;
         }
@@ -247,7 +246,7 @@ impl<N: Network + Clone> Flow<N> {
                 return Err(Error::Invalid(lost(end, offset)));
             }
             Some(copied) if copied.offset >= start => return Ok(copied),
-            Some(it) if is_no_gap(&partition.topic, index, it.offset, start) => {}
+            Some(it) if partition.topic.gap(index, it.offset, start).is_none() => {}
             Some(Position { offset, .. }) => {
                 let gap = format!(
                     "the source has deleted offsets {offset} to {} before they were copied",
@@ -273,11 +272,6 @@ impl<N: Network + Clone> Flow<N> {
 pub(super) fn lost(from: i64, copied: i64) -> String {
     let last = copied - 1;
     format!("the source has lost records that are copied, from offset {from} to {last}. {ADVICE}")
-}
-
-/// Whether a copy that ends at `end` lacks nothing that it needs from before the source's `start`.
-fn is_no_gap(topic: &Surveyed, index: i32, end: i64, start: i64) -> bool {
-    is_purged(&topic.source.name) || topic.source_mark.next_record(index, end) >= start
 }
 
 /// Compares what neither compaction nor a field rule changes. Both can change the first timestamp by removing records.
