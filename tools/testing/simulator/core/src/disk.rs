@@ -107,8 +107,8 @@ impl<T> Disk<T> {
         least
     }
 
-    /// Power is lost: some of what was not flushed is gone. Returns how many writes were undone.
-    pub fn lose_power(&mut self, random: &mut Random) -> usize {
+    /// Power is lost: some of what was not flushed is gone.
+    pub fn lose_power(&mut self, random: &mut Random) {
         // All or nothing is as likely as something between.
         let most = self.unflushed.len() as u64;
         let lost = match random.below(3) {
@@ -125,7 +125,6 @@ impl<T> Disk<T> {
         }
         // What is left came back from the disk, so there it is.
         self.all_flushed();
-        lost as usize
     }
 }
 

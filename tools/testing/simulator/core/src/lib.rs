@@ -6,17 +6,19 @@
 //! of its own, so that it builds in seconds, and Cargo does not merge its features with the
 //! daemon's.
 //!
-//! [`quorum`] has the nodes and the invariants. [`world`], [`network`] and [`disk`] simulate their
-//! environment, and a [`plan`] lists the faults of a run. [`seeds`] runs many seeds, [`shrink`]
-//! minimises a failing plan, and [`story`] prints its events.
+//! `quorum/` has the nodes and the invariants. `world.rs`, `network.rs` and `disk.rs` simulate their
+//! environment, and `plan.rs` lists the faults of a run. [`seeds`] runs many seeds, `shrink.rs`
+//! minimises a failing plan, and `story.rs` prints its events.
 
-pub mod disk;
-pub mod network;
-pub mod plan;
-pub mod quorum;
-pub mod random;
+mod disk;
+mod network;
+mod plan;
+mod quorum;
+mod random;
 pub mod run;
 pub mod seeds;
-pub mod shrink;
-pub mod story;
-pub mod world;
+mod shrink;
+mod story;
+mod world;
+
+pub use plan::Keep;

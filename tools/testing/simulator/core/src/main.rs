@@ -5,8 +5,7 @@ use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use clap::Parser;
-use flowstone_core_simulator::plan::Keep;
-use flowstone_core_simulator::quorum::QUORUM;
+use flowstone_core_simulator::Keep;
 use flowstone_core_simulator::run::{Asked, note_panics};
 use flowstone_core_simulator::seeds::{report, tell};
 
@@ -64,10 +63,10 @@ fn main() -> ExitCode {
     let passed = if let Some(seed) = arguments.seed {
         let keep = arguments.keep.unwrap_or_default();
         let asked = Asked { seed, events: arguments.events, keep, calm: arguments.calm };
-        tell(&QUORUM, &asked, arguments.lines)
+        tell(&asked, arguments.lines)
     } else {
         let threads = arguments.threads.or_else(|| available_parallelism().ok().map(usize::from));
-        report(&QUORUM, arguments.seeds, arguments.events, threads.unwrap_or(1), arguments.brief)
+        report(arguments.seeds, arguments.events, threads.unwrap_or(1), arguments.brief)
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -58,16 +58,6 @@ impl Network {
         Self { machines, links: (0..machines * machines).map(link).collect(), weather }
     }
 
-    /// A network that only takes its time.
-    pub fn quiet(machines: usize) -> Self {
-        Self::new(machines, Weather::CALM, 0)
-    }
-
-    /// Changes the weather.
-    pub const fn set_weather(&mut self, weather: Weather) {
-        self.weather = weather;
-    }
-
     /// Nothing that `from` sends reaches `to` until then.
     pub fn cut(&mut self, from: Machine, to: Machine, until: Micros) {
         let link = self.link(from, to);

@@ -15,98 +15,42 @@ use crate::world::{Clock, MILLI, Machine, Micros, SECOND};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// A process is killed: what it wrote stays, flushed or not.
-    Kill {
-        /// Which machine's.
-        machine: Machine,
-        /// How long it is down.
-        down_for: Micros,
-    },
-    /// Machines lose power in the same instant: what was not flushed may be gone, or torn.
-    PowerLoss {
-        /// Which machines, as bits.
-        machines: u32,
-        /// How long they are down.
-        down_for: Micros,
-    },
+    Kill { machine: Machine, down_for: Micros },
+    /// The machines of these bits lose power in the same instant: what was not flushed may be gone, or torn.
+    PowerLoss { machines: u32, down_for: Micros },
     /// A process stands still, then goes on as if nothing had been.
-    Pause {
-        /// Which machine's.
-        machine: Machine,
-        /// How long.
-        length: Micros,
-    },
-    /// One machine is not heard by another.
-    Cut {
-        /// Who is not heard.
-        from: Machine,
-        /// By whom.
-        to: Machine,
-        /// How long.
-        length: Micros,
-    },
+    Pause { machine: Machine, length: Micros },
+    /// The machine `from` is not heard by the machine `to`.
+    Cut { from: Machine, to: Machine, length: Micros },
     /// One machine is heard by nobody, but hears.
-    Mute {
-        /// Which.
-        machine: Machine,
-        /// How long.
-        length: Micros,
-    },
-    /// The network falls into two parts.
-    Partition {
-        /// The machines of one part, as bits.
-        side: u32,
-        /// How long.
-        length: Micros,
-    },
-    /// A wall clock jumps.
-    Clock {
-        /// Whose.
-        machine: Machine,
-        /// How far it is off from now on, in milliseconds.
-        off_ms: i64,
-    },
+    Mute { machine: Machine, length: Micros },
+    /// The network falls into two parts. One of them has the machines of these bits.
+    Partition { side: u32, length: Micros },
+    /// A wall clock jumps, and is off by so much from now on.
+    Clock { machine: Machine, off_ms: i64 },
     /// A machine's disk takes long.
-    SlowDisk {
-        /// Whose.
-        machine: Machine,
-        /// How long it is slow.
-        length: Micros,
-    },
+    SlowDisk { machine: Machine, length: Micros },
 }
 
 impl Fault {
-    /// In words; `name` says who a machine is.
-    pub fn told(&self, name: impl Fn(Machine) -> String) -> String {
-        let set = |machines: u32| {
-            let members = (0..32).filter(|n| (machines >> n) & 1 == 1).map(&name);
-            members.collect::<Vec<_>>().join(", ")
-        };
-        match *self {
-            Self::Kill { machine, down_for } => {
-                format!("the process of {} is killed, for {}", name(machine), Seconds(down_for))
-            }
+    /// In words.
+    pub fn told(self) -> String {
+        let set = |bits: u32| (0..32).filter(|n| (bits >> n) & 1 == 1).collect::<Vec<_>>();
+        let (what, length) = match self {
+            Self::Kill { machine, down_for } => (format!("{machine} is killed"), down_for),
             Self::PowerLoss { machines, down_for } => {
-                format!("power is lost at {}, for {}", set(machines), Seconds(down_for))
+                (format!("{:?} lose power", set(machines)), down_for)
             }
-            Self::Pause { machine, length } => {
-                format!("the process of {} stands still for {}", name(machine), Seconds(length))
-            }
-            Self::Cut { from, to, length } => {
-                format!("{} does not hear {} for {}", name(to), name(from), Seconds(length))
-            }
-            Self::Mute { machine, length } => {
-                format!("nobody hears {} for {}", name(machine), Seconds(length))
-            }
-            Self::Partition { side, length } => {
-                format!("the network parts {} from the others for {}", set(side), Seconds(length))
-            }
+            Self::Pause { machine, length } => (format!("{machine} stands still"), length),
+            Self::Cut { from, to, length } => (format!("{to} does not hear {from}"), length),
+            Self::Mute { machine, length } => (format!("nobody hears {machine}"), length),
+            Self::Partition { side, length } => (format!("{:?} are cut off", set(side)), length),
+            Self::SlowDisk { machine, length } => (format!("{machine} has a slow disk"), length),
             Self::Clock { machine, off_ms } => {
-                format!("the wall clock of {} is off by {off_ms} ms from now on", name(machine))
+                return format!("the wall clock of {machine} is off by {off_ms} ms from now on");
             }
-            Self::SlowDisk { machine, length } => {
-                format!("the disk of {} is slow for {}", name(machine), Seconds(length))
-            }
-        }
+        };
+        format!("{what} for {}", Seconds(length))
     }
 }
 

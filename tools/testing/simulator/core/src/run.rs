@@ -7,6 +7,7 @@ use std::ops::AddAssign;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook};
 
 use crate::plan::Keep;
+use crate::quorum;
 use crate::story::Story;
 
 /// What a run is asked for: the same question has the same answer, always.
@@ -63,8 +64,6 @@ pub struct Stats {
     pub elections: u64,
     /// Records that were committed by the quorum.
     pub committed: u64,
-    /// Records that clients were told are safe.
-    pub acknowledged: u64,
 }
 
 impl AddAssign for Stats {
@@ -73,12 +72,11 @@ impl AddAssign for Stats {
         self.faults += other.faults;
         self.elections += other.elections;
         self.committed += other.committed;
-        self.acknowledged += other.acknowledged;
     }
 }
 
-/// What a run came to.
-#[derive(Debug)]
+/// What a run came to. The run keeps it up to date, because an assertion of a core may end the run.
+#[derive(Debug, Default)]
 pub struct Outcome {
     /// What happened.
     pub stats: Stats,
@@ -90,43 +88,22 @@ pub struct Outcome {
     pub violation: Option<Violation>,
 }
 
-/// Where a run notes how far it has come, so that it is known even where a core's assertion ends it.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
-    /// What happened.
-    pub stats: Stats,
-    /// Stands for the path.
-    pub fingerprint: u64,
-    /// Entries of the plan that were due.
-    pub planned: u32,
-}
-
-/// What is simulated, and the rules that must hold.
-#[derive(Clone, Copy)]
-pub struct Scenario {
-    /// Its name in reports.
-    pub name: &'static str,
-    /// Plays one run.
-    pub play: fn(&Asked, &mut Progress, &mut Story) -> Result<(), Violation>,
-}
-
 /// Plays one run. An assertion that fails in a core is a violation, too.
-pub fn play(scenario: &Scenario, asked: &Asked, story: &mut Story) -> Outcome {
-    let mut progress = Progress::default();
-    let played = catch_unwind(AssertUnwindSafe(|| (scenario.play)(asked, &mut progress, story)));
+pub(crate) fn play(asked: &Asked, story: &mut Story) -> Outcome {
+    let mut outcome = Outcome::default();
+    let played = catch_unwind(AssertUnwindSafe(|| quorum::play(asked, &mut outcome, story)));
     let violation = match played {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation { rule: PLACE.take(), text: text(&*panic) }),
     };
-    let Progress { stats, fingerprint, planned } = progress;
-    Outcome { stats, fingerprint, planned, violation }
+    Outcome { violation, ..outcome }
 }
 
 thread_local! {
     static PLACE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// From now on a panic of this process is noted, not printed: [`play`] tells of it.
+/// From now on a panic of this process is noted, not printed: the outcome of its run tells of it.
 pub fn note_panics() {
     set_hook(Box::new(|info| {
         let place = info.location().map(|place| format!("{}:{}", place.file(), place.line()));

@@ -1,12 +1,11 @@
 //! Runs many seeds on all cores, and says how to see a failure again.
 
 use std::ops::Range;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::run::{Asked, Outcome, Scenario, Stats, Violation, play};
+use crate::run::{Asked, Outcome, Stats, Violation, play};
 use crate::shrink::shrink;
 use crate::story::Story;
 
@@ -26,54 +25,38 @@ pub struct Failure {
 
 /// Runs the seeds, on so many threads. Of those that fail, the lowest that was met is returned; what
 /// lies behind a failure may not have been run.
-pub fn run(
-    scenario: &Scenario,
-    seeds: Range<u64>,
-    events: u64,
-    threads: usize,
-) -> Result<Stats, Box<Failure>> {
+pub fn run(seeds: Range<u64>, events: u64, threads: usize) -> Result<Stats, Box<Failure>> {
     let next = AtomicU64::new(seeds.start);
-    let total = Mutex::new(Stats::default());
-    let failed: Mutex<Option<Box<Failure>>> = Mutex::new(None);
-    thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(|| {
-                let mut sum = Stats::default();
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
-                        break;
-                    }
-                    match one(scenario, seed, events) {
-                        Ok(stats) => sum += stats,
-                        Err(failure) => {
-                            next.fetch_max(seeds.end, Ordering::Relaxed);
-                            let mut failed = failed.lock().expect("no thread panics");
-                            if failed.as_ref().is_none_or(|other| other.asked.seed > seed) {
-                                *failed = Some(failure);
-                            }
-                        }
-                    }
-                }
-                *total.lock().expect("no thread panics") += sum;
-            });
+    let play_seeds = || {
+        let mut sum = Stats::default();
+        while let seed = next.fetch_add(1, Ordering::Relaxed)
+            && seed < seeds.end
+        {
+            sum += one(seed, events)
+                .inspect_err(|_| _ = next.fetch_max(seeds.end, Ordering::Relaxed))?;
         }
+        Ok(sum)
+    };
+    let mut results: Vec<Result<Stats, Box<Failure>>> = thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(play_seeds)).collect();
+        threads.into_iter().map(|it| it.join().expect("no thread panics")).collect()
     });
-    match failed.into_inner().expect("no thread panics") {
-        Some(failure) => Err(failure),
-        None => Ok(total.into_inner().expect("no thread panics")),
+    results.sort_by_key(|it| it.as_ref().err().map(|failure| failure.asked.seed));
+    let mut total = Stats::default();
+    for result in results {
+        total += result?;
     }
+    Ok(total)
 }
 
-fn one(scenario: &Scenario, seed: u64, events: u64) -> Result<Stats, Box<Failure>> {
+fn one(seed: u64, events: u64) -> Result<Stats, Box<Failure>> {
     let asked = Asked::whole(seed, events);
-    let Outcome { stats, fingerprint, planned, violation } =
-        play(scenario, &asked, &mut Story::silent());
+    let Outcome { stats, fingerprint, planned, violation } = play(&asked, &mut Story::silent());
     if let Some(violation) = violation {
         return Err(Box::new(Failure { asked, planned, violation }));
     }
     if seed.is_multiple_of(TWICE_EVERY) {
-        let again = play(scenario, &asked, &mut Story::silent());
+        let again = play(&asked, &mut Story::silent());
         if (again.fingerprint, again.stats) != (fingerprint, stats) {
             let rule = "a seed decides everything".to_owned();
             let text = "two runs of it took different paths".to_owned();
@@ -85,44 +68,38 @@ fn one(scenario: &Scenario, seed: u64, events: u64) -> Result<Stats, Box<Failure
 
 /// Runs and prints: for the command line; a failure with its story, unless it is to be `brief`. Whether
 /// all went well.
-pub fn report(
-    scenario: &Scenario,
-    seeds: Range<u64>,
-    events: u64,
-    threads: usize,
-    brief: bool,
-) -> bool {
+pub fn report(seeds: Range<u64>, events: u64, threads: usize, brief: bool) -> bool {
     let begun = Instant::now();
     let count = seeds.end - seeds.start;
-    let result = run(scenario, seeds, events, threads);
+    let result = run(seeds, events, threads);
     let seconds = begun.elapsed().as_secs_f64();
     match result {
         Ok(stats) => {
             println!(
-                "{}: {count} seeds in {seconds:.1} s, {} events ({:.0} k/s on {threads} threads), {} faults, \
-                 {} elections, {} records committed, {} acknowledged: no rule broken",
-                scenario.name,
+                "raft: {count} seeds in {seconds:.1} s, {} events ({:.0} k/s on {threads} threads), {} faults, \
+                 {} elections, {} records committed: no rule broken",
                 stats.events,
                 stats.events as f64 / seconds / 1e3,
                 stats.faults,
                 stats.elections,
                 stats.committed,
-                stats.acknowledged,
             );
             true
         }
         Err(failure) => {
-            println!(
-                "{}: seed {} failed: {}",
-                scenario.name, failure.asked.seed, failure.violation
-            );
+            println!("raft: seed {} failed: {}", failure.asked.seed, failure.violation);
             if brief {
                 return false;
             }
             println!("the whole run: {}", command(&failure.asked));
-            let small = shrink(scenario, &failure.asked, failure.planned, &failure.violation);
+            let small = shrink(
+                |it| play(it, &mut Story::silent()),
+                &failure.asked,
+                failure.planned,
+                &failure.violation,
+            );
             println!("made smaller:  {}", command(&small));
-            tell(scenario, &small, STORY_LINES);
+            tell(&small, STORY_LINES);
             false
         }
     }
@@ -132,9 +109,9 @@ pub fn report(
 const STORY_LINES: usize = 150;
 
 /// Plays one run and prints its story, or the last lines of it. Whether all went well.
-pub fn tell(scenario: &Scenario, asked: &Asked, lines_max: usize) -> bool {
+pub fn tell(asked: &Asked, lines_max: usize) -> bool {
     let mut story = Story::told();
-    let outcome = play(scenario, asked, &mut story);
+    let outcome = play(asked, &mut story);
     let lines = story.lines();
     if lines.len() > lines_max {
         println!("({} lines before: --lines {})", lines.len() - lines_max, lines.len());

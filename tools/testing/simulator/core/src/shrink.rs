@@ -4,35 +4,35 @@
 //! of the entries, a quarter, ... single ones, until nothing more can go; then good weather.
 
 use crate::plan::Keep;
-use crate::run::{Asked, Scenario, Violation, play};
-use crate::story::Story;
+use crate::run::{Asked, Outcome, Violation};
 
 /// Most runs that are tried: some seconds' worth.
 const TRIES_MAX: usize = 3_000;
 
 /// The smallest run found that breaks the same rule as `asked`, which broke `violation` after
 /// `planned` entries of its plan.
-pub fn shrink(scenario: &Scenario, asked: &Asked, planned: u32, violation: &Violation) -> Asked {
+pub fn shrink(
+    play: fn(&Asked) -> Outcome,
+    asked: &Asked,
+    planned: u32,
+    violation: &Violation,
+) -> Asked {
     let mut tries = 0;
     let mut fails = |candidate: &Asked| {
         tries += 1;
-        let outcome = play(scenario, candidate, &mut Story::silent());
+        let outcome = play(candidate);
         let same = outcome.violation.is_some_and(|found| found.rule == violation.rule);
         (same && tries <= TRIES_MAX).then_some(outcome.planned)
-    };
-    let all: Vec<u32> = match asked.keep.entries() {
-        Some(entries) => entries.to_vec(),
-        None => (0..planned).collect(),
     };
     let with =
         |entries: &[u32], calm| Asked { keep: Keep::only(entries.to_vec()), calm, ..asked.clone() };
     let mut best = asked.clone();
     for calm in [asked.calm, true] {
-        let entries = best.keep.entries().map_or(all.clone(), <[u32]>::to_vec);
+        let mut entries =
+            best.keep.entries().map_or_else(|| (0..planned).collect(), <[u32]>::to_vec);
         if fails(&with(&entries, calm)).is_none() {
             continue; // It needs the bad weather.
         }
-        let mut entries = entries;
         let mut piece = entries.len().div_ceil(2);
         while piece > 0 {
             let mut at = 0;
@@ -59,29 +59,24 @@ pub fn shrink(scenario: &Scenario, asked: &Asked, planned: u32, violation: &Viol
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::Progress;
 
     /// Fails where 3 and 17 both happen; at 20, in another way, where 5 does not.
-    fn toy(asked: &Asked, progress: &mut Progress, _: &mut Story) -> Result<(), Violation> {
-        let mut seen = 0;
-        for number in 0..30 {
-            progress.planned = number + 1;
-            seen += u32::from(asked.keep.keeps(number) && (number == 3 || number == 17));
-            if seen == 2 {
-                return Err(Violation { rule: "two".to_owned(), text: String::new() });
-            }
-            if number == 20 && !asked.keep.keeps(5) {
-                return Err(Violation { rule: "other".to_owned(), text: String::new() });
-            }
-        }
-        Ok(())
+    fn toy(asked: &Asked) -> Outcome {
+        let (planned, violation) = match [3, 17, 5].map(|number| asked.keep.keeps(number)) {
+            [true, true, _] => (18, Some(violation("two"))),
+            [.., false] => (21, Some(violation("other"))),
+            _ => (30, None),
+        };
+        Outcome { planned, violation, ..Outcome::default() }
+    }
+
+    fn violation(rule: &str) -> Violation {
+        Violation { rule: rule.to_owned(), text: String::new() }
     }
 
     #[test]
     fn what_a_failure_does_not_need_goes() {
-        let scenario = Scenario { name: "toy", play: toy };
-        let violation = Violation { rule: "two".to_owned(), text: String::new() };
-        let small = shrink(&scenario, &Asked::whole(0, 0), 18, &violation);
+        let small = shrink(toy, &Asked::whole(0, 0), 18, &violation("two"));
         assert_eq!(small.keep.entries(), Some(&[3, 17][..]));
         assert!(small.calm, "the weather did not matter");
     }

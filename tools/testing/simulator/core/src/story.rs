@@ -22,11 +22,6 @@ impl Story {
         Self { lines: Some(Vec::new()) }
     }
 
-    /// Whether anybody listens.
-    pub const fn listens(&self) -> bool {
-        self.lines.is_some()
-    }
-
     /// Notes what happened at `now`. The words are not put together where nobody listens.
     pub fn tell(&mut self, now: Micros, words: fmt::Arguments<'_>) {
         if let Some(lines) = &mut self.lines {
@@ -38,14 +33,4 @@ impl Story {
     pub fn lines(&self) -> &[String] {
         self.lines.as_deref().unwrap_or_default()
     }
-}
-
-/// Tells something in the story of a run: `tell!(story, now, "{machine} leads")`.
-#[macro_export]
-macro_rules! tell {
-    ($story:expr, $now:expr, $($words:tt)+) => {
-        if $story.listens() {
-            $story.tell($now, format_args!($($words)+));
-        }
-    };
 }

@@ -31,31 +31,13 @@ pub const MACHINES_MAX: usize = 32;
 #[derive(Debug)]
 pub enum Happening<M, I> {
     /// A message arrives.
-    Message {
-        /// Who sent it.
-        from: Machine,
-        /// Whom it reaches.
-        to: Machine,
-        /// What it says.
-        message: M,
-    },
+    Message { from: Machine, to: Machine, message: M },
     /// The disk of a machine (or something else of the machine's own) is done.
-    Done {
-        /// Whose.
-        machine: Machine,
-        /// With what.
-        what: I,
-    },
+    Done { machine: Machine, what: I },
     /// A machine asked to be woken at about this time.
-    Wake {
-        /// Which.
-        machine: Machine,
-    },
+    Wake { machine: Machine },
     /// A machine starts (again).
-    Start {
-        /// Which.
-        machine: Machine,
-    },
+    Start { machine: Machine },
     /// The plan's entry of this number is due.
     Planned(u32),
 }
@@ -67,14 +49,8 @@ struct Due {
     slot: u32,
 }
 
-enum Pending<M, I> {
-    Free,
-    Message { from: Machine, to: Machine, message: M },
-    Done { machine: Machine, life: u32, what: I },
-    Wake { machine: Machine, life: u32 },
-    Start { machine: Machine, life: u32 },
-    Planned(u32),
-}
+/// A happening, and the life of its machine to which it belongs. A message reaches any life.
+type Pending<M, I> = (Happening<M, I>, Option<u32>);
 
 /// Whether a machine runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,7 +89,7 @@ pub struct World<M, I> {
     events: u64,
     sequence: u64,
     due: BinaryHeap<Reverse<Due>>,
-    pending: Vec<Pending<M, I>>,
+    pending: Vec<Option<Pending<M, I>>>,
     free: Vec<u32>,
     hosts: Vec<Host>,
     /// The network between the machines.
@@ -207,7 +183,7 @@ impl<M: Clone, I> World<M, I> {
         host.state = State::Down;
         host.life += 1;
         let life = host.life;
-        self.push(self.now + down_for, Pending::Start { machine, life });
+        self.push(self.now + down_for, (Happening::Start { machine }, Some(life)));
         true
     }
 
@@ -233,7 +209,7 @@ impl<M: Clone, I> World<M, I> {
                 State::Down => {
                     host.life += 1; // Whatever start is still to come is void.
                     let life = host.life;
-                    self.push(self.now, Pending::Start { machine, life });
+                    self.push(self.now, (Happening::Start { machine }, Some(life)));
                 }
             }
         }
@@ -241,15 +217,13 @@ impl<M: Clone, I> World<M, I> {
 
     /// Sends a message: it may arrive late, twice, or never.
     pub fn send(&mut self, from: Machine, to: Machine, message: M) {
+        let arrival = |message| (Happening::Message { from, to, message }, None);
         match self.network.arrivals(from, to, self.now) {
             Arrivals::Lost => {}
-            Arrivals::Once(delay) => {
-                self.push(self.now + delay, Pending::Message { from, to, message });
-            }
+            Arrivals::Once(delay) => self.push(self.now + delay, arrival(message)),
             Arrivals::Twice(first, second) => {
-                let again = message.clone();
-                self.push(self.now + first, Pending::Message { from, to, message });
-                self.push(self.now + second, Pending::Message { from, to, message: again });
+                self.push(self.now + first, arrival(message.clone()));
+                self.push(self.now + second, arrival(message));
             }
         }
     }
@@ -257,7 +231,7 @@ impl<M: Clone, I> World<M, I> {
     /// Reports `what` to the machine after `delay`, if it still lives then.
     pub fn done_after(&mut self, machine: Machine, delay: Micros, what: I) {
         let life = self.hosts[usize::from(machine)].life;
-        self.push(self.now + delay, Pending::Done { machine, life, what });
+        self.push(self.now + delay, (Happening::Done { machine, what }, Some(life)));
     }
 
     /// Wakes the machine once its monotonic clock shows `at`, or a little before; it must ask again
@@ -272,21 +246,21 @@ impl<M: Clone, I> World<M, I> {
         if at < host.wake_at {
             host.wake_at = at;
             let life = host.life;
-            self.push(at, Pending::Wake { machine, life });
+            self.push(at, (Happening::Wake { machine }, Some(life)));
         }
     }
 
     /// Has the plan's entry `number` happen at `at`.
     pub fn plan(&mut self, at: Micros, number: u32) {
-        self.push(at.max(self.now), Pending::Planned(number));
+        self.push(at.max(self.now), (Happening::Planned(number), None));
     }
 
     fn push(&mut self, at: Micros, pending: Pending<M, I>) {
         let slot = if let Some(slot) = self.free.pop() {
-            self.pending[slot as usize] = pending;
+            self.pending[slot as usize] = Some(pending);
             slot
         } else {
-            self.pending.push(pending);
+            self.pending.push(Some(pending));
             (self.pending.len() - 1) as u32
         };
         self.sequence += 1;
@@ -302,7 +276,7 @@ impl<M: Clone, I> World<M, I> {
             }
             let Reverse(Due { at, slot, .. }) = self.due.pop()?;
             self.now = at;
-            let pending = std::mem::replace(&mut self.pending[slot as usize], Pending::Free);
+            let pending = self.pending[slot as usize].take().expect("an event happens once");
             self.free.push(slot);
             if let Some(happening) = self.happens(pending) {
                 self.events += 1;
@@ -313,45 +287,37 @@ impl<M: Clone, I> World<M, I> {
     }
 
     /// What is due happens, waits for its machine, or is void.
-    fn happens(&mut self, pending: Pending<M, I>) -> Option<Happening<M, I>> {
-        let (machine, life) = match &pending {
-            Pending::Free => unreachable!("an event happens once"),
-            Pending::Planned(number) => return Some(Happening::Planned(*number)),
-            Pending::Start { machine, life } => {
-                let host = &self.hosts[usize::from(*machine)];
-                let due = host.life == *life && host.state == State::Down;
-                return due.then_some(Happening::Start { machine: *machine });
-            }
-            Pending::Message { to, .. } => (*to, None),
-            Pending::Done { machine, life, .. } | Pending::Wake { machine, life } => {
-                (*machine, Some(*life))
-            }
+    fn happens(&mut self, (happening, life): Pending<M, I>) -> Option<Happening<M, I>> {
+        let machine = match happening {
+            Happening::Planned(_) => return Some(happening),
+            Happening::Message { to: machine, .. }
+            | Happening::Done { machine, .. }
+            | Happening::Wake { machine }
+            | Happening::Start { machine } => machine,
         };
         let host = &mut self.hosts[usize::from(machine)];
         if life.is_some_and(|life| life != host.life) {
             return None;
         }
+        if matches!(happening, Happening::Start { .. }) {
+            return (host.state == State::Down).then_some(happening);
+        }
         match host.state {
             State::Down => return None,
             State::Paused { until } if until > self.now => {
-                self.push(until, pending);
+                self.push(until, (happening, life));
                 return None;
             }
             State::Paused { .. } => host.state = State::Running,
             State::Running => {}
         }
-        Some(match pending {
-            Pending::Message { from, to, message } => Happening::Message { from, to, message },
-            Pending::Done { machine, what, .. } => Happening::Done { machine, what },
-            Pending::Wake { machine, .. } => {
-                if host.wake_at > self.now {
-                    return None; // An earlier one took its place, and asked anew.
-                }
-                host.wake_at = Micros::MAX;
-                Happening::Wake { machine }
+        if matches!(happening, Happening::Wake { .. }) {
+            if host.wake_at > self.now {
+                return None; // An earlier one took its place, and asked anew.
             }
-            Pending::Free | Pending::Start { .. } | Pending::Planned(_) => unreachable!(),
-        })
+            host.wake_at = Micros::MAX;
+        }
+        Some(happening)
     }
 
     fn note(&mut self, happening: &Happening<M, I>) {
@@ -371,9 +337,10 @@ impl<M: Clone, I> World<M, I> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network::Weather;
 
     fn world() -> World<char, u8> {
-        let mut world = World::new(2, Network::quiet(2));
+        let mut world = World::new(2, Network::new(2, Weather::CALM, 0));
         world.mark_started(0);
         world.mark_started(1);
         world

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, batches};
+use flowstone_batch::batches;
 use flowstone_raft::control::{ControlRecord, read_control_batch};
 use flowstone_raft::snapshot::{SnapshotError, read_snapshot};
 use flowstone_raft::{
@@ -15,7 +15,7 @@ use flowstone_raft::{
 };
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
-use crate::disk::{Disk, Flush};
+use crate::disk::Disk;
 use crate::random::Random;
 
 /// A batch of the log.
@@ -46,7 +46,7 @@ impl LogBatch {
                 end: header.last_offset().plus(1),
                 epoch: header.leader_epoch,
                 is_control: header.attributes.is_control(),
-                crc: crc(&header),
+                crc: header.crc,
                 bytes: all.slice_ref(bytes),
             });
         }
@@ -64,10 +64,6 @@ impl LogBatch {
     pub const fn image(&self, image: u64) -> u64 {
         Random::new(image ^ ((self.epoch.0 as u64) << 32), self.crc as u64).bits()
     }
-}
-
-fn crc(header: &BatchHeader) -> u32 {
-    header.crc
 }
 
 /// A snapshot.
@@ -104,7 +100,7 @@ pub fn read(bytes: &Bytes) -> Option<Contents> {
 /// The disk.
 #[derive(Debug)]
 pub struct RaftDisk {
-    log: Disk<LogBatch>,
+    pub log: Disk<LogBatch>,
     start: SnapshotId,
     /// What is configured, or what the 0-0 snapshot says.
     formatted: Quorum,
@@ -181,21 +177,6 @@ impl RaftDisk {
         assert_eq!(self.end(), end, "a cut is made between two batches");
     }
 
-    /// A flush begins; it covers everything up to the end returned.
-    pub fn flush(&self) -> (Flush, Offset) {
-        (self.log.flush(), self.end())
-    }
-
-    /// Whether anything is not covered by a finished flush.
-    pub fn has_unflushed(&self) -> bool {
-        self.log.has_unflushed()
-    }
-
-    /// A flush is over.
-    pub fn flush_done(&mut self, flush: Flush) {
-        self.log.flush_done(flush);
-    }
-
     /// A snapshot is on the disk.
     pub fn add_snapshot(&mut self, snapshot: Snapshot) {
         self.snapshots.push(snapshot);
@@ -234,10 +215,10 @@ impl RaftDisk {
         self.saving.clear();
     }
 
-    /// The power is gone, too. Returns how many writes of the log were undone.
-    pub fn lose_power(&mut self, random: &mut Random) -> usize {
+    /// The power is gone, too.
+    pub fn lose_power(&mut self, random: &mut Random) {
         self.killed(random);
-        self.log.lose_power(random)
+        self.log.lose_power(random);
     }
 
     /// What a start finds, all of it flushed; and up to where the newest snapshot has the image, and what that

@@ -6,4 +6,4 @@ mod perform;
 mod play;
 pub mod truth;
 
-pub use play::QUORUM;
+pub use play::play;

@@ -11,7 +11,7 @@ use flowstone_batch::BatchBuilder;
 use flowstone_raft::control::{KraftVersionRange, KraftVoter, VoterEndpoint};
 use flowstone_raft::{
     Effect, Failure, Input, Raft, ReplicaKey, Request, RequestId, Response, Settings, SnapshotFile,
-    SnapshotId, Token,
+    SnapshotId, Stored, Token,
 };
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Now, Offset, Timestamp, Uuid};
 
@@ -22,7 +22,6 @@ use crate::disk::Flush;
 use crate::random::Random;
 use crate::run::Violation;
 use crate::story::Story;
-use crate::tell;
 use crate::world::{Machine, Micros, SECOND, World};
 
 /// The listener of the quorum.
@@ -41,24 +40,10 @@ pub(super) const PIECE_BYTES_MAX: u32 = 100;
 /// What machines say to each other.
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// A request, of this life of its sender.
-    Request {
-        /// How often the sender had started.
-        life: u32,
-        /// Its name for the request.
-        id: RequestId,
-        /// The request.
-        request: Request,
-    },
-    /// The answer.
-    Response {
-        /// How often the asker had started when it asked.
-        life: u32,
-        /// To which request.
-        id: RequestId,
-        /// The answer.
-        response: Response,
-    },
+    /// A request. `life` counts the starts of its sender, and `id` is the sender's name for it.
+    Request { life: u32, id: RequestId, request: Request },
+    /// The answer, with the `life` and the `id` of its request.
+    Response { life: u32, id: RequestId, response: Response },
 }
 
 /// What a machine hears of itself.
@@ -66,51 +51,26 @@ pub enum Message {
 pub enum Io {
     /// `quorum-state` is written.
     StateSaved,
-    /// A flush is over.
-    Flushed {
-        /// What it covers.
-        flush: Flush,
-        /// Where the log ended.
-        end: Offset,
-        /// How many cuts there had been.
-        cuts: u32,
-    },
-    /// A cut is on the disk.
-    Truncated {
-        /// With everything before it.
-        flush: Flush,
-    },
+    /// A flush is over. When it began, the log had this end, and so many cuts.
+    Flushed { flush: Flush, end: Offset, cuts: u32 },
+    /// A cut is on the disk, with everything before it.
+    Truncated { flush: Flush },
     /// A connection ended.
     Failed(RequestId),
     /// A snapshot is written.
     SnapshotTaken(Box<Snapshot>),
     /// None could be.
     SnapshotNotTaken(SnapshotId),
-    /// A piece is written.
-    PieceWritten {
-        /// Of which snapshot.
-        id: SnapshotId,
-        /// Up to which byte.
-        end: u64,
-    },
-    /// Old snapshots and their part of the log are gone.
-    Dropped {
-        /// Bytes of log that are left.
-        log_bytes: u64,
-    },
+    /// A piece of a snapshot is written, up to this byte.
+    PieceWritten { id: SnapshotId, end: u64 },
+    /// Old snapshots and their part of the log are gone. So many bytes of log are left.
+    Dropped { log_bytes: u64 },
     /// A snapshot of the leader's is whole.
     Install(SnapshotId),
     /// It has its name on the disk, and takes the log's place. A crash may come before.
     Installed(Box<Snapshot>),
     /// Somebody has something to append.
     Propose,
-}
-
-/// What the checks should look at.
-#[derive(Clone, Copy, Debug)]
-pub enum News {
-    /// A leader committed up to here.
-    Committed(Offset),
 }
 
 /// What everything that happens at a machine needs.
@@ -121,6 +81,13 @@ pub struct Stage<'a> {
     pub story: &'a mut Story,
     /// Against which it is checked.
     pub truth: &'a mut Truth,
+}
+
+impl Stage<'_> {
+    /// Adds a line to the story.
+    pub fn tell(&mut self, words: std::fmt::Arguments<'_>) {
+        self.story.tell(self.world.now(), words);
+    }
 }
 
 /// A request that this node is to answer.
@@ -166,8 +133,8 @@ pub struct Node {
     pub(super) acted_at: Micros,
     /// How many voted then: with a change of voters the time begins anew.
     pub(super) voters: usize,
-    /// For the checks.
-    pub news: Vec<News>,
+    /// The offsets up to which it has committed as the leader, until the run has checked them.
+    pub news: Vec<Offset>,
 }
 
 /// The voter that this machine is.
@@ -253,15 +220,10 @@ impl Node {
         self.applied = applied;
         self.image = image;
         self.high_watermark = applied;
-        tell!(
-            stage.story,
-            stage.world.now(),
-            "{} starts with a log {}..{}, {:?}",
-            self.machine,
-            stored.log_start,
-            stored.log_end,
-            stored.state.as_ref().map(|state| (state.epoch.0, state.leader.0, state.voted.0))
-        );
+        let Stored { log_start, log_end, state, .. } = &stored;
+        let (machine, state) =
+            (self.machine, state.as_ref().map(|it| (it.epoch.0, it.leader.0, it.voted.0)));
+        stage.tell(format_args!("{machine} starts with a log {log_start}..{log_end}, {state:?}"));
         let now = self.now(stage);
         let myself = voter(self.machine, self.key.directory);
         let mut effects = std::mem::take(&mut self.effects);
@@ -365,14 +327,14 @@ impl Node {
             }
             Io::Flushed { flush, end, cuts } => {
                 self.flushing = false;
-                self.disk.flush_done(flush);
+                self.disk.log.flush_done(flush);
                 // What it says of offsets that were cut off since means nothing.
                 let counts = cuts == self.cuts && self.cutting == 0;
                 self.flush(stage);
                 if counts { self.input(Input::Flushed { end }, stage) } else { Ok(()) }
             }
             Io::Truncated { flush } => {
-                self.disk.flush_done(flush);
+                self.disk.log.flush_done(flush);
                 self.cutting -= 1;
                 self.flush(stage);
                 self.input(Input::Truncated, stage)
@@ -403,7 +365,7 @@ impl Node {
         };
         let file =
             SnapshotFile { id, bytes: bytes.len() as u64, last_timestamp: contents.last_timestamp };
-        tell!(stage.story, stage.world.now(), "{} takes the snapshot {id}", self.machine);
+        stage.tell(format_args!("{} takes the snapshot {id}", self.machine));
         if stage.truth.image(id.end) != Some(contents.image) {
             broken!(
                 "images are equal at equal offsets",
@@ -413,8 +375,7 @@ impl Node {
         }
         let snapshot = Snapshot { file, bytes };
         self.disk.add_snapshot(snapshot.clone());
-        let takes = self.takes(stage);
-        stage.world.done_after(self.machine, takes, Io::Installed(Box::new(snapshot)));
+        self.begin(Io::Installed(Box::new(snapshot)), stage);
         Ok(())
     }
 
@@ -449,17 +410,18 @@ impl Node {
         1 + slow * self.random.below(2 * self.flush_takes)
     }
 
+    /// Begins a write, of whose end the node hears as `io`.
+    pub(super) fn begin(&mut self, io: Io, stage: &mut Stage<'_>) {
+        let takes = self.takes(stage);
+        stage.world.done_after(self.machine, takes, io);
+    }
+
     /// Starts a flush where none is under way and something is to be flushed.
     pub(super) fn flush(&mut self, stage: &mut Stage<'_>) {
-        let (flush, end) = self.disk.flush();
-        if !self.flushing && self.cutting == 0 && self.disk.has_unflushed() {
+        if !self.flushing && self.cutting == 0 && self.disk.log.has_unflushed() {
             self.flushing = true;
-            let takes = self.takes(stage);
-            stage.world.done_after(
-                self.machine,
-                takes,
-                Io::Flushed { flush, end, cuts: self.cuts },
-            );
+            let (flush, end) = (self.disk.log.flush(), self.disk.end());
+            self.begin(Io::Flushed { flush, end, cuts: self.cuts }, stage);
         }
     }
 }

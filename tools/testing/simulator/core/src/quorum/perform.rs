@@ -12,10 +12,9 @@ use flowstone_raft::{
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
 use super::disk::{LogBatch, Snapshot};
-use super::node::{FIRST_PORT, Io, Message, News, Node, PIECE_BYTES_MAX, Stage};
+use super::node::{FIRST_PORT, Io, Message, Node, PIECE_BYTES_MAX, Stage};
 use crate::broken;
 use crate::run::Violation;
-use crate::tell;
 use crate::world::{MILLI, Machine};
 
 impl Node {
@@ -39,8 +38,7 @@ impl Node {
         match effect {
             Effect::SaveState(state) => {
                 self.disk.save(state);
-                let takes = self.takes(stage);
-                stage.world.done_after(self.machine, takes, Io::StateSaved);
+                self.begin(Io::StateSaved, stage);
             }
             Effect::Append { batches, end } => {
                 self.one_change_at_a_time(&batches)?;
@@ -49,20 +47,13 @@ impl Node {
                 self.flush(stage);
             }
             Effect::Truncate { end } => {
-                tell!(
-                    stage.story,
-                    stage.world.now(),
-                    "{} cuts its log from {} to {end}",
-                    self.machine,
-                    self.disk.end()
-                );
+                let (machine, from) = (self.machine, self.disk.end());
+                stage.tell(format_args!("{machine} cuts its log from {from} to {end}"));
                 stage.truth.cuts(self.key.id, end, &self.disk)?;
                 self.disk.truncate(end);
                 self.cuts += 1;
                 self.cutting += 1;
-                let (flush, _) = self.disk.flush();
-                let takes = self.takes(stage);
-                stage.world.done_after(self.machine, takes, Io::Truncated { flush });
+                self.begin(Io::Truncated { flush: self.disk.log.flush() }, stage);
             }
             Effect::Send { id, to, request } => self.send(id, &to, request, stage)?,
             Effect::Respond { token, response } => self.respond(token, response, stage)?,
@@ -83,35 +74,25 @@ impl Node {
                 self.part.truncate(position as usize);
                 assert_eq!(self.part.len() as u64, position, "pieces follow each other");
                 self.part.extend_from_slice(&bytes);
-                let io = Io::PieceWritten { id, end: self.part.len() as u64 };
-                let takes = self.takes(stage);
-                stage.world.done_after(self.machine, takes, io);
+                self.begin(Io::PieceWritten { id, end: self.part.len() as u64 }, stage);
             }
-            Effect::InstallSnapshot { id } => {
-                let takes = self.takes(stage);
-                stage.world.done_after(self.machine, takes, Io::Install(id));
-            }
+            Effect::InstallSnapshot { id } => self.begin(Io::Install(id), stage),
             Effect::TakeSnapshot { id, last_timestamp } => self.take(id, last_timestamp, stage),
             Effect::DropBefore(id) => {
                 let log_bytes = self.disk.drop_before(id);
-                tell!(stage.story, stage.world.now(), "{} drops what is before {id}", self.machine);
+                stage.tell(format_args!("{} drops what is before {id}", self.machine));
                 // The answer comes behind the other effects of this turn.
                 stage.world.done_after(self.machine, 1, Io::Dropped { log_bytes });
             }
             Effect::Committed(end) => self.committed(end, stage)?,
-            Effect::LeaderChanged { epoch, leader } => {
-                if let Some(leader) = leader {
-                    stage.truth.leads(epoch, leader)?;
-                    if leader == self.key.id {
-                        tell!(
-                            stage.story,
-                            stage.world.now(),
-                            "{leader} leads epoch {epoch}, its log ends at {}",
-                            self.disk.end()
-                        );
-                        self.leads_since = (stage.world.now(), epoch);
-                        stage.truth.leader_has_all(leader, epoch, &self.disk)?;
-                    }
+            Effect::LeaderChanged { leader: None, .. } => {}
+            Effect::LeaderChanged { epoch, leader: Some(leader) } => {
+                stage.truth.leads(epoch, leader)?;
+                if leader == self.key.id {
+                    let end = self.disk.end();
+                    stage.tell(format_args!("{leader} leads epoch {epoch}, its log ends at {end}"));
+                    self.leads_since = (stage.world.now(), epoch);
+                    stage.truth.leader_has_all(leader, epoch, &self.disk)?;
                 }
             }
             Effect::Fault(fault) => broken!("no fault is found", "{}: {fault}", self.machine),
@@ -238,7 +219,7 @@ impl Node {
         bytes.extend(writer.finish().into_iter().flatten());
         let bytes = Bytes::from(bytes);
         let file = SnapshotFile { id, bytes: bytes.len() as u64, last_timestamp };
-        tell!(stage.story, stage.world.now(), "{} writes the snapshot {id}", self.machine);
+        stage.tell(format_args!("{} writes the snapshot {id}", self.machine));
         let io = Io::SnapshotTaken(Box::new(Snapshot { file, bytes }));
         stage.world.done_after(self.machine, takes, io);
     }
@@ -269,7 +250,7 @@ impl Node {
         self.applied = self.applied.max(end);
         let leads = self.raft.as_ref().is_some_and(|raft| raft.leading().is_some());
         if leads {
-            self.news.push(News::Committed(end));
+            self.news.push(end);
         }
         Ok(())
     }

@@ -6,19 +6,15 @@ use flowstone_raft::{Quorum, Request, RequestId, Retention, Role, Settings, Time
 use flowstone_types::{LeaderEpoch, NodeId, Uuid};
 
 use super::disk::RaftDisk;
-use super::node::{Io, LISTENER, Message, News, Node, Stage, directory, voter};
+use super::node::{Io, LISTENER, Message, Node, Stage, directory, voter};
 use super::truth::Truth;
 use crate::broken;
 use crate::network::{Network, Weather};
 use crate::plan::{Climate, Fault, draw_clock};
 use crate::random::Random;
-use crate::run::{Asked, Progress, Scenario, Violation};
+use crate::run::{Asked, Outcome, Violation};
 use crate::story::Story;
-use crate::tell;
 use crate::world::{Clock, Happening, MILLI, Machine, Micros, SECOND, World};
-
-/// Elections, replication, changes of voters, and snapshots.
-pub const QUORUM: Scenario = Scenario { name: "raft", play };
 
 /// After the faults end everything has settled within this time, whatever happened.
 const SETTLES_WITHIN: Micros = 90 * SECOND;
@@ -92,13 +88,6 @@ impl Setup {
     }
 }
 
-/// What the plan has happen.
-enum Deed {
-    Fault(Fault),
-    Add(Machine),
-    Remove(Machine),
-}
-
 struct Play<'a> {
     setup: Setup,
     asked: &'a Asked,
@@ -110,15 +99,14 @@ struct Play<'a> {
     faults: u64,
     planned: u32,
     requests: u64,
-    acknowledged: u64,
     mended: bool,
 }
 
-fn play(asked: &Asked, progress: &mut Progress, story: &mut Story) -> Result<(), Violation> {
+/// Elections, replication, changes of voters, and snapshots.
+pub fn play(asked: &Asked, outcome: &mut Outcome, story: &mut Story) -> Result<(), Violation> {
     let setup = Setup::draw(asked);
     let machines = usize::from(setup.nodes()) + 1;
-    let mut network = Network::new(machines, Weather::CALM, asked.seed);
-    network.set_weather(setup.climate.weather);
+    let network = Network::new(machines, setup.climate.weather, asked.seed);
     let mut world = World::new(machines, network);
     let mut random = Random::new(asked.seed, 2);
     for machine in 0..machines as Machine {
@@ -142,23 +130,21 @@ fn play(asked: &Asked, progress: &mut Progress, story: &mut Story) -> Result<(),
         faults: 0,
         planned: 0,
         requests: 0,
-        acknowledged: 0,
         mended: false,
     };
-    let result = play.run(progress);
-    play.note(progress);
+    let result = play.run(outcome);
+    play.note(outcome);
     result
 }
 
 impl Play<'_> {
-    fn note(&self, progress: &mut Progress) {
-        progress.stats.events = self.world.events();
-        progress.stats.faults = self.faults;
-        progress.stats.elections = self.truth.elections();
-        progress.stats.committed = self.truth.end().0 as u64;
-        progress.stats.acknowledged = self.acknowledged;
-        progress.fingerprint = self.world.fingerprint();
-        progress.planned = self.planned;
+    fn note(&self, outcome: &mut Outcome) {
+        outcome.stats.events = self.world.events();
+        outcome.stats.faults = self.faults;
+        outcome.stats.elections = self.truth.elections();
+        outcome.stats.committed = self.truth.end().0 as u64;
+        outcome.fingerprint = self.world.fingerprint();
+        outcome.planned = self.planned;
     }
 
     /// The machine of those who ask: it has no clock that matters, and nothing befalls it.
@@ -166,16 +152,16 @@ impl Play<'_> {
         self.setup.nodes()
     }
 
-    fn run(&mut self, progress: &mut Progress) -> Result<(), Violation> {
+    fn run(&mut self, outcome: &mut Outcome) -> Result<(), Violation> {
         for machine in 0..=self.clients() {
             self.start(machine)?;
         }
         self.world.plan(SECOND, 0);
         while self.world.events() < self.asked.events {
             self.step(Micros::MAX)?;
-            self.note(progress);
+            self.note(outcome);
         }
-        tell!(self.story, self.world.now(), "all faults end");
+        self.story.tell(self.world.now(), format_args!("all faults end"));
         self.mended = true;
         self.world.mend();
         for node in &mut self.nodes {
@@ -187,7 +173,7 @@ impl Play<'_> {
             for _ in 0..32 {
                 self.step(until)?;
             }
-            self.note(progress);
+            self.note(outcome);
             match self.unsettled() {
                 None => return Ok(()),
                 Some(what) if self.world.now() >= until || self.world.events() >= events => {
@@ -261,16 +247,16 @@ impl Play<'_> {
     fn check(&mut self, machine: Machine) -> Result<(), Violation> {
         let node = &mut self.nodes[usize::from(machine)];
         let Some(raft) = &node.raft else { return Ok(()) };
-        let quorum = if node.news.is_empty() { None } else { Some(raft.quorum().clone()) };
-        for News::Committed(end) in std::mem::take(&mut node.news) {
-            let Some(quorum) = &quorum else { continue };
+        if node.news.is_empty() {
+            return Ok(());
+        }
+        let (quorum, epoch) = (raft.quorum().clone(), raft.epoch());
+        for end in std::mem::take(&mut node.news) {
             let Some(batch) = self.truth.batch(end) else { continue };
-            let epoch =
-                self.nodes[usize::from(machine)].raft.as_ref().map(flowstone_raft::Raft::epoch);
-            if Some(batch.epoch) != epoch {
+            if batch.epoch != epoch {
                 broken!(
                     "a leader commits older epochs only with its own (Raft, 5.4.2)",
-                    "{machine}, leader of {epoch:?}, commits up to {end}, a batch of {}",
+                    "{machine}, leader of {epoch}, commits up to {end}, a batch of {}",
                     batch.epoch
                 );
             }
@@ -283,7 +269,6 @@ impl Play<'_> {
                     quorum.len()
                 );
             }
-            self.acknowledged = self.acknowledged.max(end.0 as u64);
         }
         Ok(())
     }
@@ -297,48 +282,38 @@ impl Play<'_> {
         self.planned = number + 1;
         let now = self.world.now();
         self.world.plan(now + self.setup.climate.gap(&mut random), number + 1);
-        let deed = self.deed(&mut random);
         if !self.asked.keep.keeps(number) {
             return;
         }
         self.faults += 1;
-        match deed {
-            Deed::Fault(fault) => self.fault(fault),
-            Deed::Add(machine) => {
-                tell!(self.story, now, "somebody asks that {machine} vote");
-                let myself = voter(machine, directory(machine));
-                self.ask(&Request::AddRaftVoter(
-                    AddRaftVoterRequest::default()
-                        .with_cluster_id(Some(CLUSTER.into()))
-                        .with_timeout_ms(5_000)
-                        .with_voter_id(machine.into())
-                        .with_voter_directory_id(directory(machine))
-                        .with_listeners(myself.endpoints.into_iter().map(Into::into).collect()),
-                ));
-            }
-            Deed::Remove(machine) => {
-                tell!(self.story, now, "somebody asks that {machine} vote no more");
-                self.ask(&Request::RemoveRaftVoter(
-                    RemoveRaftVoterRequest::default()
-                        .with_cluster_id(Some(CLUSTER.into()))
-                        .with_voter_id(machine.into())
-                        .with_voter_directory_id(directory(machine)),
-                ));
-            }
+        let controllers = u64::from(self.setup.voters + self.setup.spares);
+        let is_dynamic = self.setup.kraft_version == 1;
+        match random.below(100) {
+            0..12 if is_dynamic => self.add_voter(random.below(controllers) as Machine),
+            12..20 if is_dynamic => self.remove_voter(random.below(controllers) as Machine),
+            _ => self.fault(self.setup.climate.fault(self.setup.nodes().into(), &mut random)),
         }
     }
 
-    fn deed(&self, random: &mut Random) -> Deed {
-        let controllers = u64::from(self.setup.voters + self.setup.spares);
-        match random.below(100) {
-            0..12 if self.setup.kraft_version == 1 => {
-                Deed::Add(random.below(controllers) as Machine)
-            }
-            12..20 if self.setup.kraft_version == 1 => {
-                Deed::Remove(random.below(controllers) as Machine)
-            }
-            _ => Deed::Fault(self.setup.climate.fault(u64::from(self.setup.nodes()), random)),
-        }
+    fn add_voter(&mut self, machine: Machine) {
+        self.story.tell(self.world.now(), format_args!("somebody asks that {machine} vote"));
+        let myself = voter(machine, directory(machine));
+        let request = AddRaftVoterRequest::default()
+            .with_cluster_id(Some(CLUSTER.into()))
+            .with_timeout_ms(5_000)
+            .with_voter_id(machine.into())
+            .with_voter_directory_id(directory(machine))
+            .with_listeners(myself.endpoints.into_iter().map(Into::into).collect());
+        self.ask(&Request::AddRaftVoter(request));
+    }
+
+    fn remove_voter(&mut self, machine: Machine) {
+        self.story.tell(self.world.now(), format_args!("somebody asks that {machine} not vote"));
+        let request = RemoveRaftVoterRequest::default()
+            .with_cluster_id(Some(CLUSTER.into()))
+            .with_voter_id(machine.into())
+            .with_voter_directory_id(directory(machine));
+        self.ask(&Request::RemoveRaftVoter(request));
     }
 
     /// Asks every node: the leader will do it.
@@ -353,7 +328,7 @@ impl Play<'_> {
 
     fn fault(&mut self, fault: Fault) {
         let now = self.world.now();
-        tell!(self.story, now, "{}", fault.told(|machine| machine.to_string()));
+        self.story.tell(now, format_args!("{}", fault.told()));
         let network = &mut self.world.network;
         match fault {
             Fault::Cut { from, to, length } => network.cut(from, to, now + length),
