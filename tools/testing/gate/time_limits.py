@@ -38,6 +38,8 @@ def has_upper_limit(assertion: str, measured: list[str]) -> bool:
 
 def upper_limits(text: str) -> Iterator[int]:
     """The numbers of the lines at which an assertion with an upper limit begins, outside a timing test."""
+    if not re.search("elapsed|monotonic|perf_counter", text):  # Most files read no clock, and the search below is slow.
+        return
     is_marked = is_timing = False
     measured: list[str] = []
     lines = [STRING_OR_COMMENT.sub("", line).rstrip() for line in text.splitlines()]
