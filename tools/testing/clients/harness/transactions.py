@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition  # type: ignore[import-not-found]
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition  # type: ignore[import-not-found]
 
 from harness.until import HANG_SECONDS
 
@@ -36,19 +36,24 @@ def error_of(call: Callable[[], object]) -> KafkaError | None:
 
 def read(bootstrap: str, topic: str, partition: int = 0, level: str = "read_committed") -> list[str]:
     """The values that a consumer gets now, up to the last stable offset or the high watermark."""
+    return [message.value().decode() for message in messages(bootstrap, topic, partition, level)]
+
+
+def messages(bootstrap: str, topic: str, partition: int = 0, level: str = "read_committed") -> list[Message]:
+    """The same, as whole records."""
     settings = {"group.id": "reader", "enable.auto.commit": False, "enable.partition.eof": True, "isolation.level": level, "fetch.wait.max.ms": 20}
     consumer = Consumer({"bootstrap.servers": bootstrap, "log_level": 0, **settings})
     consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
-    values: list[str] = []
+    found: list[Message] = []
     try:
         while True:
             message = consumer.poll(HANG_SECONDS)
             if message is None:
-                raise AssertionError(f"{topic}-{partition}: nothing after {values[-1:]}")
+                raise AssertionError(f"{topic}-{partition}: nothing after {[last.value() for last in found[-1:]]}")
             if message.error() is None:
-                values.append(message.value().decode())
+                found.append(message)
             elif message.error().code() == KafkaError._PARTITION_EOF:
-                return values
+                return found
             else:
                 raise KafkaException(message.error())
     finally:

@@ -443,7 +443,7 @@ def test_a_slow_first_copy_is_in_doubt_if_the_source_has_lost_one_of_its_records
         assert producer.flush(120) == 0
 
     def keys():
-        return [line for line in do(user, f"consume {name} --from beginning --exit -f json").splitlines() if '"value":null' in line or '"anna"' in line]
+        return [record.key() for record in transactions.messages(open_node.bootstrap, name) if record.value() is None or record.key() == b"anna"]
 
     # The backup fetches no more until the store has taken a full segment.
     write("anna", "value")
