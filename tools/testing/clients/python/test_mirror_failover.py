@@ -929,6 +929,8 @@ def test_an_acl_that_is_revoked_while_no_mirror_runs_is_removed(sites: Sites, ne
     mirror = new_mirror(IDENTITY)
     mirror.start()
     eventually(lambda: f'"key":"{name}"' in b.cli.run("consume mm2-acls.internal --from beginning --exit -f json").stdout)
+    # The mirror lists the ACLs before it creates the topic.
+    eventually(mirror.has_caught_up)
     mirror.stop()
     a.cli(f"acls remove {reader} --yes")
     mirror.rows("promote --to b --all")
