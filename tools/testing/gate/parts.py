@@ -36,6 +36,7 @@ GATE_SEEDS = {
     "storage": 0,
     "follower": 0,
     "broker": 0,
+    "classic-group": 4,
     "cluster": 0,
     "races": 3,
     "stalls": 4,

@@ -28,7 +28,7 @@ STORE_SCENARIO = "conflicts"
 STORE_TESTS = TARGET / "store-tests"
 ENTRIES = tomllib.loads((HERE / "mutants.toml").read_text())
 CONFLICT = {"scenario": STORE_SCENARIO, "seeds": 1, "file": "storage/log/src/activities.rs", "replace": ""}
-MUTANTS: list[Mutant] = ENTRIES["mutant"] + [
+MUTANTS: list[Mutant] = [entry | {"scenario": scenario} for scenario, entries in ENTRIES["mutant"].items() for entry in entries] + [
     CONFLICT | {"name": f"{pair.replace(',', ' and')} run at once", "rule": test, "find": f"({pair}),"} for pair, test in ENTRIES["conflicts"].items()
 ]
 

@@ -8,12 +8,16 @@ use flowstone_batch::BatchBuilder;
 use flowstone_links::{Address, CallError, Link, Security};
 use flowstone_metadata::ResourceKind;
 use flowstone_runtime::wall_clock;
-use flowstone_types::{Offset, Uuid};
+use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, Offset, Uuid};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use flowstone_wire::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
+use flowstone_wire::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic,
+};
+use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
 };
@@ -33,12 +37,20 @@ use flowstone_wire::messages::offset_commit_request::{
 };
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use flowstone_wire::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use flowstone_wire::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use flowstone_wire::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic,
+};
 use flowstone_wire::messages::{
-    AddPartitionsToTxnRequest, AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest,
-    DeleteRecordsRequest, DeleteTopicsRequest, ElectLeadersRequest, FetchRequest,
-    FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, ListOffsetsRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, ProducerId,
-    TransactionalId,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AlterPartitionReassignmentsRequest,
+    AlterReplicaLogDirsRequest, BrokerId, CreateAclsRequest, CreateTopicsRequest,
+    DeleteRecordsRequest, DeleteTopicsRequest, ElectLeadersRequest, EndTxnRequest, FetchRequest,
+    FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    ListOffsetsRequest, MetadataRequest, MetadataResponse, OffsetCommitRequest, OffsetFetchRequest,
+    ProduceRequest, ProduceResponse, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    WriteTxnMarkersRequest,
 };
 use flowstone_wire::{string, topic_name};
 
@@ -81,6 +93,26 @@ impl Client {
             response => response,
         }
     }
+}
+
+/// The address that a response gives for a broker.
+pub fn address_of(host: &str, port: i32) -> SocketAddr {
+    SocketAddr::new(
+        host.parse().expect("simulated machines are known by their addresses"),
+        port as u16,
+    )
+}
+
+/// The leader epoch of a partition of the first topic, and its leader if it has one.
+pub fn leader_in(told: &MetadataResponse, index: i32) -> Option<(i32, Option<SocketAddr>)> {
+    let found = told.topics.first()?.partitions.iter().find(|it| it.partition_index == index)?;
+    let leader = told.brokers.iter().find(|it| it.node_id == found.leader_id);
+    Some((found.leader_epoch, leader.map(|it| address_of(&it.host, it.port))))
+}
+
+/// The error of the first partition.
+pub fn produce_error(response: &ProduceResponse) -> i16 {
+    response.responses[0].partition_responses[0].error_code
 }
 
 /// A link with this `client.id`, which connects with its first request. Its requests may overlap.
@@ -214,19 +246,97 @@ pub fn offset_fetch_request(group: &str, topic: &str, partition: i32) -> OffsetF
     OffsetFetchRequest::default().with_group_id(GroupId(string(group))).with_topics(topics)
 }
 
-/// Adds a partition to the transaction of a producer id and its epoch, up to version 3.
-pub fn add_partition_request(
-    transaction: TransactionalId,
-    (producer, epoch): (ProducerId, i16),
+/// Asks for a new producer id, or for the next epoch of a transactional id.
+pub fn init_request(transaction: Option<&str>, timeout_ms: i32) -> InitProducerIdRequest {
+    let request = InitProducerIdRequest::default().with_transaction_timeout_ms(timeout_ms);
+    request.with_transactional_id(transaction.map(transactional_id))
+}
+
+/// A transactional id.
+pub fn transactional_id(name: &str) -> TransactionalId {
+    TransactionalId(string(name))
+}
+
+/// A transactional id, with the producer id and the epoch that it has.
+#[derive(Clone, Copy)]
+pub struct Transactor<'a>(pub &'a str, pub i64, pub i16);
+
+impl Transactor<'_> {
+    /// Adds one partition of each topic to its transaction, up to version 3.
+    pub fn add(self, topics: &[&str], partition: i32) -> AddPartitionsToTxnRequest {
+        let topic = AddPartitionsToTxnTopic::default().with_partitions(vec![partition]);
+        let topics = topics.iter().map(|name| topic.clone().with_name(topic_name(name)));
+        AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(transactional_id(self.0))
+            .with_v3_and_below_producer_id(ProducerId(self.1))
+            .with_v3_and_below_producer_epoch(self.2)
+            .with_v3_and_below_topics(topics.collect())
+    }
+
+    /// Commits the offset of partition 0 in its transaction.
+    pub fn commit_offset(self, group: &str, topic: &str, offset: i64) -> TxnOffsetCommitRequest {
+        let offset = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
+        let topic = TxnOffsetCommitRequestTopic::default().with_name(topic_name(topic));
+        TxnOffsetCommitRequest::default()
+            .with_transactional_id(transactional_id(self.0))
+            .with_producer_id(ProducerId(self.1))
+            .with_producer_epoch(self.2)
+            .with_group_id(GroupId(string(group)))
+            .with_generation_id_or_member_epoch(-1)
+            .with_topics(vec![topic.with_partitions(vec![offset])])
+    }
+
+    /// Commits or aborts its transaction.
+    pub fn end(self, is_commit: bool) -> EndTxnRequest {
+        EndTxnRequest::default()
+            .with_transactional_id(transactional_id(self.0))
+            .with_producer_id(ProducerId(self.1))
+            .with_producer_epoch(self.2)
+            .with_committed(is_commit)
+    }
+
+    /// The marker with which a coordinator ends its transaction in one partition.
+    pub fn marker(self, topic: &str, partition: i32, is_commit: bool) -> WriteTxnMarkersRequest {
+        let topic = WritableTxnMarkerTopic::default().with_name(topic_name(topic));
+        let marker = WritableTxnMarker::default()
+            .with_producer_id(ProducerId(self.1))
+            .with_producer_epoch(self.2)
+            .with_transaction_result(is_commit)
+            .with_topics(vec![topic.with_partition_indexes(vec![partition])]);
+        WriteTxnMarkersRequest::default().with_markers(vec![marker])
+    }
+}
+
+/// The error of [`Transactor::add`]. A topic that has no error of its own gets `OPERATION_NOT_ATTEMPTED`, which is higher.
+pub fn add_error(response: &AddPartitionsToTxnResponse) -> i16 {
+    let topics = response.results_by_topic_v3_and_below.iter();
+    topics.map(|it| it.results_by_partition[0].partition_error_code).min().unwrap_or(0)
+}
+
+/// Moves the replicas of these partitions to a log directory.
+pub fn move_request(topic: &str, partitions: Vec<i32>, dir: &str) -> AlterReplicaLogDirsRequest {
+    let topic = AlterReplicaLogDirTopic::default().with_name(topic_name(topic));
+    let dir = AlterReplicaLogDir::default().with_path(string(dir));
+    let dir = dir.with_topics(vec![topic.with_partitions(partitions)]);
+    AlterReplicaLogDirsRequest::default().with_dirs(vec![dir])
+}
+
+/// Creates an ACL for a user and a topic.
+pub fn acl_request(
+    user: &str,
+    permission: AclPermission,
+    operation: AclOperation,
     topic: &str,
-    partition: i32,
-) -> AddPartitionsToTxnRequest {
-    let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(topic));
-    AddPartitionsToTxnRequest::default()
-        .with_v3_and_below_transactional_id(transaction)
-        .with_v3_and_below_producer_id(producer)
-        .with_v3_and_below_producer_epoch(epoch)
-        .with_v3_and_below_topics(vec![topic.with_partitions(vec![partition])])
+) -> CreateAclsRequest {
+    let acl = AclCreation::default()
+        .with_principal(string(format!("User:{user}")))
+        .with_host(string("*"))
+        .with_resource_name(string(topic))
+        .with_resource_type(AclResource::Topic.number())
+        .with_resource_pattern_type(AclPattern::Literal.number())
+        .with_operation(operation.number())
+        .with_permission_type(permission.number());
+    CreateAclsRequest::default().with_creations(vec![acl])
 }
 
 /// Sets a config, or deletes it.

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_runtime::random_u64;
+use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::list_offsets_response::ListOffsetsPartitionResponse;
 
-use crate::client::{Client, list_offsets_request, metadata_request};
-use crate::workload::TOPIC;
+use crate::client::{Client, address_of, leader_in, list_offsets_request, metadata_request};
+use crate::workload::{TOPIC, code, pause};
 
 /// How long a client waits for an answer before it takes another connection.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -19,12 +20,6 @@ const METADATA_ATTEMPTS: u32 = 3;
 const LATEST: i64 = -1;
 /// ListOffsets: the broker does not check the leader epoch.
 const ANY_EPOCH: i32 = -1;
-
-/// What one broker knows of the leader of a partition.
-struct Leadership {
-    epoch: Option<i32>,
-    leader: Option<SocketAddr>,
-}
 
 pub(crate) struct Link {
     servers: Rc<[SocketAddr]>,
@@ -52,13 +47,31 @@ impl Link {
         answer
     }
 
+    /// Sends a request again after each retriable error. It must succeed in the end.
+    pub async fn have_done<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        code_of: impl Fn(&R::Response) -> i16,
+    ) -> R::Response {
+        loop {
+            if let Some(response) = self.ask(version, request).await {
+                match code(code_of(&response)) {
+                    ErrorCode::None => return response,
+                    code => assert!(code.is_retriable(), "API {}: {code:?}", R::KEY),
+                }
+            }
+            pause(100).await;
+        }
+    }
+
     /// Goes to the leader of a partition, as far as this broker knows it. A single broker leads all.
     pub async fn find_leader(&mut self, partition: i32) {
         if self.servers.len() == 1 {
             return;
         }
         match self.leadership(partition).await {
-            Some(Leadership { leader: Some(address), .. }) => self.move_to(address),
+            Some((_, Some(address))) => self.move_to(address),
             Some(_) => self.move_to_any(),
             None => {}
         }
@@ -79,7 +92,7 @@ impl Link {
                 }
             }
         }
-        let newest = known.iter().max_by_key(|it| it.epoch).and_then(|it| it.leader);
+        let newest = known.iter().max_by_key(|(epoch, _)| *epoch).and_then(|(_, leader)| *leader);
         if let Some(other) = newest.filter(|leader| *leader != self.address) {
             self.move_to(other);
             return true;
@@ -108,17 +121,10 @@ impl Link {
         Some(response.topics.first()?.partitions[0].clone())
     }
 
-    /// Asks this broker who leads a partition. `None` if it does not answer.
-    async fn leadership(&mut self, partition: i32) -> Option<Leadership> {
+    /// Asks this broker for the leader epoch and the leader of a partition. `None` if it does not answer.
+    async fn leadership(&mut self, partition: i32) -> Option<(i32, Option<SocketAddr>)> {
         let response = self.ask(8, &metadata_request(TOPIC)).await?;
-        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let told = partitions.find(|it| it.partition_index == partition);
-        let id = told.map(|it| it.leader_id);
-        let leader = response.brokers.iter().find(|broker| Some(broker.node_id) == id);
-        Some(Leadership {
-            epoch: told.map(|it| it.leader_epoch),
-            leader: leader.map(|broker| address_of(&broker.host, broker.port)),
-        })
+        Some(leader_in(&response, partition).unwrap_or((ANY_EPOCH, None)))
     }
 
     /// Goes to this broker, if it is one of several.
@@ -138,11 +144,6 @@ impl Link {
     fn move_to_any(&mut self) {
         (self.client, self.address) = (None, any(&self.servers));
     }
-}
-
-fn address_of(host: &str, port: i32) -> SocketAddr {
-    let ip = host.parse().expect("simulated machines are known by their addresses");
-    SocketAddr::new(ip, port as u16)
 }
 
 fn any(servers: &[SocketAddr]) -> SocketAddr {

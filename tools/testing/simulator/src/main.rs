@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use flowstone_simulator::crash_points;
 use flowstone_simulator::parts::{Detail, play_history, play_part, report};
+use flowstone_simulator::scenarios::SCENARIOS;
 use flowstone_simulator::scenarios::swarm::History;
-use flowstone_simulator::scenarios::{CRASH_POINTS, SCENARIOS};
 use flowstone_simulator::seeds::{TRACE_LINES, report_crashes};
 
 /// The daemon's allocator.
@@ -71,16 +72,16 @@ fn main() -> ExitCode {
     let mut chosen = SCENARIOS.iter().filter(|scenario| wanted(scenario.name));
     let play = if arguments.one_process { play_part } else { report };
     let mut passed = chosen.all(|scenario| play(scenario, seeds.clone(), detail));
-    if passed && wanted(CRASH_POINTS.name) {
+    if passed && wanted(crash_points::NAME) {
         let seeds = match arguments.scenario {
             Some(_) => seeds,
             None => seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(CRASHING_EVERY),
         };
-        passed = report_crashes(&CRASH_POINTS, seeds, arguments.points);
+        passed = report_crashes(seeds, arguments.points);
     }
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn names() -> Vec<&'static str> {
-    SCENARIOS.iter().map(|scenario| scenario.name).chain([CRASH_POINTS.name]).collect()
+    SCENARIOS.iter().map(|scenario| scenario.name).chain([crash_points::NAME]).collect()
 }

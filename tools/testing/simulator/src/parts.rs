@@ -26,7 +26,7 @@ pub struct Detail {
 /// Plays seeds in this process. Prints their counts for [`report`], or the first failure. Returns whether all went well.
 pub fn play_part(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
     let name = scenario.name;
-    match run(scenario, seeds, detail.trace_lines) {
+    match run(scenario.play, seeds, detail.trace_lines) {
         Ok(Stats { events, sent, acknowledged, crashes, power_losses, .. }) => {
             println!("{events} {sent} {acknowledged} {crashes} {power_losses}");
             for (key, runs) in swarm::report::take() {
@@ -64,7 +64,6 @@ fn tell(name: &str, failure: &Failure, history: Option<&swarm::History>, detail:
 
 /// Plays seeds and prints their sums, or the first failure. Returns whether all went well.
 pub fn report(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
-    println!("{}: {}", scenario.name, scenario.about);
     let (begun, count) = (Instant::now(), seeds.end - seeds.start);
     let (left, played) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let next = || {

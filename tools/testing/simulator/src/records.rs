@@ -4,7 +4,7 @@
 //! [`RecordId`]; its time follows from the [`Times`] of its partition.
 
 use bytes::Bytes;
-use flowstone_batch::{BatchBuilder, Codec, Limits, batches, crc_ok, records};
+use flowstone_batch::{BatchBuilder, Codec, Limits, Record, batches, crc_ok, records};
 use flowstone_history::{Given, Made, PartitionHistory, RecordId};
 use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{Offset, ProducerId, Timestamp};
@@ -113,6 +113,11 @@ impl Batch {
     }
 }
 
+/// The records of one batch, which must be valid.
+pub fn records_of(batch: &Bytes) -> Vec<Record> {
+    records(batch, &Limits::default()).and_then(Iterator::collect).expect("the batch is valid")
+}
+
 /// The records of `bytes` from offset `position` on, which must follow each other without a gap.
 /// What `judge` is given is whole by its checksum.
 pub fn read_all(
@@ -122,11 +127,9 @@ pub fn read_all(
 ) -> Vec<(i64, RecordId)> {
     let mut read = Vec::new();
     for batch in batches(bytes) {
-        let (at, header, batch) = batch.expect("whole batches are served");
+        let (_, header, batch) = batch.expect("whole batches are served");
         assert!(crc_ok(batch), "a torn batch was served at offset {}", header.base_offset);
-        let batch = bytes.slice(at..at + batch.len());
-        for record in records(&batch, &Limits::default()).expect("a batch of records") {
-            let record = record.expect("a record");
+        for record in records_of(&bytes.slice_ref(batch)) {
             let (offset, expected) = (record.offset.0, position + read.len() as i64);
             if offset < position {
                 continue; // The batch begins before what was asked for.

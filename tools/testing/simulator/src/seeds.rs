@@ -10,6 +10,7 @@ use std::time::Instant;
 use flowstone_runtime::sim::World;
 use flowstone_store::CommitStats;
 
+use crate::crash_points;
 use crate::daemon_log::traced;
 
 /// Every how many seeds one is run twice: both runs must take the same path.
@@ -25,21 +26,8 @@ const REPEATS_MAX: u32 = 50;
 pub struct Scenario {
     /// Its name on the command line.
     pub name: &'static str,
-    /// What it is about.
-    pub about: &'static str,
     /// Plays it.
     pub play: fn(&World) -> Stats,
-}
-
-/// Many worlds for one seed: a life is recorded, and then ended at each of its moments.
-#[derive(Clone, Copy)]
-pub struct Crashing {
-    /// Its name on the command line.
-    pub name: &'static str,
-    /// What it is about.
-    pub about: &'static str,
-    /// Plays a seed's life and tries up to so many crash points in it. Panics where one is wrong.
-    pub play: fn(u64, u64) -> Stats,
 }
 
 /// What happened in a run, or in many.
@@ -53,10 +41,6 @@ pub struct Stats {
     pub crashes: u64,
     /// Machines that lost power.
     pub power_losses: u64,
-    /// Generations of a consumer group.
-    pub generations: u64,
-    /// Topics that came and went.
-    pub topics: u64,
     /// Crash points that were tried.
     pub points: u64,
     /// Events of the simulation.
@@ -71,8 +55,6 @@ impl std::ops::AddAssign for Stats {
         self.acknowledged += other.acknowledged;
         self.crashes += other.crashes;
         self.power_losses += other.power_losses;
-        self.generations += other.generations;
-        self.topics += other.topics;
         self.points += other.points;
         self.events += other.events;
         self.commits += other.commits;
@@ -90,16 +72,20 @@ pub struct Failure {
     pub trace: String,
 }
 
-/// Runs `scenario` for each of `seeds`, up to the first failure, of which it keeps so many events.
-pub fn run(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> Result<Stats, Failure> {
+/// Runs `play` for each of `seeds`, up to the first failure, of which it keeps so many events.
+pub fn run(
+    play: fn(&World) -> Stats,
+    seeds: Range<u64>,
+    trace_lines: usize,
+) -> Result<Stats, Failure> {
     let mut total = Stats::default();
     for seed in seeds {
-        let traced = |it| if trace_lines == 0 { it } else { replay(scenario, seed, trace_lines) };
-        let (stats, hash) = once(&scenario.play, seed, 0).map_err(traced)?;
+        let traced = |it| if trace_lines == 0 { it } else { replay(play, seed, trace_lines) };
+        let (stats, hash) = once(&play, seed, 0).map_err(traced)?;
         if seed.is_multiple_of(TWICE_EVERY) {
-            let again = once(&scenario.play, seed, 0).map_err(traced)?;
+            let again = once(&play, seed, 0).map_err(traced)?;
             if again != (stats, hash) {
-                return Err(two_paths(scenario, seed));
+                return Err(two_paths(play, seed));
             }
         }
         total += stats;
@@ -108,20 +94,20 @@ pub fn run(scenario: &Scenario, seeds: Range<u64>, trace_lines: usize) -> Result
 }
 
 /// Runs a seed that failed once more, with its trace.
-fn replay(scenario: &Scenario, seed: u64, trace_lines: usize) -> Failure {
-    once(&scenario.play, seed, trace_lines).err().unwrap_or_else(|| {
+fn replay(play: fn(&World) -> Stats, seed: u64, trace_lines: usize) -> Failure {
+    once(&play, seed, trace_lines).err().unwrap_or_else(|| {
         let message = "failed, and did not when it was run again: not deterministic".to_owned();
         Failure { seed, message, trace: String::new() }
     })
 }
 
 /// Runs a seed that took two paths until it does so again, and shows where they part.
-fn two_paths(scenario: &Scenario, seed: u64) -> Failure {
+fn two_paths(play: fn(&World) -> Stats, seed: u64) -> Failure {
     let message = "two runs take different paths".to_owned();
     let whole = |_| {
         let world = World::new(seed);
         world.keep_trace(usize::MAX);
-        let _ = quietly(|| catch_unwind(AssertUnwindSafe(|| (scenario.play)(&world))));
+        let _ = quietly(|| catch_unwind(AssertUnwindSafe(|| play(&world))));
         world.trace()
     };
     let first = whole(0);
@@ -193,15 +179,15 @@ fn text(panic: &(dyn Any + Send)) -> String {
 
 /// Tries up to `points` crash points in the lives of each of `seeds`, and prints: for the command line.
 /// Whether all went well.
-pub fn report_crashes(crashing: &Crashing, seeds: Range<u64>, points: u64) -> bool {
-    println!("{}: {}", crashing.name, crashing.about);
+pub fn report_crashes(seeds: Range<u64>, points: u64) -> bool {
+    let name = crash_points::NAME;
     let (begun, count, mut total) = (Instant::now(), seeds.end - seeds.start, Stats::default());
     for seed in seeds {
-        let played = quietly(|| catch_unwind(|| (crashing.play)(seed, points)));
+        let played = quietly(|| catch_unwind(|| crash_points::play(seed, points)));
         match played {
             Ok(stats) => total += stats,
             Err(panic) => {
-                let (name, message, place) = (crashing.name, text(&*panic), PLACE.take());
+                let (message, place) = (text(&*panic), PLACE.take());
                 println!("{name}: seed {seed} failed: {message}{place}");
                 println!("{name}: {} crash points in the seeds before it", total.points);
                 println!(
@@ -213,9 +199,8 @@ pub fn report_crashes(crashing: &Crashing, seeds: Range<u64>, points: u64) -> bo
         }
     }
     println!(
-        "{}: {count} seeds in {:.1} s, {} crash points, {} acknowledgements recorded: each recovery found \
+        "{name}: {count} seeds in {:.1} s, {} crash points, {} acknowledgements recorded: each recovery found \
          all of them, and the second one the same",
-        crashing.name,
         begun.elapsed().as_secs_f64(),
         total.points,
         total.acknowledged,

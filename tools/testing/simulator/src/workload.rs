@@ -10,18 +10,19 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_runtime::sim::Control;
-use flowstone_runtime::{now, random_u64, sleep, wall_clock};
+use flowstone_runtime::sim::{Control, MachineId};
+use flowstone_runtime::{local, now, random_u64, sleep, wall_clock};
 use flowstone_types::Instant;
 use flowstone_wire::ErrorCode;
-use flowstone_wire::messages::InitProducerIdRequest;
 
 use crate::client::{
-    commit_request, create_request, find_coordinator_request, offset_fetch_request, produce_request,
+    commit_request, create_request, find_coordinator_request, init_request, offset_fetch_request,
+    produce_request,
 };
 use crate::consumers::Consumer;
 use crate::link::{ANSWER_WITHIN, Link};
 use crate::records::Style;
+use crate::seeds::Stats;
 use flowstone_history::{Commits, PartitionHistory, RecordId, Retention, Violation};
 
 /// The topic that all clients use.
@@ -212,10 +213,12 @@ impl Workload {
     }
 
     /// Records sent, and records acknowledged.
-    pub fn counts(&self) -> (u64, u64) {
+    pub fn counts(&self) -> Stats {
         let partitions = self.partitions.borrow();
         let counts = partitions.values().map(PartitionHistory::counts);
-        counts.fold((0, 0), |all, one| (all.0 + one.0 as u64, all.1 + one.1 as u64))
+        let (sent, acknowledged) =
+            counts.fold((0, 0), |all, one| (all.0 + one.0 as u64, all.1 + one.1 as u64));
+        Stats { sent, acknowledged, ..Stats::default() }
     }
 
     /// Makes the topic; it is there afterwards.
@@ -248,7 +251,11 @@ impl Workload {
     async fn produce(&self, number: u32) {
         let idempotent = number % 3 != 2;
         let mut link = Link::new(&self.servers);
-        let identity = if idempotent { Some(self.identity(&mut link).await) } else { None };
+        let mut identity = None;
+        if idempotent {
+            let given = link.have_done(1, &init_request(None, 60_000), |it| it.error_code).await;
+            identity = Some((given.producer_id.0, given.producer_epoch));
+        }
         let mut next = vec![0_u32; self.plan.partitions.len()];
         while !self.stopping.get() {
             let partition = (random_u64() % next.len() as u64) as i32;
@@ -258,24 +265,6 @@ impl Workload {
             self.send(&mut link, number, partition, ids.collect(), identity).await;
             next[partition as usize] += count;
             self.rest().await;
-        }
-    }
-
-    async fn identity(&self, link: &mut Link) -> (i64, i16) {
-        let mut request = InitProducerIdRequest::default();
-        request.transactional_id = None;
-        request.transaction_timeout_ms = 60_000;
-        loop {
-            if let Some(response) = link.ask(1, &request).await {
-                match code(response.error_code) {
-                    ErrorCode::None => return (response.producer_id.0, response.producer_epoch),
-                    code if code.is_retriable() => {
-                        self.control.note(format_args!("identity: {code:?}"));
-                    }
-                    code => panic!("no producer id: {code:?}"),
-                }
-            }
-            pause(100).await;
         }
     }
 
@@ -464,10 +453,22 @@ fn group(partition: i32) -> String {
     format!("readers-{partition}")
 }
 
-pub(crate) fn code(number: i16) -> ErrorCode {
+/// The error with this number.
+pub fn code(number: i16) -> ErrorCode {
     ErrorCode::from_number(number).expect("one of Kafka's error codes")
 }
 
 pub(crate) async fn pause(ms_max: u64) {
     sleep(Duration::from_micros(random_u64() % (ms_max * 1_000 + 1))).await;
+}
+
+/// Starts a task on a machine. The receiver gets its result.
+pub(crate) fn start_on<T: 'static>(
+    control: &Control,
+    machine: MachineId,
+    task: impl Future<Output = T> + 'static,
+) -> local::Receiver<T> {
+    let (done, ended) = local::oneshot();
+    control.spawn_on(machine, async move { drop(done.send(task.await)) });
+    ended
 }

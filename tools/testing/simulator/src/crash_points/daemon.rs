@@ -4,32 +4,28 @@
 //! moment some have happened and at most one may have, and a broker that is started from there must
 //! show just that.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::rc::Rc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_history::RecordId;
+use flowstone_metadata::ResourceKind;
 use flowstone_runtime::sim::{Control, Image, Moment, World};
 use flowstone_runtime::sleep;
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::{DescribeConfigsRequest, MetadataRequest};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::string;
+use futures_lite::future::or;
 
 use super::{MOMENTS_IN_RECOVERY, Recorded, Seeds, Way};
 use crate::client::{
     alteration, commit_request, create_request, delete_request, fetch_request,
-    find_coordinator_request, offset_fetch_request, one_record, produce_request,
+    find_coordinator_request, offset_fetch_request, one_record, produce_error, produce_request,
 };
 use crate::link::Link;
 use crate::records::read_all;
-use crate::scenarios::broker::start;
+use crate::scenarios::broker::{Dev, FIXED, QUICK};
 use crate::seeds::Stats;
-use crate::workload::code;
-use flowstone_metadata::ResourceKind;
 
-const PORT: u16 = 9092;
 const MEMORY_BYTES: u64 = 64 << 20;
 /// Topics that come and go.
 const TOPICS: u64 = 3;
@@ -38,8 +34,6 @@ const DEEDS: u64 = 25;
 /// The config that is set: to this and more, which deletes nothing.
 const CONFIG: &str = "retention.ms";
 const CONFIG_MIN: u64 = 10_000_000_000;
-/// A topic, where configs are asked for.
-const TOPIC_RESOURCE: i8 = 2;
 /// How long a broker may take to be there, and to answer, in virtual time.
 const ANSWERS_WITHIN: Duration = Duration::from_mins(5);
 
@@ -112,34 +106,22 @@ impl Life {
     /// Plays the life of `seed`.
     pub fn play(seed: u64, moments_max: usize, stats: &mut Stats) -> (Self, Vec<Moment>) {
         let world = World::new(seed);
-        let (control, machine, other) =
-            (world.control(), world.machine("broker"), world.machine("client"));
-        let address = SocketAddr::new(world.address(machine), PORT);
+        let broker = Dev::new(&world, MEMORY_BYTES);
+        let (control, machine) = (world.control(), broker.machine);
         let shards = 1 + (world.random() % 2) as usize;
-        let deeds: Rc<RefCell<Vec<Deed>>> = Rc::default();
-        let done = deeds.clone();
         world.record_some(machine, moments_max);
-        world.run(async move {
+        let deeds = world.run(async move {
+            let mut deeds = Vec::new();
             for _ in 0..3 {
-                start(&control, machine, shards, MEMORY_BYTES);
-                let (deeds, all, over) = (done.clone(), control.clone(), Rc::new(Cell::new(false)));
-                let told = over.clone();
-                control.spawn_on(other, async move {
-                    let mut asker = Asker { link: Link::new(&[address].into()) };
-                    for _ in 0..DEEDS {
-                        let shown = Shown::after(&deeds.borrow());
-                        let deed = draw(&all, &shown);
-                        let number = deeds.borrow().len() as u64;
-                        deeds.borrow_mut().push(deed);
-                        all.mark(machine, 2 * number + 1);
-                        asker.does(deed, number, &shown).await;
-                        all.mark(machine, 2 * number + 2);
-                        sleep(Duration::from_millis(all.random() % 30)).await;
-                    }
-                    told.set(true);
-                });
-                while !over.get() {
-                    sleep(Duration::from_millis(5)).await;
+                let mut asker = Asker::start(&broker, shards);
+                for _ in 0..DEEDS {
+                    let (shown, number) = (Shown::after(&deeds), deeds.len() as u64);
+                    let deed = draw(&control, &shown);
+                    deeds.push(deed);
+                    control.mark(machine, 2 * number + 1);
+                    asker.does(deed, number, &shown).await;
+                    control.mark(machine, 2 * number + 2);
+                    sleep(Duration::from_millis(control.random() % 30)).await;
                 }
                 match control.random() % 3 {
                     0 => {
@@ -150,9 +132,9 @@ impl Life {
                     _ => control.power_loss(machine),
                 }
             }
+            deeds
         });
         let moments = world.recorded(machine);
-        let deeds = deeds.take();
         stats.acknowledged += deeds.len() as u64;
         stats.events += world.events();
         (Self { seeds: Seeds::after(seed), shards, deeds }, moments)
@@ -162,38 +144,35 @@ impl Life {
     /// these deeds.
     fn once(&self, image: &Image, more: &[Deed], record: bool) -> (Shown, Image, Vec<Moment>) {
         let world = World::new(self.seeds.next());
-        let (control, machine, other) =
-            (world.control(), world.machine("broker"), world.machine("client"));
-        let address = SocketAddr::new(world.address(machine), PORT);
+        let broker = Dev::new(&world, MEMORY_BYTES);
+        let (control, machine) = (world.control(), broker.machine);
         world.insert_disk(machine, image);
         if record {
             world.record_some(machine, MOMENTS_IN_RECOVERY);
         }
         world.set_time_limit(world.now().after(ANSWERS_WITHIN));
-        let place: Rc<RefCell<Option<Shown>>> = Rc::default();
-        let (found, shards, more) = (place.clone(), self.shards, more.to_vec());
-        let done = self.deeds.len() as u64;
-        world.run(async move {
-            start(&control, machine, shards, MEMORY_BYTES);
-            let told = place.clone();
-            control.spawn_on(other, async move {
-                let mut asker = Asker { link: Link::new(&[address].into()) };
+        let (shards, done, more) = (self.shards, self.deeds.len() as u64, more.to_vec());
+        let found = world.run(async move {
+            let mut asker = Asker::start(&broker, shards);
+            let look = async {
                 let before = asker.look().await;
                 let mut shown = before.clone();
                 for (number, deed) in (done..).zip(more) {
                     asker.does(deed, number, &shown).await;
                     shown.does(deed, number);
                 }
-                *told.borrow_mut() = Some(before);
-            });
-            while place.borrow().is_none() {
-                assert!(control.is_running(machine), "the broker does not start");
-                sleep(Duration::from_millis(5)).await;
-            }
+                before
+            };
+            let failure = async {
+                control.ended(machine).await;
+                panic!("the broker does not start")
+            };
+            let found = or(look, failure).await;
             control.crash(machine);
+            found
         });
         let moments = if record { world.recorded(machine) } else { Vec::new() };
-        (found.take().expect("it was there"), world.image(machine), moments)
+        (found, world.image(machine), moments)
     }
 }
 
@@ -252,148 +231,98 @@ struct Asker {
 }
 
 impl Asker {
+    /// Starts the broker.
+    fn start(broker: &Dev, shards: usize) -> Self {
+        broker.start(shards, &[QUICK, &[FIXED]].concat());
+        Self { link: Link::new(&[broker.address].into()) }
+    }
+
     /// Does it, for certain: an answer that leaves it open is asked again.
     async fn does(&mut self, deed: Deed, number: u64, shown: &Shown) {
-        loop {
-            let answer = match deed {
-                Deed::Create(topic) => self.create(topic).await,
-                Deed::Delete(topic) => self.delete(topic).await,
-                Deed::Produce(topic) => self.produce(topic, number).await,
-                Deed::Commit(topic) => self.commit(topic, shown.topics[&topic].len()).await,
-                Deed::Configure(topic) => self.configure(topic, number).await,
-            };
-            match answer {
-                Some(ErrorCode::None) => return,
-                // The broker is not there yet, or not that far.
-                None => {}
-                Some(code) => assert!(
-                    code.is_retriable() || code == ErrorCode::UnknownTopicOrPartition,
-                    "{deed:?}: {code:?}"
-                ),
+        let link = &mut self.link;
+        match deed {
+            Deed::Create(topic) => {
+                let request = create_request(&name(topic), 1, 1, &[]);
+                link.have_done(5, &request, |it| it.topics[0].error_code).await;
             }
-            sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    async fn create(&mut self, topic: u64) -> Option<ErrorCode> {
-        let request = create_request(&name(topic), 1, 1, &[]);
-        Some(code(self.link.ask(5, &request).await?.topics[0].error_code))
-    }
-
-    async fn delete(&mut self, topic: u64) -> Option<ErrorCode> {
-        Some(code(self.link.ask(5, &delete_request(&name(topic))).await?.responses[0].error_code))
-    }
-
-    async fn produce(&mut self, topic: u64, number: u64) -> Option<ErrorCode> {
-        let id = RecordId { producer: 0, number: number as u32 };
-        let request = produce_request(&name(topic), 0, one_record(&id.value(3_000)));
-        let response = self.link.ask(8, &request).await?;
-        Some(code(response.responses[0].partition_responses[0].error_code))
-    }
-
-    async fn commit(&mut self, topic: u64, position: usize) -> Option<ErrorCode> {
-        let request = commit_request(&name(topic), &name(topic), 0, position as i64);
-        let response = self.link.ask(7, &request).await?;
-        let code = code(response.topics[0].partitions[0].error_code);
-        if code != ErrorCode::None {
-            self.link.ask(3, &find_coordinator_request(&name(topic))).await;
-        }
-        Some(code)
-    }
-
-    async fn configure(&mut self, topic: u64, number: u64) -> Option<ErrorCode> {
-        let value = (CONFIG_MIN + number).to_string();
-        let request = alteration((ResourceKind::Topic, &name(topic)), CONFIG, Some(&value));
-        Some(code(self.link.ask(1, &request).await?.responses[0].error_code))
-    }
-
-    /// What [`Asker::configure`] did last.
-    async fn configured(&mut self, topic: u64) -> Option<u64> {
-        let mut of_topic = DescribeConfigsResource::default();
-        (of_topic.resource_type, of_topic.resource_name) = (TOPIC_RESOURCE, string(name(topic)));
-        of_topic.configuration_keys = Some(vec![string(CONFIG)]);
-        let mut request = DescribeConfigsRequest::default();
-        request.resources = vec![of_topic];
-        loop {
-            if let Some(response) = self.link.ask(4, &request).await
-                && let result = &response.results[0]
-                && code(result.error_code) == ErrorCode::None
-            {
-                let value = result.configs[0].value.as_ref().expect("it has a default");
-                let value: u64 = value.parse().expect("a number");
-                return value.checked_sub(CONFIG_MIN);
+            Deed::Delete(topic) => {
+                let request = delete_request(&name(topic));
+                link.have_done(5, &request, |it| it.responses[0].error_code).await;
             }
-            sleep(Duration::from_millis(10)).await;
+            Deed::Produce(topic) => {
+                let value = RecordId { producer: 0, number: number as u32 }.value(3_000);
+                let request = produce_request(&name(topic), 0, one_record(&value));
+                link.have_done(8, &request, produce_error).await;
+            }
+            Deed::Commit(topic) => {
+                let (position, name) = (shown.topics[&topic].len() as i64, name(topic));
+                link.have_done(3, &find_coordinator_request(&name), |it| it.error_code).await;
+                let request = commit_request(&name, &name, 0, position);
+                link.have_done(7, &request, |it| it.topics[0].partitions[0].error_code).await;
+            }
+            Deed::Configure(topic) => {
+                let value = (CONFIG_MIN + number).to_string();
+                let request = alteration((ResourceKind::Topic, &name(topic)), CONFIG, Some(&value));
+                link.have_done(1, &request, |it| it.responses[0].error_code).await;
+            }
         }
     }
 
     /// All that there is to see.
     async fn look(&mut self) -> Shown {
-        let mut shown = Shown::default();
-        let topics = self.topics().await;
-        for topic in topics {
-            let records = self.records(topic).await;
-            shown.topics.insert(topic, records);
-            let committed = self.committed(topic).await;
-            shown.commits.extend((committed >= 0).then_some((topic, committed)));
-            shown.configs.extend(self.configured(topic).await.map(|number| (topic, number)));
+        let (mut shown, all) = (Shown::default(), MetadataRequest::default().with_topics(None));
+        for name in
+            self.link.have_done(12, &all, |_| 0).await.topics.into_iter().filter_map(|it| it.name)
+        {
+            let Some(topic) = name.strip_prefix("topic-").and_then(|it| it.parse().ok()) else {
+                continue;
+            };
+            shown.topics.insert(topic, self.records(&name).await);
+            shown.commits.extend(self.committed(&name).await.map(|offset| (topic, offset)));
+            shown.configs.extend(self.configured(&name).await.map(|number| (topic, number)));
         }
         shown
     }
 
-    async fn topics(&mut self) -> BTreeSet<u64> {
-        let request = MetadataRequest::default().with_topics(None);
-        loop {
-            if let Some(response) = self.link.ask(12, &request).await {
-                let names = response.topics.iter().filter_map(|topic| topic.name.as_ref());
-                let numbers = names.filter_map(|name| name.strip_prefix("topic-")?.parse().ok());
-                return numbers.collect();
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
+    /// The number of the last [`Deed::Configure`].
+    async fn configured(&mut self, topic: &str) -> Option<u64> {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(ResourceKind::Topic.number())
+            .with_resource_name(string(topic))
+            .with_configuration_keys(Some(vec![string(CONFIG)]));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let response = self.link.have_done(4, &request, |it| it.results[0].error_code).await;
+        let value = response.results[0].configs[0].value.as_ref().expect("it has a default");
+        value.parse::<u64>().expect("a number").checked_sub(CONFIG_MIN)
     }
 
-    async fn records(&mut self, topic: u64) -> Vec<u64> {
+    async fn records(&mut self, topic: &str) -> Vec<u64> {
         let mut all = Vec::new();
         loop {
-            let request = fetch_request(&name(topic), 0, all.len() as i64);
-            if let Some(response) = self.link.ask(11, &request).await
-                && let Some(answer) = response.responses.first().map(|topic| &topic.partitions[0])
-            {
-                if code(answer.error_code) == ErrorCode::None {
-                    let bytes = answer.records.clone().unwrap_or_default();
-                    let read = read_all(&bytes, all.len() as i64, |_, given| {
-                        RecordId::of(given.value).expect("one of ours, whole")
-                    });
-                    if read.is_empty() {
-                        assert_eq!(answer.high_watermark, all.len() as i64, "{topic} is short");
-                        return all;
-                    }
-                    all.extend(read.iter().map(|(_, id)| u64::from(id.number)));
-                    continue;
-                }
-                assert!(code(answer.error_code).is_retriable(), "{:?}", code(answer.error_code));
+            let request = fetch_request(topic, 0, all.len() as i64);
+            let response = self
+                .link
+                .have_done(11, &request, |it| it.responses[0].partitions[0].error_code)
+                .await;
+            let answer = &response.responses[0].partitions[0];
+            let bytes = answer.records.clone().unwrap_or_default();
+            let read = read_all(&bytes, all.len() as i64, |_, given| {
+                RecordId::of(given.value).expect("one of ours, whole")
+            });
+            if read.is_empty() {
+                assert_eq!(answer.high_watermark, all.len() as i64, "{topic} is short");
+                return all;
             }
-            sleep(Duration::from_millis(10)).await;
+            all.extend(read.iter().map(|(_, id)| u64::from(id.number)));
         }
     }
 
-    async fn committed(&mut self, topic: u64) -> i64 {
-        let request = offset_fetch_request(&name(topic), &name(topic), 0);
-        for _ in 0..200 {
-            if let Some(response) = self.link.ask(5, &request).await {
-                match code(response.error_code) {
-                    ErrorCode::None => {
-                        let place = &response.topics[0].partitions[0];
-                        assert_eq!(place.error_code, 0);
-                        return place.committed_offset;
-                    }
-                    code => assert!(code.is_retriable(), "offsets of {topic}: {code:?}"),
-                }
-                self.link.ask(3, &find_coordinator_request(&name(topic))).await;
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-        panic!("no coordinator for {topic}");
+    async fn committed(&mut self, topic: &str) -> Option<i64> {
+        self.link.have_done(3, &find_coordinator_request(topic), |it| it.error_code).await;
+        let request = offset_fetch_request(topic, topic, 0);
+        let response = self.link.have_done(5, &request, |it| it.error_code).await;
+        let place = &response.topics[0].partitions[0];
+        assert_eq!(place.error_code, 0);
+        (place.committed_offset >= 0).then_some(place.committed_offset)
     }
 }

@@ -7,19 +7,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_batch::{
-    BatchBuilder, Checked, Limits, Origin, Rules, batches, check, crc_ok, records,
-};
+use flowstone_batch::{BatchBuilder, Checked, Origin, Rules, batches, check, crc_ok};
 use flowstone_log::names::{self, FileKind, Named};
 use flowstone_runtime::sim::{Image, Moment, World};
 use flowstone_runtime::{random_u64, sleep, wall_clock};
-use flowstone_store::{Log, ReadError, StorageError};
+use flowstone_store::{Log, StorageError};
 use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
-use super::story::{
-    DATA, JUDGED_AFTER_MS, Known, Plan, RECORD_BYTES_MAX, Told, open_log, open_store,
-};
+use super::story::{DATA, JUDGED_AFTER_MS, Known, Plan, RECORD_BYTES_MAX, open_log, open_store};
 use super::{MOMENTS_IN_RECOVERY, Seeds, Way};
+use crate::records::records_of;
+use crate::store_node::{Told, of_disk};
 
 /// Batches that a recovered log takes where it lives on.
 const GOES_ON_FOR: u32 = 2;
@@ -149,7 +147,7 @@ async fn look(plan: &Plan, known: &[Known], way: Way) -> Result<Ends, StorageErr
     let (mut ends, mut open) = (Ends::new(), Vec::new());
     for (partition, known) in (0..).zip(known) {
         let boot = if way == Way::GoesOn { JUDGE } else { JUDGE - 1 };
-        let told = Told::nobody(partition);
+        let told = Told::new(drop);
         let log = open_log(&store, plan, partition, known.life, boot, told.clone()).await?;
         let (start, end) = (log.log_start().0, log.log_end().0);
         let first_kept = plan.first_kept(partition, known.reached, wall_clock());
@@ -195,13 +193,7 @@ async fn look(plan: &Plan, known: &[Known], way: Way) -> Result<Ends, StorageErr
             }
         }
         for (log, told) in &open {
-            loop {
-                let changed = told.changed.notified();
-                if log.durable_end() == log.log_end() {
-                    break;
-                }
-                changed.await;
-            }
+            told.until(|| log.durable_end() == log.log_end()).await;
         }
     }
     Ok(ends)
@@ -216,19 +208,13 @@ async fn check_batches(
 ) -> Result<(), StorageError> {
     let (mut next, end) = (log.log_start().0, log.log_end().0);
     while next < end {
-        let read = match log.read(Offset(next), Offset(end), 1 << 20, true).await {
-            Ok(read) => read,
-            Err(ReadError::Storage(error)) => return Err(error),
-            Err(error) => panic!("topic-{partition}: {error}"),
-        };
+        let read = log.read(Offset(next), Offset(end), 1 << 20, true).await.map_err(of_disk)?;
         let bytes: Bytes = read.parts.concat().into();
         assert!(!bytes.is_empty(), "topic-{partition}: nothing at {next}, the end is {end}");
         for found in batches(&bytes) {
-            let (at, header, whole) = found.expect("whole batches are served");
+            let (_, header, whole) = found.expect("whole batches are served");
             assert!(crc_ok(whole), "a torn batch was served at {}", header.base_offset);
-            let batch = bytes.slice(at..at + whole.len());
-            for record in records(&batch, &Limits::default()).expect("records") {
-                let record = record.expect("a record");
+            for record in records_of(&bytes.slice_ref(whole)) {
                 assert_eq!(record.offset.0, next, "topic-{partition}: an offset was skipped");
                 let found = record.key.as_deref().and_then(Record::of);
                 let sent = known.record(partition, next);
@@ -248,11 +234,8 @@ async fn look_up(log: &Log, plan: &Plan, partition: u32) -> Result<(), StorageEr
     for _ in 0..if start < end { LOOKUPS } else { 0 } {
         let near = start + (random_u64() % (end - start) as u64) as i64;
         let wanted = Timestamp(plan.time(partition, near).0.max(0) + (random_u64() % 2) as i64);
-        let found = match log.offset_for_timestamp(wanted, Offset(end)).await {
-            Ok(found) => found.map(|(offset, ..)| offset.0),
-            Err(ReadError::Storage(error)) => return Err(error),
-            Err(error) => panic!("topic-{partition}: {error}"),
-        };
+        let found = log.offset_for_timestamp(wanted, Offset(end)).await.map_err(of_disk)?;
+        let found = found.map(|(offset, ..)| offset.0);
         let first = (start..end).find(|number| plan.time(partition, *number) >= wanted);
         assert_eq!(found, first, "topic-{partition}: the first record at or after {wanted}");
     }

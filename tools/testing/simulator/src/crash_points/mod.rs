@@ -42,6 +42,8 @@ use flowstone_runtime::sim::{Image, Moment, Rng};
 
 use crate::seeds::Stats;
 
+/// Its name on the command line.
+pub const NAME: &str = "crash-points";
 /// A moment with no more ways to end than that has all of them tried.
 const ALL_UP_TO: u64 = 32;
 /// Else so many are drawn, besides nothing and everything.

@@ -1,25 +1,23 @@
 //! The life of a store that is recorded: what it does, as the seed draws it, and what was promised.
 
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_batch::Origin;
-use flowstone_runtime::local::Notify;
 use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, Image, MachineId, Moment, World};
-use flowstone_runtime::{fs, random_u64, sleep, spawn, termination, wall_clock};
+use flowstone_runtime::{random_u64, sleep, spawn, wall_clock};
 use flowstone_store::{
-    AppendError, Log, LogConfig, LogDir, LogSpec, LogState, StorageError, Store, StoreConfig,
-    Watcher, Whereabouts,
+    AppendError, Log, LogConfig, LogDir, LogSpec, LogState, StorageError, Store, Whereabouts,
 };
-use flowstone_types::{LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
+use flowstone_types::{LeaderEpoch, PartitionId, Timestamp, Uuid};
 
 use super::judge::{self, Record};
 use super::{Recorded, Seeds, Way};
-use crate::routes::{Commits, drawn_limits};
+use crate::routes::Commits;
 use crate::seeds::Stats;
+use crate::store_node::{Told, config, open_dir, run_shard, serve};
 
 /// The one log directory.
 pub const DATA: &str = "/data";
@@ -270,12 +268,7 @@ impl Story {
             let all = books.clone();
             world.boot(machine, 1, move |_| {
                 let books = all.clone();
-                async move {
-                    if let Err(error) = run(&books).await {
-                        books.control.note(format_args!("the node gives up: {error}"));
-                        books.control.crash(books.machine);
-                    }
-                }
+                async move { run_shard(&books.control, machine, run(&books)).await }
             });
             if plan.fails {
                 // After what opening takes.
@@ -317,55 +310,14 @@ impl Books {
     }
 }
 
-/// Tells the books what is acknowledged.
-pub struct Told {
-    books: Option<Rc<Books>>,
-    partition: u32,
-    pub changed: Notify,
-}
-
-impl Watcher for Told {
-    fn durable(&self, end: Offset) {
-        if let Some(books) = &self.books {
-            books.note(self.partition, |known| {
-                books
-                    .acknowledged
-                    .set(books.acknowledged.get() + (end.0 - known.acknowledged) as u64);
-                known.acknowledged = known.acknowledged.max(end.0);
-            });
-        }
-        self.changed.notify_all();
-    }
-
-    fn failed(&self, _error: &StorageError) {
-        self.changed.notify_all();
-    }
-}
-
-impl Told {
-    /// One that tells nobody.
-    pub fn nobody(partition: u32) -> Rc<Self> {
-        Rc::new(Self { books: None, partition, changed: Notify::new() })
-    }
-}
-
 /// The store of a plan, and its directory.
 pub async fn open_store(plan: &Plan) -> Result<(LogDir, Store), StorageError> {
-    let path = PathBuf::from(DATA);
-    if !fs::exists(&path).await.is_ok_and(|exists| exists) {
-        fs::create_dir_all(&path).await.expect("no disk errors on names");
-        fs::sync_dir("/".as_ref()).await.expect("no disk errors on names");
-    }
-    let dir = LogDir::open(path, Uuid(7)).await?;
-    let mut config = StoreConfig::new(vec![dir.clone()]);
-    config.direct_io = plan.direct_io;
-    config.memory_bytes = 256 << 10; // Little: what is journaled is soon written back.
+    let dir = open_dir(DATA.into(), Uuid(7)).await?;
+    let mut config = config(&dir, plan.direct_io, plan.journal_bytes);
     config.waiting_bytes_max = 1 << 20;
     config.open_files_max = 8;
     config.checkpoint_ms = 40;
     config.retention_check_ms = 30;
-    config.journal_bytes = plan.journal_bytes;
-    config.routing = drawn_limits();
     Ok((dir, Store::new(config)))
 }
 
@@ -398,18 +350,7 @@ async fn run(books: &Rc<Books>) -> Result<(), StorageError> {
         let (books, store) = (books.clone(), store.clone());
         spawn(async move { write(&books, &store, partition, log).await });
     }
-    let ticking = store.clone();
-    spawn(async move {
-        loop {
-            ticking.tick(wall_clock()).await;
-            sleep(Duration::from_millis(10)).await;
-        }
-    });
-    termination().await;
-    if store.shutdown().await.is_ok() {
-        dir.close(-1).await?;
-    }
-    Ok(())
+    serve(store, dir, 10).await
 }
 
 async fn open(
@@ -418,8 +359,13 @@ async fn open(
     partition: u32,
 ) -> Result<(Log, Rc<Told>), StorageError> {
     let (life, boot) = (books.now.borrow()[partition as usize].life, books.boot.get());
-    let told = Told { books: Some(books.clone()), partition, changed: Notify::new() };
-    let told = Rc::new(told);
+    let own = Rc::clone(books);
+    let told = Told::new(move |end| {
+        own.note(partition, |known| {
+            own.acknowledged.update(|count| count + (end.0 - known.acknowledged) as u64);
+            known.acknowledged = known.acknowledged.max(end.0);
+        });
+    });
     let log = open_log(store, &books.plan, partition, life, boot, told.clone()).await?;
     let end = log.durable_end().0;
     books.note(partition, |known| {
@@ -472,15 +418,10 @@ async fn write(books: &Rc<Books>, store: &Store, partition: u32, opened: (Log, R
             Err(AppendError::Refused(refused)) => panic!("topic-{partition}: {refused}"),
             Err(AppendError::DiskFull | AppendError::Offline(_) | AppendError::Closed) => return,
         }
-        loop {
-            let changed = told.changed.notified();
-            if !matches!(log.state(), LogState::Online) {
-                return;
-            }
-            if log.durable_end().0 > number + 1 - plan.depth {
-                break;
-            }
-            changed.await;
+        let has_ended = || !matches!(log.state(), LogState::Online);
+        told.until(|| has_ended() || log.durable_end().0 > number + 1 - plan.depth).await;
+        if has_ended() {
+            return;
         }
     }
 }

@@ -16,9 +16,7 @@ use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::sleep;
 
 use crate::crowd;
-use crate::members::Members;
 use crate::nemesis::{Kinds, Victim};
-use crate::passing::Passing;
 use crate::records::{Style, Times};
 use crate::routes::{Commits, drawn_limits};
 use crate::seeds::Stats;
@@ -37,18 +35,63 @@ const HEALTHY_FOR: Duration = Duration::from_millis(300);
 /// How long clients and daemon may take to finish once everything is mended.
 const FINISHES_WITHIN: Duration = Duration::from_mins(10);
 
+/// The setting with which no partition changes its shard.
+pub const FIXED: (&str, &str) = ("flowstone.shard.placement", "fixed");
+/// The settings with which logs and groups do their periodic work within a run.
+pub const QUICK: &[(&str, &str)] = &[
+    ("offsets.topic.num.partitions", "3"),
+    // As soon as the broker looks after its logs, once a second.
+    ("log.retention.check.interval.ms", "500"),
+    // Committed offsets are compacted once a second.
+    ("log.cleaner.backoff.ms", "0"),
+    ("log.cleaner.max.compaction.lag.ms", "300"),
+];
+
+/// `flowstoned dev` on a machine of its own.
+#[derive(Clone)]
+pub struct Dev {
+    /// The world.
+    pub control: Control,
+    /// The machine.
+    pub machine: MachineId,
+    /// What clients connect to.
+    pub address: SocketAddr,
+    memory_bytes: u64,
+}
+
+impl Dev {
+    /// It has so much memory for caches and requests, and does not run yet.
+    pub fn new(world: &World, memory_bytes: u64) -> Self {
+        let machine = world.machine("broker");
+        let address = SocketAddr::new(world.address(machine), PORT);
+        Self { control: world.control(), machine, address, memory_bytes }
+    }
+
+    /// Starts it with these settings. Unless they have `flowstone.shard.placement`, that is drawn.
+    pub fn start(&self, shards: usize, set: &[(&str, &str)]) {
+        run(&self.control, self.machine, shards, self.boot(shards, set), Rc::new(drop));
+    }
+
+    fn boot(&self, shards: usize, set: &[(&str, &str)]) -> Arc<Boot> {
+        let set: Vec<_> = set.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
+        let mut config = Config::dev("/data", PORT, &set).expect("the settings are valid").config;
+        if set.iter().all(|(key, _)| key != FIXED.0) {
+            config.settings.shard_placement = drawn_placement(&self.control, shards);
+        }
+        Boot::new(config, shards, self.memory_bytes, Served::Dev, BTreeMap::new())
+    }
+}
+
 /// Plays it.
 pub fn play(world: &World) -> Stats {
-    let (control, machine) = (world.control(), world.machine("broker"));
+    let (control, broker) = (world.control(), Dev::new(world, MEMORY_BYTES));
     control.lend_pages();
-    let address = SocketAddr::new(world.address(machine), PORT);
     let draw = |bound: u64| control.random() % bound;
     let shards = 1 + draw(3) as usize;
     // Segments that end every few batches, or never in a run's time.
     let segment_ms = [Some(60), Some(300), None, None, None, None][draw(6) as usize];
     let retention_ms = [Some(1_000 + draw(4_000)), None, None, None][draw(4) as usize];
-    let topics_pass = draw(4) == 0;
-    let members = [3, 2].get(draw(6) as usize).copied().unwrap_or(0);
+    let (has_crowd, pause_max) = (draw(4) == 0, Duration::from_millis(15 + 2 * draw(6)));
     let configs = [("segment.ms", segment_ms), ("retention.ms", retention_ms)];
     let configs = configs.into_iter().filter_map(|(key, ms)| Some((key, ms?.to_string())));
     let codecs = [Codec::None, Codec::None, Codec::None, Codec::Lz4, Codec::Zstd, Codec::Snappy];
@@ -61,38 +104,29 @@ pub fn play(world: &World) -> Stats {
     let plan = Plan {
         partitions: (0..=draw(3)).map(|_| style()).collect(),
         producers: 3,
-        pause_max: Duration::from_millis(20),
+        pause_max,
         replicas: 1,
         configs: configs.collect(),
     };
     let kinds = Kinds::draw(&control);
-    control.note(format_args!("{kinds:?}, {shards} shards, {members} members, {plan:?}"));
-    let group = Members::new(world.control(), address, plan.partitions.len() as i32);
-    let members: Vec<_> = (0..members).map(|_| world.machine("member")).collect();
-    let workload = Workload::new(world.control(), plan, &[address]);
+    control.note(format_args!("{kinds:?}, {shards} shards, {plan:?}"));
+    let workload = Workload::new(world.control(), plan, &[broker.address]);
     let clients: Vec<_> =
         workload.clients().into_iter().map(|c| (world.machine("client"), c)).collect();
-    let passing = Passing::new(world.control(), address);
-    let other = world.machine("client");
-    let others: Vec<MachineId> =
-        clients.iter().map(|(machine, _)| *machine).chain([other]).chain(members.clone()).collect();
+    let (machine, others) = (broker.machine, clients.iter().map(|it| it.0).collect::<Vec<_>>());
     world.run(async move {
         let commits = Commits::default();
         let boot = || {
             workload.hurry(Duration::ZERO);
-            start_watched(&control, machine, shards, &commits);
+            let (boot, commits) = (broker.boot(shards, QUICK), commits.clone());
+            boot.route_by(drawn_limits());
+            let watch = move |probe: Probe| commits.watch(move || probe.commits());
+            run(&control, machine, shards, boot, Rc::new(watch));
         };
         boot();
         workload.create_topic().await;
         for (machine, client) in clients {
             control.spawn_on(machine, client);
-        }
-        let has_members = !members.is_empty();
-        for machine in members {
-            control.spawn_on(machine, Rc::clone(&group).run());
-        }
-        if topics_pass {
-            control.spawn_on(other, Rc::clone(&passing).run());
         }
         let victim =
             Victim { control: &control, machine, others: &others, boot: &boot, stops: true };
@@ -102,92 +136,25 @@ pub fn play(world: &World) -> Stats {
         workload.hurry(Duration::ZERO);
         sleep(HEALTHY_FOR).await;
         workload.stop().await;
-        if topics_pass {
-            stats.topics = u64::from(passing.stop().await);
-        }
-        stats.generations = group.stop().await as u64;
         stats += victim.torment(0, kinds).await; // Once more from the disk.
         workload.final_check().await;
-        if has_members {
-            group.final_check().await;
-        }
-        if control.random().is_multiple_of(4) {
+        if has_crowd {
             crowd::is_served(&workload).await;
         }
-        (stats.sent, stats.acknowledged) = workload.counts();
+        stats += workload.counts();
         stats.commits = commits.total();
         stats
     })
 }
 
-/// Starts the daemon so that its writes take both routes, and counts them.
-fn start_watched(control: &Control, machine: MachineId, shards: usize, commits: &Commits) {
-    let mut config = dev_config();
-    config.settings.shard_placement = drawn_placement(control, shards);
-    let boot = Boot::new(config, shards, MEMORY_BYTES, Served::Dev, BTreeMap::new());
-    boot.route_by(drawn_limits());
-    let commits = commits.clone();
-    let watch = move |probe: Probe| commits.watch(move || probe.commits());
-    run_boot(control, machine, shards, boot, Rc::new(watch));
-}
-
-/// Starts the daemon, with so much memory for caches and requests; where it cannot start, its
-/// process ends.
-pub fn start(control: &Control, machine: MachineId, shards: usize, memory_bytes: u64) {
-    run(control, machine, shards, memory_bytes, dev_config(), Served::Dev);
-}
-
 /// How one run of a node places its partitions. Each move empties a journal, so half of the runs have few or none.
-pub fn drawn_placement(control: &Control, shards: usize) -> ShardPlacement {
+pub(super) fn drawn_placement(control: &Control, shards: usize) -> ShardPlacement {
     use ShardPlacement::{Fixed, Load, Random};
     if shards == 1 { Load } else { [Fixed, Load, Random, Random][control.random() as usize % 4] }
 }
 
-fn dev_config() -> Config {
-    let set = [
-        ("offsets.topic.num.partitions", "3"),
-        ("flowstone.shard.placement", "fixed"),
-        // As soon as the broker looks after its logs, once a second.
-        ("log.retention.check.interval.ms", "500"),
-        // Committed offsets are compacted once a second.
-        ("log.cleaner.backoff.ms", "0"),
-        ("log.cleaner.max.compaction.lag.ms", "300"),
-        // A run is over in the time that Kafka waits for a group's first members.
-        ("group.initial.rebalance.delay.ms", "50"),
-        ("group.min.session.timeout.ms", "100"),
-    ]
-    .map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let loaded = Config::dev("/data", PORT, &set).unwrap_or_else(|problems| panic!("{problems:?}"));
-    loaded.config
-}
-
-/// Starts the daemon with this configuration.
-pub fn run(
-    control: &Control,
-    machine: MachineId,
-    shards: usize,
-    memory_bytes: u64,
-    config: Config,
-    served: Served,
-) {
-    run_probed(control, machine, shards, memory_bytes, config, served, Rc::new(drop));
-}
-
-/// The same. `started` gets a probe of each shard, on that shard.
-pub fn run_probed(
-    control: &Control,
-    machine: MachineId,
-    shards: usize,
-    memory_bytes: u64,
-    config: Config,
-    served: Served,
-    started: Rc<dyn Fn(Probe)>,
-) {
-    let boot = Boot::new(config, shards, memory_bytes, served, BTreeMap::new());
-    run_boot(control, machine, shards, boot, started);
-}
-
-fn run_boot(
+/// Starts the daemon. `started` gets a probe of each shard, on that shard. If the daemon cannot start, its process ends.
+pub(super) fn run(
     control: &Control,
     machine: MachineId,
     shards: usize,

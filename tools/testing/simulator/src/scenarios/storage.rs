@@ -10,19 +10,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::{Codec, Origin, Rules, check};
-use flowstone_runtime::local::Notify;
 use flowstone_runtime::sim::{Control, MachineId, World};
-use flowstone_runtime::{fs, random_u64, shard_count, sleep, spawn, termination, wall_clock};
+use flowstone_runtime::{random_u64, shard_count, sleep, spawn, wall_clock};
 use flowstone_store::{
-    Action, AppendError, Log, LogConfig, LogDir, LogSpec, LogState, ReadError, StorageError, Store,
-    StoreConfig, Watcher, Whereabouts,
+    AppendError, Log, LogConfig, LogSpec, LogState, ReadError, StorageError, Store, Whereabouts,
 };
 use flowstone_types::{LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Batch, Style, Times, read_all};
-use crate::routes::{Commits, drawn_limits};
+use crate::routes::Commits;
 use crate::seeds::Stats;
+use crate::store_node::{Told, config, of_disk, open_dir, run_shard, serve, until};
 use flowstone_history::{PartitionHistory, RecordId, Retention, Violation};
 
 /// Rounds of faults.
@@ -84,19 +83,6 @@ struct Open {
     store: Store,
     log: Log,
     told: Rc<Told>,
-}
-
-#[derive(Default)]
-struct Told(Notify);
-
-impl Watcher for Told {
-    fn durable(&self, _end: Offset) {
-        self.0.notify_all();
-    }
-
-    fn failed(&self, _error: &StorageError) {
-        self.0.notify_all();
-    }
 }
 
 /// Plays it.
@@ -176,11 +162,13 @@ fn play_with(world: &World, kinds: Kinds) -> Stats {
             Victim { control: &outside.control, machine, others: &[], boot: &boot, stops: true };
         let mut stats = victim.torment(ROUNDS, kinds).await;
         outside.phase.set(Phase::Stopping);
-        outside.until("the writers are done", Outside::is_idle).await;
+        until(&victim, "the writers are done", || outside.is_idle()).await;
         outside.phase.set(Phase::Judging);
         stats += victim.torment(0, kinds).await; // Once more from the disk.
-        let judged = |all: &Outside| all.partitions.iter().all(|one| one.judged.get());
-        outside.until("everything was read", judged).await;
+        until(&victim, "everything was read", || {
+            outside.partitions.iter().all(|it| it.judged.get())
+        })
+        .await;
         for partition in &outside.partitions {
             let (sent, acknowledged) = partition.history.borrow().counts();
             stats.sent += sent as u64;
@@ -197,47 +185,17 @@ fn start(outside: &Rc<Outside>) {
     let all = Rc::clone(outside);
     outside.control.boot(outside.machine, outside.shards, move |shard| {
         let outside = Rc::clone(&all);
-        async move {
-            if let Err(error) = run(&outside, shard).await {
-                // A disk that fails may refuse or lose what nobody was promised, and nothing else.
-                let is_damage = matches!(
-                    error,
-                    StorageError::Damaged { .. }
-                        | StorageError::DamagedLog { .. }
-                        | StorageError::DamagedJournal { .. }
-                );
-                assert!(!is_damage, "a store does not open after a crash: {error}");
-                outside.control.note(format_args!("the node gives up: {error}"));
-                outside.control.crash(outside.machine);
-            }
-        }
+        async move { run_shard(&outside.control, outside.machine, run(&outside, shard)).await }
     });
 }
 
 async fn run(outside: &Rc<Outside>, shard: usize) -> Result<(), StorageError> {
     // A directory a shard: what several shards share of one is the broker's scenario.
-    let path = std::path::PathBuf::from(format!("/data-{shard}"));
-    if !fs::exists(&path).await.is_ok_and(|exists| exists) {
-        let io = |source| StorageError::Io {
-            action: Action::Make,
-            path: path.clone(),
-            source: Arc::new(source),
-        };
-        fs::create_dir_all(&path).await.map_err(io)?;
-        fs::sync_dir("/".as_ref()).await.map_err(io)?;
-    }
-    let dir = LogDir::open(path, Uuid(7 + shard as u128)).await?;
-    let mut config = StoreConfig::new(vec![dir.clone()]);
-    config.direct_io = outside.direct_io;
-    config.memory_bytes = 256 << 10; // Most reads go to the disk.
-    config.waiting_bytes_max = if outside.has_large { 1 << 20 } else { 64 << 10 };
-    config.open_files_max = 4;
-    config.checkpoint_ms = 150;
-    config.retention_check_ms = 150;
+    let dir = open_dir(format!("/data-{shard}").into(), Uuid(7 + shard as u128)).await?;
     // Small; where all batches are small, sometimes none.
     let journal = if outside.has_large { 1 + random_u64() % 2 } else { random_u64() % 3 };
-    config.journal_bytes = journal << 19;
-    config.routing = drawn_limits();
+    let mut config = config(&dir, outside.direct_io, journal << 19);
+    config.waiting_bytes_max = if outside.has_large { 1 << 20 } else { 64 << 10 };
     let store = Store::new(config);
     let watched = store.clone();
     outside.commits.watch(move || Some(watched.usage().commits));
@@ -245,7 +203,7 @@ async fn run(outside: &Rc<Outside>, shard: usize) -> Result<(), StorageError> {
         if index % shard_count() != shard {
             continue;
         }
-        let told = Rc::new(Told::default());
+        let told = Told::new(drop);
         let spec = LogSpec {
             topic: "ledger".into(),
             id: PartitionId { topic: Uuid(42), index: partition.index },
@@ -267,36 +225,10 @@ async fn run(outside: &Rc<Outside>, shard: usize) -> Result<(), StorageError> {
         let (outside, open) = (Rc::clone(outside), Rc::clone(&open));
         spawn(async move { outside.partitions[index].read(&open).await });
     }
-    let ticking = store.clone();
-    spawn(async move {
-        loop {
-            ticking.tick(wall_clock()).await;
-            sleep(Duration::from_millis(100)).await;
-        }
-    });
-    termination().await;
-    if store.shutdown().await.is_ok() {
-        dir.close(-1).await?;
-    }
-    Ok(())
+    serve(store, dir, 100).await
 }
 
 impl Outside {
-    /// Waits until `reached`; the node is started again where it gave up.
-    async fn until(self: &Rc<Self>, what: &str, reached: impl Fn(&Self) -> bool) {
-        let end = self.control.now().after(Duration::from_mins(10));
-        while !reached(self) {
-            assert!(
-                self.control.now() < end,
-                "not within ten minutes on a healthy machine: {what}"
-            );
-            if !self.control.is_running(self.machine) {
-                start(self);
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
-
     fn is_idle(&self) -> bool {
         let mut writers = self.partitions.iter().flat_map(|partition| &partition.writers);
         writers.all(|writer| writer.under_way.borrow().is_none())
@@ -368,15 +300,11 @@ impl Partition {
                 return false;
             }
         };
-        loop {
-            let told = open.told.0.notified();
-            if open.log.durable_end() > appended.last_offset {
-                break;
-            }
-            if let LogState::Failed(_) | LogState::Closed = open.log.state() {
-                return false;
-            }
-            told.await;
+        let is_durable = || open.log.durable_end() > appended.last_offset;
+        let has_ended = || matches!(open.log.state(), LogState::Failed(_) | LogState::Closed);
+        open.told.until(|| is_durable() || has_ended()).await;
+        if !is_durable() {
+            return false;
         }
         for (id, offset) in batch.placed(appended.base_offset.0) {
             self.check(self.history.borrow_mut().acknowledged(id, offset));
@@ -456,12 +384,8 @@ impl Partition {
         let mut times = Vec::new();
         while start + (log.len() as i64) < open.log.durable_end().0 {
             let position = start + log.len() as i64;
-            let result = open.log.read(Offset(position), open.log.durable_end(), 1 << 20, true);
-            let read = match result.await {
-                Ok(read) => read,
-                Err(ReadError::Storage(error)) => return Err(error),
-                Err(error) => panic!("ledger-{}: {error}", self.index),
-            };
+            let read = open.log.read(Offset(position), open.log.durable_end(), 1 << 20, true);
+            let read = read.await.map_err(of_disk)?;
             let bytes: Bytes = read.parts.concat().into();
             log.extend(read_all(&bytes, position, |offset, given| {
                 times.push(given.time);
@@ -471,11 +395,7 @@ impl Partition {
         self.check(self.history.borrow().is_all(&log));
         for _ in 0..LOOKUPS.min(times.len()) {
             let time = times[random_u64() as usize % times.len()] + (random_u64() % 2) as i64;
-            match self.look_up(open, Timestamp(time.max(0))).await {
-                Ok(()) => {}
-                Err(ReadError::Storage(error)) => return Err(error),
-                Err(error) => panic!("ledger-{}: {error}", self.index),
-            }
+            self.look_up(open, Timestamp(time.max(0))).await.map_err(of_disk)?;
         }
         open.store.retain(wall_clock()).await;
         self.look_at_start(&open.log);

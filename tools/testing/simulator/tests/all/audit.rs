@@ -1,45 +1,35 @@
 //! The audit log under power cuts and a failing disk: it can always be proved, and has every change that was answered.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flowstone_audit::{Check, Found};
-use flowstone_broker::Served;
-use flowstone_config::Config;
-use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
+use flowstone_runtime::sim::{DiskFaults, DiskOperation};
 use flowstone_runtime::sleep;
-use flowstone_simulator::client::Client;
-use flowstone_simulator::scenarios::broker::run;
 use flowstone_wire::messages::DeleteTopicsRequest;
 use flowstone_wire::topic_name;
 
+use crate::space::Asker;
+
 const DIR: &str = "/audit";
-const PATIENCE: Duration = Duration::from_secs(3);
 /// The log is written again each second while its disk fails.
 const WRITTEN_AFTER: Duration = Duration::from_secs(5);
 
-fn start(control: &Control, machine: MachineId, files: &str) {
+async fn start(broker: &Asker, files: &str) {
     let set = [
         ("flowstone.audit.dir", DIR),
         ("flowstone.audit.file.bytes", "65536"),
         ("flowstone.audit.files", files),
     ];
-    let set = set.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let loaded = Config::dev("/data", 9092, &set).unwrap_or_else(|problems| panic!("{problems:?}"));
-    run(control, machine, 2, 1 << 30, loaded.config, Served::Dev);
+    broker.start(2, &set).await;
 }
 
 /// Deletes topics that do not exist. Each has a line.
-async fn delete(address: SocketAddr, names: impl Iterator<Item = String>) -> bool {
-    let mut request = DeleteTopicsRequest::default();
-    request.topic_names = names.map(|name| topic_name(&name)).collect();
-    request.timeout_ms = 1_000;
-    match Client::connect(address, PATIENCE).await {
-        Ok(mut client) => client.ask(5, &request).await.is_ok(),
-        Err(_) => false,
-    }
+async fn delete(broker: &Asker, names: impl IntoIterator<Item = String>) -> bool {
+    let names = names.into_iter().map(|name| topic_name(&name)).collect();
+    let request = DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(1_000);
+    broker.client().await.ask(5, &request).await.is_ok()
 }
 
 /// Proves the log. Returns the names in it, too.
@@ -76,31 +66,26 @@ fn ends(files: &BTreeMap<PathBuf, Vec<u8>>) -> String {
 fn the_log_is_whole_after_each_power_cut() {
     let mut torn = 0;
     for seed in 0..8 {
-        let world = World::new(seed);
-        let (control, machine) = (world.control(), world.machine("broker"));
-        let address = SocketAddr::new(world.address(machine), 9092);
-        torn += world.run(async move {
+        torn += Asker::play(seed, async |broker, control, machine| {
             let mut kept = BTreeSet::new();
             for round in 0..8 {
-                start(&control, machine, "100");
-                while !delete(address, std::iter::once(format!("first-{round}"))).await {
-                    sleep(Duration::from_millis(20)).await;
-                }
+                start(broker, "100").await;
+                assert!(delete(broker, [format!("first-{round}")]).await);
                 let fails = [DiskOperation::Write, DiskOperation::Sync][round % 2];
                 control.fail_next(machine, fails, DIR, round as u32 / 2);
-                assert!(delete(address, std::iter::once(format!("second-{round}"))).await);
+                assert!(delete(broker, [format!("second-{round}")]).await);
                 kept.extend([format!("first-{round}"), format!("second-{round}")]);
                 sleep(WRITTEN_AFTER).await;
                 // The power is cut while these are written. A quick disk would leave almost no time for that.
                 let latency = (Duration::from_millis(100), Duration::from_millis(200));
                 let slow = DiskFaults { sync_latency: latency, ..DiskFaults::default() };
                 control.set_disk_faults(machine, slow);
-                delete(address, (0..200).map(|number| format!("{round}-{number}"))).await;
+                delete(broker, (0..200).map(|number| format!("{round}-{number}"))).await;
                 sleep(Duration::from_micros(control.random() % 220_000)).await;
                 control.power_loss(machine);
                 control.set_disk_faults(machine, DiskFaults::default());
             }
-            start(&control, machine, "100");
+            start(broker, "100").await;
             sleep(WRITTEN_AFTER).await;
             let (found, names) = prove(&control.files(machine));
             let missing: Vec<_> = kept.difference(&names).collect();
@@ -118,15 +103,10 @@ fn the_log_is_whole_after_each_power_cut() {
 
 #[test]
 fn changes_of_one_client_erase_no_recent_line_while_the_disk_has_room() {
-    let world = World::new(1);
-    let (control, machine) = (world.control(), world.machine("broker"));
-    let address = SocketAddr::new(world.address(machine), 9092);
-    world.run(async move {
-        start(&control, machine, "2");
-        while !delete(address, std::iter::once("first".to_owned())).await {
-            sleep(Duration::from_millis(20)).await;
-        }
-        assert!(delete(address, (0..1_000).map(|number| number.to_string())).await);
+    Asker::play(1, async |broker, control, machine| {
+        start(broker, "2").await;
+        assert!(delete(broker, ["first".to_owned()]).await);
+        assert!(delete(broker, (0..1_000).map(|number| number.to_string())).await);
         sleep(WRITTEN_AFTER).await;
         let files = || control.files(machine).keys().filter(|path| path.starts_with(DIR)).count();
         assert!(files() > 3 && prove(&control.files(machine)).1.contains("first"));

@@ -11,7 +11,6 @@ fn the_first_seeds_pass() {
     assert!(stats.acknowledged > 2_000, "{stats:?}");
     assert_all_taken(stats.commits, 10);
     assert!(stats.power_losses > 0, "{stats:?}");
-    assert!(stats.generations > 0 && stats.topics > 0, "{stats:?}");
 }
 
 /// 315: a full disk refuses a batch of the metadata log that Raft had counted already.

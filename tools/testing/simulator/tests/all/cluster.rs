@@ -2,6 +2,7 @@
 
 use flowstone_runtime::sim::World;
 use flowstone_simulator::scenarios::cluster::{play, races, repair, repair_changes, stalls};
+use flowstone_simulator::scenarios::transactions::mirrored;
 use flowstone_simulator::scenarios::{groups, share_group, transactions};
 
 use crate::seeds::{pass, pass_each};
@@ -60,8 +61,18 @@ fn a_former_leader_need_not_know_the_sequences_of_its_successor() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_sends_away_only_the_producers_that_it_refuses() {
-    stalls::redirects::play(&World::new(1));
+fn a_drain_does_not_wait_for_a_follower_that_is_not_the_successor() {
+    stalls::histories::drain_beside_a_lagging_follower(&World::new(1));
+}
+
+#[test]
+fn a_drain_without_a_successor_stops_no_producer() {
+    stalls::histories::drain_without_a_successor(&World::new(1));
+}
+
+#[test]
+fn a_leader_that_shuts_down_does_not_resume() {
+    stalls::histories::shut_down_before_lagging_followers(&World::new(1));
 }
 
 #[test]
@@ -101,4 +112,14 @@ fn a_group_at_rest_stays_the_same_through_a_crash() {
 #[test]
 fn a_repair_reaches_the_brokers_whose_snapshots_cover_their_damage() {
     pass_each(repair_changes::play, &[57]);
+}
+
+#[test]
+fn a_mirror_in_exact_mode_gives_the_same_offsets() {
+    assert!(pass(|world| mirrored::play_with(world, true, true), 1..2).acknowledged > 0);
+}
+
+#[test]
+fn a_mirror_in_copy_mode_gives_each_record_once() {
+    assert!(pass(|world| mirrored::play_with(world, false, true), 1..2).acknowledged > 0);
 }

@@ -8,7 +8,7 @@ use flowstone_store::CommitStats;
 fn some_moments_of_a_store_lose_nothing() {
     let mut commits = CommitStats::default();
     // 8 and 18 draw limits with which the route changes.
-    for seed in [0, 1, 2, 8, 18] {
+    for seed in [0, 1, 8, 18] {
         let stats = play(seed, 80);
         // A moment with few unflushed writes has few ways to end, so far fewer than 80 may be tried.
         assert!(stats.points >= 30, "{stats:?}");

@@ -12,7 +12,7 @@ use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{Buffer, Connection, Listener, sleep, spawn};
 use flowstone_simulator::nemesis::{Kinds, Victim};
 use flowstone_simulator::records::{Style, Times};
-use flowstone_simulator::seeds::{Scenario, Stats, run};
+use flowstone_simulator::seeds::{Stats, run};
 use flowstone_simulator::workload::{Plan, Workload};
 use flowstone_types::{LeaderEpoch, Offset};
 use flowstone_wire::messages::{
@@ -268,19 +268,18 @@ fn play(world: &World, lie: Lie) -> Stats {
         start();
         workload.create_topic().await;
         let victim = Victim { control: &control, machine, others: &[], boot: &start, stops: false };
-        let stats = victim.torment(3, Kinds::draw(&control)).await;
+        let mut stats = victim.torment(3, Kinds::draw(&control)).await;
         workload.all_are_served().await;
         workload.stop().await;
         sleep(Duration::from_secs(1)).await;
         workload.final_check().await;
-        let (sent, acknowledged) = workload.counts();
-        Stats { sent, acknowledged, ..stats }
+        stats += workload.counts();
+        stats
     })
 }
 
-fn found(name: &'static str, play: fn(&World) -> Stats) -> String {
-    let scenario = Scenario { name, about: "", play };
-    let failure = run(&scenario, 0..100, 100).expect_err("a lie is found");
+fn found(play: fn(&World) -> Stats) -> String {
+    let failure = run(play, 0..100, 100).expect_err("a lie is found");
     assert!(!failure.trace.is_empty(), "seed {}: {}", failure.seed, failure.message);
     failure.message
 }
@@ -294,20 +293,20 @@ fn an_honest_broker_passes() {
 
 #[test]
 fn lies_are_found() {
-    let message = found("forgets", |world| play(world, Lie::Forgets));
+    let message = found(|world| play(world, Lie::Forgets));
     assert!(message.contains("gone") || message.contains("and is"), "{message}");
-    let message = found("forgets commits", |world| play(world, Lie::ForgetsCommits));
+    let message = found(|world| play(world, Lie::ForgetsCommits));
     assert!(message.contains("committed offset"), "{message}");
-    let message = found("rots", |world| play(world, Lie::Rots));
+    let message = found(|world| play(world, Lie::Rots));
     assert!(message.contains("torn"), "{message}");
-    let message = found("expires", |world| play(world, Lie::Expires));
+    let message = found(|world| play(world, Lie::Expires));
     assert!(message.contains("deleted too early"), "{message}");
-    let message = found("skips", |world| play(world, Lie::Skips));
+    let message = found(|world| play(world, Lie::Skips));
     assert!(message.contains("the first record at or after"), "{message}");
 }
 
 #[test]
 fn a_repeated_record_is_found() {
-    let message = found("repeats", |world| play(world, Lie::Repeats));
+    let message = found(|world| play(world, Lie::Repeats));
     assert!(message.contains("times") || message.contains("behind"), "{message}");
 }

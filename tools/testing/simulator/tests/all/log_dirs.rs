@@ -4,32 +4,25 @@
 
 use std::cell::Cell;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::Codec;
-use flowstone_broker::Served;
-use flowstone_config::Config;
-use flowstone_log::{MetaProperties, names};
+use flowstone_log::names;
 use flowstone_runtime::sim::{Control, MachineId, World};
-use flowstone_runtime::{fs, random_u64, sleep};
-use flowstone_simulator::client::Client;
+use flowstone_runtime::{random_u64, sleep};
+use flowstone_simulator::client::{Client, move_request};
 use flowstone_simulator::nemesis::{Kinds, Victim};
 use flowstone_simulator::records::{Style, Times};
-use flowstone_simulator::scenarios::broker;
-use flowstone_simulator::scenarios::cluster::{Member, members_with};
+use flowstone_simulator::scenarios::broker::Dev;
+use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
 use flowstone_simulator::seeds::Stats;
 use flowstone_simulator::workload::{Plan, Workload};
-use flowstone_types::{NodeId, Uuid};
-use flowstone_wire::messages::alter_replica_log_dirs_request::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic,
-};
-use flowstone_wire::messages::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::DescribeLogDirsRequest;
 
 const PORT: u16 = 9092;
-const DIRS: [&str; 3] = ["/data", "/second", "/third"];
+const DIRS: &[&str] = &["/data", "/second", "/third"];
 /// The workload's topic, and that of its committed offsets.
 const TOPICS: [&str; 2] = ["ledger", "__consumer_offsets"];
 const PARTITIONS: i32 = 2;
@@ -42,10 +35,7 @@ async fn ask_to_move(
     partitions: Vec<i32>,
     dir: &str,
 ) -> Option<ErrorCode> {
-    let topic = AlterReplicaLogDirTopic::default().with_name(topic_name(topic));
-    let dir = AlterReplicaLogDir::default().with_path(string(dir));
-    let dir = dir.with_topics(vec![topic.with_partitions(partitions)]);
-    let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![dir]);
+    let request = move_request(topic, partitions, dir);
     let mut client = Client::connect(broker, PATIENCE).await.ok()?;
     let response = client.ask(1 + (random_u64() % 2) as i16, &request).await.ok()?;
     ErrorCode::from_number(response.results[0].partitions[0].error_code)
@@ -153,7 +143,7 @@ fn play(world: &World, targets: Vec<Target>, format: impl Future<Output = ()> + 
         }
         workload.stop().await;
         workload.final_check().await;
-        (stats.sent, stats.acknowledged) = workload.counts();
+        stats += workload.counts();
         stats
     })
 }
@@ -172,28 +162,22 @@ fn assert_one_copy(control: &Control, machine: MachineId) {
 
 /// One node. Each record has one copy.
 fn alone(world: &World) -> Stats {
-    let (control, machine) = (world.control(), world.machine("broker"));
-    let shards = 1 + control.random() as usize % 2;
+    let broker = Dev::new(world, 16 << 20);
+    let (machine, shards) = (broker.machine, 1 + world.random() as usize % 2);
     let boot = move || {
         let set = [
             ("log.dirs", &*DIRS.join(",")),
             ("offsets.topic.num.partitions", "3"),
             ("log.retention.check.interval.ms", "500"),
-        ]
-        .map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let mut config = Config::dev(DIRS[0], PORT, &set).unwrap().config;
-        config.settings.shard_placement = broker::drawn_placement(&control, shards);
-        broker::run(&control, machine, shards, 16 << 20, config, Served::Dev);
+        ];
+        broker.start(shards, &set);
     };
     play(world, vec![(machine, Box::new(boot))], async {})
 }
 
 /// Three nodes. Followers truncate their logs.
 fn cluster(world: &World) -> Stats {
-    let properties = format!(
-        "log.dirs={}\nbroker.heartbeat.interval.ms=200\nbroker.session.timeout.ms=1000\n",
-        DIRS.join(",")
-    );
+    let properties = format!("log.dirs={}\n{SHORT_SESSIONS}", DIRS.join(","));
     let members = members_with(world, 3, true, &properties, || 1);
     let target = |member: &Member| -> Target {
         let (member, control) = (member.clone(), world.control());
@@ -202,24 +186,10 @@ fn cluster(world: &World) -> Stats {
     let (targets, control) = (members.iter().map(target).collect(), world.control());
     play(world, targets, async move {
         for member in &members {
-            control.spawn_on(member.machine, format_others(member.id));
+            member.format_others(&control, &DIRS[1..]).await;
             member.format(&control).await;
         }
-        sleep(Duration::from_secs(1)).await;
     })
-}
-
-/// Formats `/second` and `/third`.
-pub async fn format_others(node: i32) {
-    for (number, dir) in (1..).zip(&DIRS[1..]) {
-        let directory_id = Some(Uuid(10_000 * number + node as u128));
-        let meta =
-            MetaProperties { cluster_id: Uuid(7).to_string(), node_id: NodeId(node), directory_id };
-        fs::create_dir_all(Path::new(dir)).await.unwrap();
-        let file = Path::new(dir).join(names::META_PROPERTIES);
-        fs::write_atomic(&file, meta.encode().into_bytes()).await.unwrap();
-        fs::sync_dir(Path::new("/")).await.unwrap();
-    }
 }
 
 fn pass(play: fn(&World) -> Stats, seeds: u64) {

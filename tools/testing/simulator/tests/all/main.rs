@@ -8,10 +8,12 @@ mod deletions;
 mod follower;
 mod judge;
 mod log_dirs;
-mod mirror;
-mod moves;
 mod replicas;
 mod seeds;
 mod space;
 mod storage;
 mod swarm;
+
+/// The daemon's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

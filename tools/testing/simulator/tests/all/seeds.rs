@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use flowstone_runtime::sim::World;
-use flowstone_simulator::seeds::{Scenario, Stats, run};
+use flowstone_simulator::seeds::{Stats, run};
 
 /// Plays these seeds. Panics with the trace of the first one that fails.
 pub fn pass(play: fn(&World) -> Stats, seeds: Range<u64>) -> Stats {
-    run(&Scenario { name: "test", about: "", play }, seeds, 200).unwrap_or_else(|failure| {
+    run(play, seeds, 200).unwrap_or_else(|failure| {
         panic!("{}seed {}: {}", failure.trace, failure.seed, failure.message)
     })
 }

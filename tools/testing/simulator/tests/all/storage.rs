@@ -2,7 +2,7 @@
 
 use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::storage::{play, play_on_a_lying_disk};
-use flowstone_simulator::seeds::{Scenario, run};
+use flowstone_simulator::seeds::run;
 
 use crate::seeds::{pass, pass_each};
 
@@ -31,8 +31,7 @@ fn the_seeds_that_found_something_pass() {
 
 #[test]
 fn a_disk_that_lies_is_found() {
-    let scenario = Scenario { name: "lies", about: "", play: play_on_a_lying_disk };
-    let failure = run(&scenario, 0..50, 0).expect_err("data was lost");
+    let failure = run(play_on_a_lying_disk, 0..50, 0).expect_err("data was lost");
     let message = failure.message;
     let lost = [
         "gone",

@@ -240,6 +240,8 @@ histories! {
         "one-node short-timeouts compacted plain transactions groups guests live-backup; +0 new-backup leader plain 1; +0 kill-backup leader plain 5000; +5000 second-backup leader plain 3000; +2000 fail-archive leader plain 2000; +0 flaky leader plain 2000",
     a_promoted_copy_may_keep_trimmed_records:
         "one-node second-site plain acks-1; +5263 trim follower plain 1035; +244 fail-over voter plain 1281",
+    the_only_replica_keeps_its_trims_and_gets_nothing_of_a_deleted_topic:
+        "one-node short-timeouts plain acks-all; +1000 flaky leader plain 2000; +0 trim leader plain 1; +0 cut-power leader plain 500; +1500 fill-disk leader plain 1500; +0 create-again leader plain 1; +1000 trim leader plain 1; +0 kill leader plain 500",
     a_recovered_quorum_keeps_a_trim:
         "one-controller short-timeouts plain acks-all quiet; +500 kill follower plain 12000; +4000 trim leader plain 1; +0 lose-quorum leader plain 1",
     a_moved_leader_loses_no_record:

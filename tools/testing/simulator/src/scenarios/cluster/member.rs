@@ -1,17 +1,18 @@
 //! The nodes of a simulated cluster: their configurations, their disks and their starts.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_broker::{Probe, Served};
+use flowstone_broker::{Boot, Probe, Served};
 use flowstone_config::{Config, File};
+use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::format::{Format, InitialControllers};
-
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{fs, sleep, wall_clock};
 use flowstone_types::{NodeId, Uuid};
@@ -21,7 +22,9 @@ use flowstone_wire::string;
 
 use super::operator::TIMEOUT_MS;
 use super::witness::Witness;
-use crate::scenarios::broker::{drawn_placement, run_probed};
+use crate::nemesis::{Kinds, Victim};
+use crate::scenarios::broker::{drawn_placement, run};
+use crate::seeds::Stats;
 
 /// What clients connect to.
 pub const PORT: u16 = 9092;
@@ -36,6 +39,10 @@ pub const SHORT_SESSIONS: &str =
 pub const EAGER_CLEANER: &str = "log.cleaner.backoff.ms=0\nlog.cleaner.max.compaction.lag.ms=300\n";
 /// A line of `server.properties`: tombstones and markers expire soon.
 pub const SHORT_TOMBSTONES: &str = "log.cleaner.delete.retention.ms=100\n";
+/// Lines of `server.properties` for a single broker.
+pub const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\ndefault.replication.factor=1\nmin.insync.replicas=1\n\
+    transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
+    share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n";
 /// Memory for caches and requests.
 pub const MEMORY_BYTES: u64 = 16 << 20;
 /// Where a node's data is.
@@ -171,7 +178,8 @@ impl Member {
         if !self.properties.contains("flowstone.shard.placement=") {
             config.settings.shard_placement = drawn_placement(control, shards);
         }
-        run_probed(control, machine, shards, memory_bytes, config, Served::Formatted, started);
+        let boot = Boot::new(config, shards, memory_bytes, Served::Formatted, BTreeMap::new());
+        run(control, machine, shards, boot, started);
     }
 
     /// Writes what `flowstone format` writes.
@@ -194,6 +202,44 @@ impl Member {
                 let path = PathBuf::from(DATA).join(&file.path);
                 fs::create_dir_all(path.parent().expect("it is in the log directory")).await?;
                 fs::write_atomic(&path, file.bytes.to_vec()).await?;
+            }
+            fs::sync_dir(Path::new("/")).await
+        };
+        self.on_disk(control, write).await;
+    }
+
+    /// Stops it with SIGTERM, and waits for its end.
+    pub async fn stop(&self, control: &Control) {
+        control.terminate(self.machine);
+        control.ended(self.machine).await;
+    }
+
+    /// Gives it rounds of faults, which also hit its links to the other `members` and to `clients`. It runs anew afterwards.
+    pub async fn torment(
+        &self,
+        control: &Control,
+        members: &[Self],
+        clients: &[MachineId],
+        rounds: u64,
+        kinds: Kinds,
+    ) -> Stats {
+        let others = members.iter().map(|it| it.machine).filter(|it| *it != self.machine);
+        let others: &Vec<_> = &others.chain(clients.iter().copied()).collect();
+        let (machine, boot) = (self.machine, &|| self.boot(control));
+        Victim { control, machine, others, boot, stops: true }.torment(rounds, kinds).await
+    }
+
+    /// Formats further log directories.
+    pub async fn format_others(&self, control: &Control, dirs: &'static [&str]) {
+        let node_id = NodeId(self.id);
+        let write = async move {
+            for (number, dir) in (1..).zip(dirs.iter().map(Path::new)) {
+                let directory_id = Some(Uuid(10_000 * number + node_id.0 as u128));
+                let meta =
+                    MetaProperties { cluster_id: CLUSTER_ID.to_string(), node_id, directory_id };
+                fs::create_dir_all(dir).await?;
+                fs::write_atomic(&dir.join(names::META_PROPERTIES), meta.encode().into_bytes())
+                    .await?;
             }
             fs::sync_dir(Path::new("/")).await
         };
@@ -225,12 +271,29 @@ impl Member {
     }
 }
 
-/// The nodes: three controllers and three brokers, or three that are both. Their sessions are short.
-pub fn members(world: &World, combined: bool, shards: impl Fn() -> usize) -> Vec<Member> {
-    members_with(world, 3, combined, SHORT_SESSIONS, shards)
+/// Lines of `server.properties` for tiered storage in this object store, with a time limit for each attempt.
+pub fn tiered_to(store: SocketAddr, timeout_ms: u32) -> String {
+    format!(
+        "remote.log.storage.system.enable=true\nrsm.config.storage.s3.endpoint.url=http://{store}\n\
+         rsm.config.storage.s3.bucket.name=bucket\nrsm.config.storage.aws.access.key.id=id\n\
+         rsm.config.storage.aws.secret.access.key=secret\nrsm.config.storage.s3.api.call.attempt.timeout={timeout_ms}\n"
+    )
 }
 
-/// The same with another number of controllers, and with these lines in `server.properties`.
+/// What clients connect to.
+pub fn addresses(control: &Control, members: &[Member]) -> Rc<[SocketAddr]> {
+    members.iter().filter(|it| it.is_broker()).map(|it| it.address(control)).collect()
+}
+
+/// Formats and starts one node after the other.
+pub async fn start_all(control: &Control, members: &[Member]) {
+    for member in members {
+        member.format(control).await;
+        member.boot(control);
+    }
+}
+
+/// So many controllers, which are the brokers too or have three beside them. All have these lines in `server.properties`.
 pub fn members_with(
     world: &World,
     controllers: i32,

@@ -20,8 +20,11 @@ use flowstone_batch::Codec;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::sleep;
 
-pub(super) use member::{CLUSTER_ID, DATA, Layout};
-pub use member::{EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES, members, members_with};
+pub(super) use member::{DATA, Layout};
+pub use member::{
+    EAGER_CLEANER, Member, ONE_REPLICA, SHORT_SESSIONS, SHORT_TOMBSTONES, addresses, members_with,
+    start_all, tiered_to,
+};
 
 use crate::nemesis::{Kinds, Victim};
 use crate::records::{Style, Times};
@@ -108,10 +111,7 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         slow_disks: draw(4) == 0,
     };
     control.note(format_args!("{layout:?}, {properties:?}, {kinds:?}, {apart:?}, {plan:?}"));
-    let brokers = members.iter().filter(|member| member.is_broker());
-    let brokers: Vec<_> = brokers.map(|member| member.address(&control)).collect();
-    let workload = Workload::new(world.control(), plan, &brokers);
-    members[0].witness().tell_epochs(&workload);
+    let workload = workload(&control, &members, plan);
     let clients: Vec<_> =
         workload.clients().into_iter().map(|it| (world.machine("client"), it)).collect();
     let operator = Operator::new(world.control(), Rc::clone(&members), layout.dynamic);
@@ -119,10 +119,7 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
     let nodes: Vec<_> = members.iter().map(|member| member.machine).collect();
     let machines: Vec<_> = nodes.iter().copied().chain(clients.iter().map(|it| it.0)).collect();
     world.run(async move {
-        for member in members.iter() {
-            member.format(&control).await;
-        }
-        members.iter().for_each(|member| operator.boot(member));
+        operator.start().await;
         workload.create_topic().await;
         if quiet_partitions > 0 {
             workload.create_like_it("quiet", quiet_partitions).await;
@@ -167,13 +164,25 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         }
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
         operator.stop().await;
-        workload.all_are_served().await;
-        workload.stop().await;
-        settle::settles(&control, &operator, members[0].witness()).await;
-        workload.final_check().await;
-        (stats.sent, stats.acknowledged) = workload.counts();
+        stats += finish(&control, &operator, &workload).await;
         stats
     })
+}
+
+/// Clients of all brokers, which know the leader epochs.
+fn workload(control: &Control, members: &[Member], plan: Plan) -> Rc<Workload> {
+    let workload = Workload::new(control.clone(), plan, &addresses(control, members));
+    members[0].witness().tell_epochs(&workload);
+    workload
+}
+
+/// The faults have ended. All clients must be served, the cluster must settle, and it must have all records.
+async fn finish(control: &Control, operator: &Operator, workload: &Rc<Workload>) -> Stats {
+    workload.all_are_served().await;
+    workload.stop().await;
+    settle::settles(control, operator).await;
+    workload.final_check().await;
+    workload.counts()
 }
 
 fn plan(control: &Control, has_retention: bool) -> Plan {

@@ -12,7 +12,8 @@ use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{BrokerId, ElectLeadersRequest, UnregisterBrokerRequest};
 
-use super::member::Member;
+use super::member::{Member, addresses};
+use super::witness::Witness;
 use crate::client::reassignment;
 use crate::link::Link;
 use crate::workload::{code, pause};
@@ -30,7 +31,7 @@ const NODES_MIN: usize = 3;
 pub struct Operator {
     control: Control,
     members: Rc<[Member]>,
-    servers: Rc<[SocketAddr]>,
+    pub servers: Rc<[SocketAddr]>,
     /// The nodes that are meant to run.
     in_service: RefCell<BTreeSet<i32>>,
     /// The nodes that were taken out of service for good.
@@ -46,9 +47,8 @@ impl Operator {
     pub fn new(control: Control, members: Rc<[Member]>, has_dynamic_voters: bool) -> Rc<Self> {
         let first = || members.iter().filter(|member| !member.is_spare);
         let voters = first().filter(|member| has_dynamic_voters && member.is_controller());
-        let brokers = members.iter().filter(|member| member.is_broker());
         Rc::new(Self {
-            servers: brokers.map(|broker| broker.address(&control)).collect(),
+            servers: addresses(&control, &members),
             in_service: RefCell::new(first().map(|member| member.id).collect()),
             retired: RefCell::default(),
             voters: RefCell::new(voters.map(|member| member.id).collect()),
@@ -63,6 +63,19 @@ impl Operator {
     pub fn in_service(&self) -> Vec<&Member> {
         let in_service = self.in_service.borrow();
         self.members.iter().filter(|member| in_service.contains(&member.id)).collect()
+    }
+
+    /// What watches all nodes.
+    pub(super) fn witness(&self) -> &Witness {
+        self.members[0].witness()
+    }
+
+    /// Formats all nodes, and starts those that are meant to run.
+    pub async fn start(&self) {
+        for member in self.members.iter() {
+            member.format(&self.control).await;
+        }
+        self.members.iter().for_each(|member| self.boot(member));
     }
 
     /// Starts a node that is meant to run and does not.
@@ -114,7 +127,7 @@ impl Operator {
 
     /// The partitions of the newest image, with their replicas.
     fn partitions(&self) -> Vec<(String, i32, Vec<NodeId>)> {
-        let (image, _) = self.members[0].witness().image();
+        let (image, _) = self.witness().image();
         let mut all = Vec::new();
         for topic in image.topics.iter() {
             let partitions = topic.partitions();
@@ -172,8 +185,7 @@ impl Operator {
         self.drain(link, broker.id).await;
         self.in_service.borrow_mut().remove(&broker.id);
         self.retired.borrow_mut().insert(broker.id);
-        self.control.terminate(broker.machine);
-        self.control.ended(broker.machine).await;
+        broker.stop(&self.control).await;
         let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(broker.id));
         until_done(link, &request, |it| it.error_code, ErrorCode::BrokerIdNotRegistered).await;
     }

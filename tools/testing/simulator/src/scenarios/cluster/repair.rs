@@ -24,15 +24,19 @@ use flowstone_runtime::{File, OpenOptions, fs, random_u64, wall_clock};
 use flowstone_schema::Request;
 use flowstone_types::{NodeId, Offset, ProducerId};
 use flowstone_wire::ErrorCode;
-use flowstone_wire::messages::{InitProducerIdRequest, MetadataRequest};
+use flowstone_wire::messages::MetadataRequest;
 
 use super::member::{CLUSTER_ID, CONTROLLER_PORT, DATA, Layout, Member, SHORT_SESSIONS};
 use super::operator::Operator;
-use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, plan, settle};
-use crate::client::{create_request, elect_request, link_to, produce_request, reassignment};
+use super::races::one_in;
+use super::{FINISHES_WITHIN, OPTIONS, PATIENT_STARTS, addresses, finish, plan, workload};
+use crate::client::{
+    create_request, elect_request, init_request, link_to, produce_error, produce_request,
+    reassignment,
+};
 use crate::link::Link;
 use crate::seeds::Stats;
-use crate::workload::{Plan, Workload, code, pause};
+use crate::workload::{Plan, code, pause};
 
 /// The topic that is created after the backup.
 const LATE: &str = "late";
@@ -70,23 +74,17 @@ fn play(world: &World, restores: bool) -> Stats {
     let mishaps = [Mishap::None, Mishap::LosesDisk, Mishap::IsAbsent, Mishap::KeepsRunning];
     let mishap = mishaps[draw(4) as usize];
     control.note(format_args!("{layout:?}, {properties:?}, {mishap:?}"));
-    let brokers = members.iter().filter(|member| member.is_broker());
-    let brokers: Rc<[_]> = brokers.map(|member| member.address(&control)).collect();
+    let brokers = addresses(&control, &members);
     // With long pauses, some leader epochs have no record.
     let pause_max = Duration::from_millis(200 << draw(3));
-    let workload =
-        Workload::new(world.control(), Plan { pause_max, ..plan(&control, false) }, &brokers);
-    members[0].witness().tell_epochs(&workload);
+    let workload = workload(&control, &members, Plan { pause_max, ..plan(&control, false) });
     let clients: Vec<_> =
         workload.clients().into_iter().map(|it| (world.machine("client"), it)).collect();
     let operator = Operator::new(world.control(), Rc::clone(&members), layout.dynamic);
     let desk = world.machine("operator");
     world.run(async move {
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
-        for member in members.iter() {
-            member.format(&control).await;
-        }
-        members.iter().for_each(|member| operator.boot(member));
+        operator.start().await;
         workload.create_topic().await;
         for (machine, client) in clients {
             control.spawn_on(machine, client);
@@ -131,14 +129,14 @@ fn play(world: &World, restores: bool) -> Stats {
         let mut present: Vec<&Member> =
             nodes.iter().copied().filter(|it| absent.is_none() || !is_hit(it)).collect();
         let others: Vec<&Member> = present.iter().copied().filter(|it| !is_hit(it)).collect();
-        let (survivor, loses_all) = (any(&others).id, !random_u64().is_multiple_of(3));
+        let (survivor, loses_all) = (any(&others).id, !one_in(3));
         for member in &present {
             let loses_metadata = if restores {
                 loses_all
             } else {
-                member.id != survivor && (member.is_controller() || coin())
+                member.id != survivor && (member.is_controller() || one_in(2))
             };
-            if is_hit(member) || (loses_metadata && !member.is_broker() && coin()) {
+            if is_hit(member) || (loses_metadata && !member.is_broker() && one_in(2)) {
                 member.replace_disk(&control).await;
             } else if loses_metadata {
                 let path = Path::new(DATA).join(METADATA_LOG_DIR);
@@ -167,7 +165,7 @@ fn play(world: &World, restores: bool) -> Stats {
             present.push(needed);
             states.push(inspect(&control, needed).await);
         }
-        for node in present.iter().filter(|node| node.is_controller() || coin()) {
+        for node in present.iter().filter(|node| node.is_controller() || one_in(2)) {
             states.rotate_left(1);
             install(&control, node, &states, &plan(&states)).await;
         }
@@ -185,17 +183,8 @@ fn play(world: &World, restores: bool) -> Stats {
         }
         producers.run_one().await;
         producers.run_one().await;
-        workload.all_are_served().await;
-        workload.stop().await;
-        settle::settles(&control, &operator, members[0].witness()).await;
-        workload.final_check().await;
-        let (sent, acknowledged) = workload.counts();
-        Stats { sent, acknowledged, ..Stats::default() }
+        finish(&control, &operator, &workload).await
     })
-}
-
-pub(super) fn coin() -> bool {
-    random_u64().is_multiple_of(2)
 }
 
 pub(super) fn any<T>(all: &[T]) -> &T {
@@ -365,17 +354,14 @@ impl Producers {
     }
 
     async fn run_one(&mut self) {
-        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        let request = init_request(None, 0);
         let id = self.ask(1, &request, |it| it.error_code == 0).await.producer_id.0;
         let offset = self.ids.len() as i64;
         assert!(self.ids.insert(id), "producer id {id} was assigned twice");
         let mut batch = BatchBuilder::new(Offset::ZERO).producer(ProducerId(id), 0, 0);
         batch.push(wall_clock(), None, Some(b"value"), &[]);
         let request = produce_request(LATE, 0, batch.build());
-        let is_stored = |it: &flowstone_wire::messages::ProduceResponse| {
-            it.responses[0].partition_responses[0].error_code == 0
-        };
-        let response = self.ask(8, &request, is_stored).await;
+        let response = self.ask(8, &request, |it| produce_error(it) == 0).await;
         let stored_at = response.responses[0].partition_responses[0].base_offset;
         assert_eq!(stored_at, offset, "{LATE} has one record of each producer");
     }

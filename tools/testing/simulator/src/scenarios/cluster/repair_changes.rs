@@ -22,27 +22,20 @@ use flowstone_repair::{
 };
 use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{fs, random_u64, sleep, wall_clock};
-use flowstone_types::{
-    AclOperation, AclPattern, AclPermission, AclResource, NodeId, Offset, PartitionId, Timestamp,
-    Uuid,
-};
+use flowstone_types::{AclOperation, AclPermission, NodeId, Offset, PartitionId, Timestamp, Uuid};
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::delete_acls_request::DeleteAclsFilter;
-use flowstone_wire::messages::{
-    AlterUserScramCredentialsRequest, CreateAclsRequest, DeleteAclsRequest,
-};
+use flowstone_wire::messages::{AlterUserScramCredentialsRequest, DeleteAclsRequest};
 use flowstone_wire::string;
 
 use super::member::{DATA, EAGER_CLEANER, MEMORY_BYTES, Member, SHORT_SESSIONS, members_with};
-use super::repair::{
-    any, back_up, coin, end, inspect, install, plan_with_answers, until_it_serves,
-};
+use super::races::one_in;
+use super::repair::{any, back_up, end, inspect, install, plan_with_answers, until_it_serves};
 use super::{FINISHES_WITHIN, PATIENT_STARTS, QUICK_ELECTIONS, settle};
-use crate::client::{alteration, create_request, delete_request, produce_request};
+use crate::client::{acl_request, alteration, create_request, delete_request, produce_request};
 use crate::link::Link;
 use crate::seeds::Stats;
 
@@ -102,13 +95,13 @@ pub fn play(world: &World) -> Stats {
         site.change(8).await;
         let backup = back_up(control, &site.members[..controllers as usize]).await;
         let mut stale = None;
-        if !combined && coin() {
+        if !combined && one_in(2) {
             end(control, &site.brokers[1]).await;
             stale = Some(inspect(control, &site.brokers[1]).await);
             site.start().await;
         }
         site.change(4).await;
-        if let Some(down) = site.brokers.get(2).filter(|_| coin()) {
+        if let Some(down) = site.brokers.get(2).filter(|_| one_in(2)) {
             end(control, down).await;
             site.until(|image| !image.is_active(NodeId(down.id))).await;
         }
@@ -120,7 +113,7 @@ pub fn play(world: &World) -> Stats {
         control.note(format_args!("{loss:?}, {properties:?}"));
         site.lose(loss).await;
         let mut states = site.inspect().await;
-        let restores = coin() || states.iter().all(|it| !it.metadata.exists());
+        let restores = one_in(2) || states.iter().all(|it| !it.metadata.exists());
         let backup = restores.then_some(&backup);
         let is_refused = |files: &Vec<NodeState>| {
             matches!(plan_with_answers(backup, files, &[], &truth), Err(PlanError::Outdated(_)))
@@ -302,15 +295,7 @@ impl Site {
             .with_salted_password(secret.clone());
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
         self.apply(0, request, |image| image.scram.values().any(|it| it.salt == secret)).await;
-        let acl = AclCreation::default()
-            .with_principal(string(format!("User:{user}")))
-            .with_host(string("*"))
-            .with_resource_name(string("*"))
-            .with_resource_type(AclResource::Topic.number())
-            .with_resource_pattern_type(AclPattern::Literal.number())
-            .with_operation(AclOperation::Read.number())
-            .with_permission_type(AclPermission::Allow.number());
-        let request = CreateAclsRequest::default().with_creations(vec![acl]);
+        let request = acl_request(user, AclPermission::Allow, AclOperation::Read, "*");
         self.apply(2, request, |image| may_read(image, user)).await;
     }
 

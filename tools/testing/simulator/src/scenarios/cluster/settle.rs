@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, ControlType, Limits, Record, records};
+use flowstone_batch::{BatchHeader, ControlType, Record};
 use flowstone_metadata::Image;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{now, sleep};
@@ -17,6 +17,7 @@ use super::operator::Operator;
 use super::witness::Witness;
 use crate::client::fetch_request;
 use crate::link::Link;
+use crate::records::records_of;
 use crate::workload::code;
 
 /// How long it may take.
@@ -26,7 +27,8 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// Waits until every node follows the metadata, no reassignment is under way, and every replica is in sync and has the same
 /// bytes as its leader. Replicas of a compacted topic have the same last values.
-pub async fn settles(control: &Control, operator: &Operator, witness: &Witness) {
+pub async fn settles(control: &Control, operator: &Operator) {
+    let witness = operator.witness();
     let (until, (_, offset)) = (now().after(SETTLES_WITHIN), witness.image());
     loop {
         operator.tidy().await;
@@ -129,8 +131,7 @@ fn table_of(batches: &[Bytes]) -> BTreeMap<Bytes, Bytes> {
     let (mut committed, mut open) = (Vec::new(), BTreeMap::<i64, Vec<Record>>::new());
     for batch in batches {
         let header = BatchHeader::parse(batch).expect("a whole batch");
-        let read = records(batch, &Limits::default()).and_then(Iterator::collect);
-        let read: Vec<Record> = read.expect("a replica serves valid records");
+        let read = records_of(batch);
         if header.attributes.is_control() {
             let ended = open.remove(&header.producer_id.0).unwrap_or_default();
             if read.iter().any(|marker| ControlType::of(marker) == Ok(Some(ControlType::Commit))) {

@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
-use flowstone_runtime::local::Notify;
 use flowstone_runtime::sim::{Control, MachineId, World};
-use flowstone_runtime::{random_u64, sleep, spawn, termination, wall_clock};
+use flowstone_runtime::{random_u64, sleep, spawn, wall_clock};
 use flowstone_store::{
     CopyError, Log, LogConfig, LogDir, LogSpec, LogState, ReadError, StorageError, Store,
-    StoreConfig, Watcher, Whereabouts,
+    Whereabouts,
 };
 use flowstone_types::{LeaderEpoch, Offset, PartitionId, ProducerId, Uuid};
 
 use self::model::{Model, Order, Seen};
 use crate::nemesis::{Kinds, Victim};
-use crate::routes::{Commits, drawn_limits};
+use crate::routes::Commits;
 use crate::seeds::Stats;
+use crate::store_node::{Told, config, of_disk, run_shard, serve, until};
 
 /// Rounds of faults.
 const ROUNDS: u64 = 6;
@@ -46,23 +46,6 @@ struct Outside {
 struct Followed {
     model: Rc<RefCell<Model>>,
     is_judged: Cell<bool>,
-}
-
-/// Tells the model what is durable.
-struct Told {
-    model: Rc<RefCell<Model>>,
-    changed: Notify,
-}
-
-impl Watcher for Told {
-    fn durable(&self, end: Offset) {
-        self.model.borrow_mut().durable(end);
-        self.changed.notify_all();
-    }
-
-    fn failed(&self, _error: &StorageError) {
-        self.changed.notify_all();
-    }
 }
 
 /// Plays it.
@@ -100,7 +83,7 @@ pub fn play(world: &World) -> Stats {
         let mut stats = victim.torment(ROUNDS, kinds).await;
         outside.is_over.set(true);
         stats += victim.torment(0, kinds).await;
-        outside.until_judged().await;
+        until(&victim, "the logs open", || outside.logs.iter().all(|it| it.is_judged.get())).await;
         stats.sent = outside.copied.get();
         stats.commits = outside.commits.total();
         stats
@@ -112,37 +95,18 @@ fn start(outside: &Rc<Outside>) {
     let all = Rc::clone(outside);
     outside.control.boot(outside.machine, 1, move |_| {
         let outside = Rc::clone(&all);
-        async move {
-            if let Err(error) = run(&outside).await {
-                let is_damage = matches!(
-                    error,
-                    StorageError::Damaged { .. }
-                        | StorageError::DamagedLog { .. }
-                        | StorageError::DamagedJournal { .. }
-                );
-                assert!(!is_damage, "a store does not open after a crash: {error}");
-                outside.control.note(format_args!("the node gives up: {error}"));
-                outside.control.crash(outside.machine);
-            }
-        }
+        async move { run_shard(&outside.control, outside.machine, run(&outside)).await }
     });
 }
 
 async fn run(outside: &Rc<Outside>) -> Result<(), StorageError> {
     let dir = LogDir::open("/data", Uuid(7)).await?;
-    let mut config = StoreConfig::new(vec![dir.clone()]);
-    config.direct_io = outside.direct_io;
-    config.memory_bytes = 256 << 10;
-    config.open_files_max = 4;
-    config.checkpoint_ms = 150;
-    config.retention_check_ms = 150;
-    config.journal_bytes = (random_u64() % 3) << 19;
-    config.routing = drawn_limits();
-    let store = Store::new(config);
+    let store = Store::new(config(&dir, outside.direct_io, (random_u64() % 3) << 19));
     let watched = store.clone();
     outside.commits.watch(move || Some(watched.usage().commits));
     for (index, followed) in outside.logs.iter().enumerate() {
-        let told = Rc::new(Told { model: followed.model.clone(), changed: Notify::new() });
+        let model = Rc::clone(&followed.model);
+        let told = Told::new(move |end| model.borrow_mut().durable(end));
         let spec = LogSpec {
             topic: "copy".into(),
             id: PartitionId { topic: Uuid(42), index: index as i32 },
@@ -165,42 +129,18 @@ async fn run(outside: &Rc<Outside>) -> Result<(), StorageError> {
             }
         });
     }
-    let ticking = store.clone();
-    spawn(async move {
-        loop {
-            ticking.tick(wall_clock()).await;
-            sleep(Duration::from_millis(100)).await;
-        }
-    });
-    termination().await;
-    if store.shutdown().await.is_ok() {
-        dir.close(-1).await?;
-    }
-    Ok(())
+    serve(store, dir, 100).await
 }
 
 /// Reads a log. The disk may fail; nothing else may be wrong.
 async fn read(log: &Log) -> Result<Option<Seen>, StorageError> {
-    match Seen::of(log).await {
-        Ok(seen) => Ok(seen),
-        Err(ReadError::Storage(error)) => Err(error),
-        Err(ReadError::Closed) => Err(StorageError::Closed),
-        Err(error) => panic!("{error}"),
-    }
+    let is_closed = |error: &ReadError| matches!(error, ReadError::Closed);
+    Seen::of(log)
+        .await
+        .map_err(|it| if is_closed(&it) { StorageError::Closed } else { of_disk(it) })
 }
 
 impl Outside {
-    async fn until_judged(self: &Rc<Self>) {
-        let end = self.control.now().after(Duration::from_mins(10));
-        while !self.logs.iter().all(|followed| followed.is_judged.get()) {
-            assert!(self.control.now() < end, "the logs do not open on a healthy machine");
-            if !self.control.is_running(self.machine) {
-                start(self);
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
-
     /// Gives a log orders for as long as it takes them.
     async fn follow(&self, index: usize, log: &Log, told: &Told) -> Result<(), StorageError> {
         let model = &*self.logs[index].model;
@@ -243,13 +183,10 @@ impl Outside {
                 }
                 11..=14 => {
                     let end = log.log_end();
-                    loop {
-                        let changed = told.changed.notified();
-                        if log.durable_end() >= end || !matches!(log.state(), LogState::Online) {
-                            break;
-                        }
-                        changed.await;
-                    }
+                    told.until(|| {
+                        log.durable_end() >= end || !matches!(log.state(), LogState::Online)
+                    })
+                    .await;
                 }
                 _ => self.copy(index, log, drawn / 32),
             }

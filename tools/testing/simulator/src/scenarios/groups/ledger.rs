@@ -26,12 +26,17 @@ impl Ledger {
     /// A member has joined in `epoch`. As in Kafka, the epochs begin again when an empty group changes its type.
     /// Returns whether a later epoch was known.
     pub fn joined(&mut self, epoch: i32) -> bool {
-        let is_reset = self.owners.values().flat_map(BTreeMap::keys).any(|known| *known > epoch);
+        let is_reset = self.newest() > epoch;
         self.resets += u32::from(is_reset);
         for owners in self.owners.values_mut() {
             owners.retain(|known, _| *known < epoch);
         }
         is_reset
+    }
+
+    /// The newest epoch in which a partition was assigned.
+    pub fn newest(&self) -> i32 {
+        self.owners.values().flat_map(BTreeMap::keys).copied().max().unwrap_or(0)
     }
 
     /// A response in `epoch` has assigned the partition to the member in `place`.

@@ -61,6 +61,8 @@ struct Sent {
     ended: u32,
     /// The ledger's resets.
     resets: u32,
+    /// The lowest epoch that its response may have.
+    floor: i32,
 }
 
 /// The response to a heartbeat or a SyncGroup.
@@ -89,8 +91,8 @@ impl Member {
 
     pub async fn run(mut self) {
         loop {
-            let prefers_classic = self.run.prefers_classic.get();
-            self.is_classic = !self.group.is_streams && prefers_classic != self.by_chance(8);
+            self.is_classic = self.run.is_always_classic
+                || (!self.group.is_streams && self.run.prefers_classic.get() != self.by_chance(8));
             self.id = if self.is_classic { String::new() } else { random_u64().to_string() };
             self.subscribe();
             self.live().await;
@@ -153,9 +155,14 @@ impl Member {
             && (self.must_tell_all || self.topics_version != self.run.topics.version.get())
     }
 
+    /// A group that stays classic undoes no generation, and refuses the commits of older ones.
+    fn floor(&self) -> i32 {
+        if self.run.is_always_classic { self.group.ledger.borrow().newest() } else { i32::MIN }
+    }
+
     async fn step(&mut self) {
         let resets = self.group.ledger.borrow().resets;
-        let sent = Sent { at: now(), ended: self.coordinator.ended, resets };
+        let sent = Sent { at: now(), ended: self.coordinator.ended, resets, floor: self.floor() };
         let beat = if self.is_classic { self.classic_step().await } else { self.heartbeat().await };
         match beat {
             Ok(None) => {}
@@ -172,10 +179,12 @@ impl Member {
         if epoch != self.tenure.epoch || assignment.is_some() {
             self.note(format_args!("gets epoch {epoch}, {assignment:?}"));
         }
+        assert!(epoch >= sent.floor, "generation {epoch} after {}", sent.floor);
         let (tenure, mut ledger) = (&mut self.tenure, self.group.ledger.borrow_mut());
         if epoch != tenure.epoch {
             let has_joined = tenure.epoch == 0 || (self.is_classic && epoch < tenure.epoch);
-            let is_reset = has_joined && !self.group.is_streams && ledger.joined(epoch);
+            let may_reset = !self.group.is_streams && !self.run.is_always_classic;
+            let is_reset = has_joined && may_reset && ledger.joined(epoch);
             tenure.resets = sent.resets + u32::from(is_reset);
         }
         tenure.epoch = epoch;
@@ -264,7 +273,7 @@ impl Member {
         let given_away =
             ledger.borrow().given_away(partition, owned_in.unwrap_or(epoch), self.place);
         let offset = ledger.borrow_mut().begin_commit(partition);
-        let resets = ledger.borrow().resets;
+        let (resets, floor) = (ledger.borrow().resets, self.floor());
         let request = commit_request(self.group.id, partition.0, partition.1, offset)
             .with_member_id(string(&*self.id))
             .with_group_instance_id(self.instance())
@@ -277,6 +286,7 @@ impl Member {
         match result {
             Ok(()) => {
                 assert!(given_away.is_none(), "a former owner {what}, after {given_away:?}");
+                assert!(epoch >= floor, "a fenced member {what}, after generation {floor}");
                 ledger.borrow_mut().commits(partition).committed(offset);
                 ledger.borrow_mut().acknowledged += 1;
                 self.tenure.resets = resets;

@@ -2,6 +2,7 @@
 //!
 //! Members join, leave, crash, stall, lose responses, change their subscriptions and commit. The consumer group changes to the
 //! classic protocol and back. Topics are created, grown and deleted. `ledger.rs` and `member.rs` have the rules that always hold.
+//! In `classic-group`, one broker has only the consumer group, which stays classic.
 //! At the end, each partition and task gets one owner, and a coordinator that loads the log has the same groups and offsets.
 
 mod classic;
@@ -23,7 +24,10 @@ use flowstone_wire::messages::streams::StreamsGroupDescribeRequest;
 use flowstone_wire::messages::{ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId};
 use flowstone_wire::{ErrorCode, string};
 
-use super::cluster::{EAGER_CLEANER, SHORT_SESSIONS, SHORT_TOMBSTONES, members_with};
+use super::cluster::{
+    EAGER_CLEANER, ONE_REPLICA, SHORT_SESSIONS, SHORT_TOMBSTONES, addresses, members_with,
+    start_all,
+};
 use super::transactions::brokers::Brokers;
 use super::transactions::torment;
 use crate::nemesis::Kinds;
@@ -54,6 +58,8 @@ struct Run {
     coordinator: Cell<usize>,
     /// Most members of the consumer group use the classic protocol now.
     prefers_classic: Cell<bool>,
+    /// The group never changes its type, so its generations never begin again.
+    is_always_classic: bool,
     /// Members stay, and lose no responses.
     is_calm: Cell<bool>,
     /// Members commit no more.
@@ -81,16 +87,28 @@ struct Holding {
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
+    play_with(world, false)
+}
+
+/// Plays `classic-group`.
+pub fn play_classic(world: &World) -> Stats {
+    play_with(world, true)
+}
+
+fn play_with(world: &World, is_always_classic: bool) -> Stats {
     let control = world.control();
     let coin = || control.random().is_multiple_of(2);
-    let properties = properties(&control);
-    let members = members_with(world, 3, coin() || coin(), &properties, || 1 + usize::from(coin()));
+    let (nodes, more) = if is_always_classic { (1, ONE_REPLICA) } else { (3, "") };
+    let properties = properties(&control) + more;
+    let combined = is_always_classic || coin() || coin();
+    let members = members_with(world, nodes, combined, &properties, || 1 + usize::from(coin()));
     let brokers: Vec<_> = members.iter().filter(|it| it.is_broker()).cloned().collect();
     let run = Rc::new(Run {
-        addresses: brokers.iter().map(|it| it.address(&control)).collect(),
+        addresses: addresses(&control, &members),
         topics: Topics::default(),
         coordinator: Cell::new(0),
         prefers_classic: Cell::new(coin()),
+        is_always_classic,
         is_calm: Cell::new(false),
         is_over: Cell::new(false),
     });
@@ -99,13 +117,11 @@ pub fn play(world: &World) -> Stats {
         let (ledger, places) = Default::default();
         Rc::new(Group { id, is_streams, statics, ledger, places })
     });
+    let groups = groups[..if is_always_classic { 1 } else { 2 }].to_vec();
     let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
     control.note(format_args!("{properties:?}, {kinds:?}"));
     world.run(async move {
-        for member in &members {
-            member.format(&control).await;
-            member.boot(&control);
-        }
+        start_all(&control, &members).await;
         run.topics.begin(run.brokers()).await;
         for (group, place) in groups.iter().flat_map(|it| (0..PLACES).map(move |at| (it, at))) {
             control.spawn_on(clients, Member::new(&run, group, place, control.clone()).run());

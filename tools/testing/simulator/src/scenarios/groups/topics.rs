@@ -8,7 +8,7 @@ use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::{ErrorCode, Uuid, topic_name};
 
 use super::Partition;
-use crate::client::{create_request, delete_request, find_coordinator_request, metadata_request};
+use crate::client::{delete_request, find_coordinator_request, metadata_request};
 use crate::scenarios::transactions::brokers::Brokers;
 use crate::workload::pause;
 
@@ -97,9 +97,7 @@ impl Topics {
 
     async fn create(&self, brokers: &mut Brokers, name: &'static str) {
         const PARTITIONS: i32 = 2;
-        let request = create_request(name, PARTITIONS, 1, &[]).with_timeout_ms(1_000);
-        let created = brokers.ask((5, 0), &request, |it| it.topics[0].error_code).await;
-        assert!(matches!(created, Ok(_) | Err(ErrorCode::TopicAlreadyExists)), "{created:?}");
+        brokers.create(name, PARTITIONS, 1, &[]).await;
         let request = metadata_request(name).with_allow_auto_topic_creation(false);
         let found = brokers.ask((12, 0), &request, |it| it.topics[0].error_code).await;
         self.names.borrow_mut().insert(found.expect("it exists").topics[0].topic_id, name);

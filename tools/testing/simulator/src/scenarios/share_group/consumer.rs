@@ -4,25 +4,20 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_batch::{Limits, batches, records};
+use flowstone_batch::batches;
 use flowstone_runtime::{random_u64, sleep};
 use flowstone_types::PartitionId;
-use flowstone_wire::messages::share::{
-    AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, FetchedPartition,
-    ShareAcknowledgeRequest, ShareFetchRequest,
-};
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::share::FetchedPartition;
 
 use super::ledger::{Delivery, Fetch};
 use super::{GROUP, LOCK, ShareGroup};
 use crate::client::Client;
+use crate::records::records_of;
 use crate::scenarios::transactions::brokers::{Brokers, TOPIC};
+use crate::share_requests::{ACCEPT, REJECT, RELEASE, Sharer};
 use crate::workload::{code, pause};
 
-const ACCEPT: i8 = 1;
-const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
 /// The consumer gives up a connection after this time. Its request may still be carried out.
 const TIME_LIMIT: Duration = Duration::from_secs(3);
 
@@ -56,11 +51,7 @@ impl Consumer {
     }
 
     async fn heartbeat(&mut self) {
-        let request = ShareGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(string(GROUP)))
-            .with_member_id(string(self.member.clone()))
-            .with_member_epoch(self.member_epoch)
-            .with_subscribed_topic_names(Some(vec![topic_name(TOPIC)]));
+        let request = Sharer(GROUP, &self.member).heartbeat(self.member_epoch, &[TOPIC]);
         match self.coordinator.ask((1, 0), &request, |it| it.error_code).await {
             Ok(beat) => {
                 let topics = beat.assignment.expect("a full request gets it").topic_partitions;
@@ -83,15 +74,9 @@ impl Consumer {
         let (mut client, mut epochs) = (Client::connect(broker, TIME_LIMIT).await.ok()?, 0..);
         loop {
             let fetch = Fetch { broker, session_began, sent: ledger.borrow_mut().tick() };
-            let request = ShareFetchRequest {
-                group_id: Some(GROUP.into()),
-                member_id: Some(self.member.clone()),
-                session_epoch: epochs.next()?,
-                max_wait_ms: 400,
-                max_records: 1 + (random_u64() % 8) as i32,
-                topics: topics(partition, Vec::new()),
-                ..Default::default()
-            };
+            let records_max = 1 + (random_u64() % 8) as i32;
+            let request =
+                Sharer(GROUP, &self.member).fetch(epochs.next()?, partition, 400, records_max);
             let response = client.ask(2, &request).await.ok()?;
             has_session(response.error_code)?;
             let mut got = Vec::new();
@@ -128,19 +113,8 @@ impl Consumer {
                 .filter(|(_, kind)| *kind != RELEASE)
                 .map(|(it, kind)| (it.place, *kind == REJECT))
         };
-        let batch = |&(Delivery { place: (_, offset), .. }, kind)| AcknowledgementBatch {
-            first_offset: offset,
-            last_offset: offset,
-            types: vec![kind],
-            ..Default::default()
-        };
-        let request = ShareAcknowledgeRequest {
-            group_id: Some(GROUP.into()),
-            member_id: Some(self.member.clone()),
-            session_epoch,
-            topics: topics(partition, decided.iter().map(batch).collect()),
-            ..Default::default()
-        };
+        let ranges = decided.iter().map(|(it, kind)| (it.place.1..=it.place.1, *kind));
+        let request = Sharer(GROUP, &self.member).acknowledge(session_epoch, partition, ranges);
         ended().for_each(|(place, is_rejection)| ledger.borrow_mut().ending(place, is_rejection));
         let response = client.ask(2, &request).await.ok()?;
         has_session(response.error_code)?;
@@ -180,23 +154,15 @@ fn decide(delivery: &Delivery) -> i8 {
     }
 }
 
-fn topics(partition: PartitionId, batches: Vec<AcknowledgementBatch>) -> Vec<AcknowledgedTopic> {
-    let partitions =
-        vec![AcknowledgedPartition { index: partition.index, batches, ..Default::default() }];
-    vec![AcknowledgedTopic { topic_id: partition.topic, partitions, ..Default::default() }]
-}
-
 /// The acquired records. Each batch has one record, and each acquired offset must have a batch.
 fn deliveries(found: &FetchedPartition) -> Vec<Delivery> {
     let transaction_at = |offset| {
         let mut all = batches(&found.records).map(|it| it.expect("the batches are whole"));
         let batch = all.find(|(_, header, _)| header.base_offset.0 == offset);
-        let (at, header, batch) = batch.expect("an acquired record is sent");
+        let (_, header, batch) = batch.expect("an acquired record is sent");
         assert!(!header.attributes.is_control(), "the marker at {offset} was acquired");
-        let read = records(&found.records.slice(at..at + batch.len()), &Limits::default());
-        let record = read.expect("it is valid").next().expect("a record").expect("it is valid");
-        u64::from_be_bytes(*record.value.expect("a value").first_chunk().expect("a number"))
-            as usize
+        let value = records_of(&found.records.slice_ref(batch)).remove(0).value.expect("a value");
+        u64::from_be_bytes(*value.first_chunk().expect("a number")) as usize
     };
     let acquired = found.acquired_records.iter().flat_map(|range| {
         (range.first_offset..=range.last_offset).map(|offset| Delivery {

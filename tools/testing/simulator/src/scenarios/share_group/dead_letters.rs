@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use flowstone_batch::Record;
 use flowstone_runtime::sleep;
-use flowstone_wire::messages::UpdateFeaturesRequest;
-use flowstone_wire::messages::update_features_request::FeatureUpdateKey;
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::ErrorCode;
 
 use super::ledger::Place;
 use crate::scenarios::transactions::brokers::Brokers;
 use crate::scenarios::transactions::consumer::Consumer;
+use crate::share_requests::enable_dead_letters;
 
 const TOPIC: &str = "dlq.t";
 /// Fewer than the source has, so that two leaders write to one of them.
@@ -20,12 +19,9 @@ const REGISTRATION_TRIES_MAX: u32 = 6_000;
 
 /// Creates the topic. Returns the configs for the group.
 pub async fn prepare(brokers: &mut Brokers) -> [(&'static str, &'static str); 2] {
-    brokers.create(TOPIC, PARTITIONS, &[("errors.deadletterqueue.group.enable", "true")]).await;
-    let level =
-        FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
-    let request = UpdateFeaturesRequest::default().with_feature_updates(vec![level]);
+    brokers.create(TOPIC, PARTITIONS, 3, &[("errors.deadletterqueue.group.enable", "true")]).await;
     let mut tries = 1..REGISTRATION_TRIES_MAX;
-    while let Err(code) = brokers.ask((2, 0), &request, |it| it.error_code).await {
+    while let Err(code) = brokers.ask((2, 0), &enable_dead_letters(), |it| it.error_code).await {
         assert_eq!(code, ErrorCode::InvalidUpdateVersion, "a controller has not registered yet");
         assert!(tries.next().is_some(), "a controller does not register");
         sleep(Duration::from_millis(100)).await;

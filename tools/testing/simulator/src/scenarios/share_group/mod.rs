@@ -11,17 +11,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_metadata::ResourceKind;
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::sleep;
-use flowstone_wire::messages::IncrementalAlterConfigsRequest;
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use flowstone_wire::messages::share::{AskedGroup, AskedTopic, DescribeShareGroupOffsetsRequest};
-use flowstone_wire::string;
 
 use super::transactions::brokers::{Brokers, PARTITIONS, TOPIC};
+use crate::client::alteration;
 use crate::seeds::Stats;
+use crate::share_requests::offsets_request;
 use consumer::Consumer;
 use ledger::{DELIVERIES_MAX, Ledger};
 
@@ -60,10 +57,6 @@ impl ShareGroup {
 
     /// Sets the group's configs and starts its consumers. The topic is created later, so each of its leaders has the configs.
     pub async fn begin(self: &Rc<Self>, control: &Control, on: MachineId, to: &Rc<[SocketAddr]>) {
-        const GROUP_RESOURCE: i8 = 32;
-        let config = |(name, value): (&'static str, &'static str)| {
-            AlterableConfig::default().with_name(string(name)).with_value(Some(string(value)))
-        };
         let mut configs = vec![
             ("share.auto.offset.reset", "earliest"),
             ("share.isolation.level", "read_committed"),
@@ -73,11 +66,10 @@ impl ShareGroup {
             configs.extend(dead_letters::prepare(&mut brokers).await);
             self.has_dead_letter_topic.set(true);
         }
-        let resource = AlterConfigsResource::default()
-            .with_resource_type(GROUP_RESOURCE)
-            .with_resource_name(string(GROUP))
-            .with_configs(configs.into_iter().map(config).collect());
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let set = |(key, value)| alteration((ResourceKind::Group, GROUP), key, Some(value));
+        let mut request = set(configs[0]);
+        request.resources[0].configs =
+            configs.into_iter().flat_map(|it| set(it).resources.remove(0).configs).collect();
         let altered = brokers.ask((1, 0), &request, |it| it.responses[0].error_code).await;
         altered.expect("the configs are valid");
         for number in 0..CONSUMERS {
@@ -88,12 +80,7 @@ impl ShareGroup {
     /// Waits until the group has no lag. `committed` has the transaction of each committed record, by partition.
     pub async fn judge(&self, connect: impl Fn() -> Brokers, committed: &[Vec<usize>]) {
         let mut brokers = connect();
-        let partitions = (0..PARTITIONS).collect();
-        let topic = AskedTopic { name: TOPIC.into(), partitions, ..Default::default() };
-        let group =
-            AskedGroup { group_id: GROUP.into(), topics: Some(vec![topic]), ..Default::default() };
-        let request =
-            DescribeShareGroupOffsetsRequest { groups: vec![group], ..Default::default() };
+        let request = offsets_request(GROUP, TOPIC, PARTITIONS);
         loop {
             let described = brokers.ask((1, 0), &request, |it| it.groups[0].error_code).await;
             let described = described.expect("the group is described");

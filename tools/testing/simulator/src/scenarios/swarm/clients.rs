@@ -14,10 +14,8 @@ use flowstone_runtime::sim::MachineId;
 use flowstone_runtime::{now, random_u64, sleep, wall_clock};
 use flowstone_types::{Instant, Offset, ProducerId, Timestamp};
 use flowstone_wire::messages::{
-    EndTxnRequest, InitProducerIdRequest, MetadataRequest, MetadataResponse, ProduceRequest,
-    TransactionalId,
+    MetadataRequest, MetadataResponse, ProduceRequest, TransactionalId,
 };
-use flowstone_wire::string;
 use futures_lite::future::zip;
 
 use super::commands::BULK;
@@ -26,7 +24,10 @@ use super::monitor::Claims;
 use super::run::{Client, Run, TICK, TIMEOUT};
 use super::table::Kind;
 use super::trouble::Trouble;
-use crate::client::{add_partition_request, metadata_request, one_record, produce_request};
+use crate::client::{
+    Transactor, add_error, init_request, metadata_request, one_record, produce_request,
+    transactional_id,
+};
 use crate::network::Simulated;
 use crate::workload::pause;
 
@@ -246,27 +247,19 @@ impl<'a> Producer<'a> {
     /// Commits two of three transactions, and aborts the others.
     async fn transact(&mut self, broker: i32) -> Result<(), Error> {
         let (TopicPartition { topic, index }, name) = (self.partition, self.partition.to_string());
-        let transaction = TransactionalId(string(&name));
         let coordinator = self.client.transaction_coordinator(&name).await?;
-        let (producer, epoch) = self.identify(coordinator, Some(transaction.clone())).await?;
-        let request =
-            add_partition_request(transaction.clone(), (producer.into(), epoch), topic, index);
-        let it = self.client.call_in(coordinator, 3, &request).await?;
-        let code = it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
-        check(|| "transaction".to_owned(), code, None)?;
+        let (producer, epoch) = self.identify(coordinator, Some(&name)).await?;
+        let transactor = Transactor(&name, producer, epoch);
+        let it = self.client.call_in(coordinator, 3, &transactor.add(&[topic], index)).await?;
+        check(|| "transaction".to_owned(), add_error(&it), None)?;
         let mut receipts = Vec::new();
-        self.send(broker, Some(transaction.clone()), &mut receipts).await?;
+        self.send(broker, Some(transactional_id(&name)), &mut receipts).await?;
         let commits = !random_u64().is_multiple_of(3);
         receipts.retain(|_| commits);
         for (id, _) in &receipts {
             self.run.ledger.borrow_mut().committing(*id);
         }
-        let request = EndTxnRequest::default()
-            .with_transactional_id(transaction)
-            .with_producer_id(producer.into())
-            .with_producer_epoch(epoch)
-            .with_committed(commits);
-        let it = self.client.call_in(coordinator, 3, &request).await?;
+        let it = self.client.call_in(coordinator, 3, &transactor.end(commits)).await?;
         check(|| "end of a transaction".to_owned(), it.error_code, None)?;
         self.acknowledge(
             receipts.into_iter().map(|(id, it)| (id, Receipt { at: now(), ..it })).collect(),
@@ -278,15 +271,12 @@ impl<'a> Producer<'a> {
     async fn identify(
         &mut self,
         broker: i32,
-        transaction: Option<TransactionalId>,
+        transaction: Option<&str>,
     ) -> Result<(i64, i16), Error> {
         if let Some((producer, epoch, _)) = self.identity {
             return Ok((producer, epoch));
         }
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(transaction)
-            .with_transaction_timeout_ms(3_000);
-        let it = self.client.call_in(broker, 1, &request).await?;
+        let it = self.client.call_in(broker, 1, &init_request(transaction, 3_000)).await?;
         check(|| "producer id".to_owned(), it.error_code, None)?;
         self.identity = Some((it.producer_id.0, it.producer_epoch, 0));
         Ok((it.producer_id.0, it.producer_epoch))

@@ -6,14 +6,9 @@ use flowstone_client::{Configs, Error, NewTopic, check};
 use flowstone_metadata::{Image, ResourceKind, raw};
 use flowstone_runtime::{now, random_u64, sleep};
 use flowstone_types::{Instant, NodeId, Offset, Uuid};
-use flowstone_wire::messages::alter_replica_log_dirs_request::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic,
-};
-use flowstone_wire::messages::{
-    AlterReplicaLogDirsRequest, CreateTopicsRequest, ElectLeadersRequest,
-};
+use flowstone_wire::ErrorCode;
+use flowstone_wire::messages::{CreateTopicsRequest, ElectLeadersRequest};
 use flowstone_wire::undelete::{BrokerLogs, Deleted, Undelete};
-use flowstone_wire::{ErrorCode, string, topic_name};
 
 use super::audit::audit;
 use super::consumers::EARLIEST;
@@ -25,7 +20,8 @@ use super::site::SECOND_DISK;
 use super::table::{Kind, Row};
 use super::{copies, registry};
 use crate::client::{
-    alteration, delete_by_id_request, delete_records_request, elect_request, reassignment,
+    alteration, delete_by_id_request, delete_records_request, elect_request, move_request,
+    reassignment,
 };
 use crate::scenarios::cluster::DATA;
 
@@ -203,10 +199,7 @@ pub async fn change_disk(run: &Run, step: Step) -> Option<()> {
     let broker = run.site().find(step).filter(|it| it.is_broker())?.id;
     let path = [DATA, SECOND_DISK][random_u64() as usize % 2];
     run.tell(format_args!("move the replica of {} on node {broker} to {path}", step.topic));
-    let topic = AlterReplicaLogDirTopic::default().with_name(topic_name(step.topic));
-    let directory = AlterReplicaLogDir::default().with_path(string(path));
-    let directory = directory.with_topics(vec![topic.with_partitions(vec![0])]);
-    let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]);
+    let request = move_request(step.topic, vec![0], path);
     let response = run.client().call(broker, |_| request).await.ok()?;
     (response.results[0].partitions[0].error_code == 0).then_some(())
 }
@@ -235,7 +228,10 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
         let request = delete_records_request(topic, 0, offset).with_timeout_ms(TIMEOUT_MS);
         let leader = client.topic(topic).await?.partitions[0].leader;
         let it = client.call(leader, |_| request).await?;
-        check(|| topic.to_owned(), it.topics[0].partitions[0].error_code, None).map(|()| scope)
+        let answer = &it.topics[0].partitions[0];
+        check(|| topic.to_owned(), answer.error_code, None)?;
+        assert!(answer.low_watermark >= offset, "Honest: a trim below {offset} gets {answer:?}");
+        Ok(scope)
     });
     let scope = scope.await;
     run.tell(format_args!("trim {partition} below {}", scope.offsets.end));

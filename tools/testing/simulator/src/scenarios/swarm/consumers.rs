@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use flowstone_batch::{Limits, Record, batches, crc_ok, records};
+use flowstone_batch::{Record, batches, crc_ok};
 use flowstone_client::{AbortedTransactions, Error, IsolationLevel, check};
 use flowstone_runtime::{now, random_u64};
 use flowstone_types::PartitionId;
@@ -12,6 +12,7 @@ use flowstone_wire::{ErrorCode, topic_name};
 use super::ledger::{Acks, Receipt, Service, TopicPartition};
 use super::run::{Client, Run};
 use crate::client::fetch_request;
+use crate::records::records_of;
 
 /// The isolation levels, with their names.
 pub const LEVELS: [(IsolationLevel, &str); 2] = [
@@ -117,10 +118,7 @@ impl Consumer<'_> {
             );
             self.position = last.0 + 1;
             if aborted.is_visible(&header, &batch).expect("its checksum is right") {
-                let records = records(&batch, &Limits::default()).expect("its checksum is right");
-                all.extend(
-                    records.map(|it| it.expect("a record")).filter(|it| it.offset.0 >= from),
-                );
+                all.extend(records_of(&batch).into_iter().filter(|it| it.offset.0 >= from));
             }
         }
         all

@@ -20,18 +20,18 @@ use super::commands::{configure, create_unjudged, delete_topic};
 use super::consumers::EARLIEST;
 use super::disasters::halt;
 use super::groups::{self, LOCAL_GROUP, TRAVELLING_GROUP};
-use super::guests;
 use super::history::Step;
-use super::large;
 use super::ledger::{Excuse, Subject, TopicPartition};
-use super::mirror_commands::{flows, give_back, promote, report_equal, returning};
+use super::mirror_commands::{give_back, promote, report_equal, returning};
 use super::registry::{self, SCHEMAS};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run, TICK};
 use super::site::Site;
+use super::{guests, large};
 use crate::client::{metadata_request, one_record, produce_request};
 use crate::network::Simulated;
 use crate::scenarios::transactions::mirrored;
+use crate::scenarios::transactions::mirrored::flows;
 
 /// How long a planned promotion waits for the copy.
 const PROMOTION_WAIT: Duration = Duration::from_secs(30);

@@ -7,13 +7,8 @@ use flowstone_client::{Committed, Error, check, is_retriable};
 use flowstone_runtime::{now, sleep};
 use flowstone_types::{PartitionId, Uuid};
 use flowstone_wire::messages::consumer_group_heartbeat_request::TopicPartitions;
-use flowstone_wire::messages::share::{
-    AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup,
-    DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
-};
-use flowstone_wire::messages::{
-    ConsumerGroupHeartbeatRequest, GroupId, ShareGroupHeartbeatRequest,
-};
+use flowstone_wire::messages::share::{AskedGroup, DescribeShareGroupOffsetsRequest};
+use flowstone_wire::messages::{ConsumerGroupHeartbeatRequest, GroupId};
 use flowstone_wire::{ErrorCode, string, topic_name};
 use futures_lite::future::zip;
 
@@ -22,6 +17,7 @@ use super::history::Step;
 use super::ledger::{Acks, Receipt, TopicPartition};
 use super::run::{Client, Run};
 use crate::client::commit_request;
+use crate::share_requests::{ACCEPT, Sharer};
 use crate::workload::pause;
 
 /// A group that follows the clients to another site.
@@ -262,13 +258,7 @@ impl<'a> Member<'a> {
     async fn accept(&mut self) -> Result<(), Error> {
         let (run, mut client) = (self.run, self.run.client());
         let coordinator = client.coordinator(SHARE_GROUP).await?;
-        let request = ShareGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(string(SHARE_GROUP)))
-            .with_member_id(string(self.id))
-            .with_member_epoch(self.epoch)
-            .with_subscribed_topic_names(Some(
-                run.topics.iter().map(|it| topic_name(it)).collect(),
-            ));
+        let request = Sharer(SHARE_GROUP, self.id).heartbeat(self.epoch, &run.topics);
         let response = client.call_in(coordinator, 1, &request).await?;
         check(|| "heartbeat".to_owned(), response.error_code, None)?;
         self.epoch = response.member_epoch;
@@ -292,41 +282,17 @@ impl<'a> Member<'a> {
         &self,
         client: &mut Client,
         leader: i32,
-        PartitionId { topic: topic_id, index }: PartitionId,
+        id: PartitionId,
     ) -> Result<(), Error> {
-        const ACCEPT: i8 = 1;
-        let topics = |batches| {
-            let partitions = vec![AcknowledgedPartition { index, batches, ..Default::default() }];
-            vec![AcknowledgedTopic { topic_id, partitions, ..Default::default() }]
-        };
-        let request = ShareFetchRequest {
-            group_id: Some(SHARE_GROUP.into()),
-            member_id: Some(self.id.into()),
-            session_epoch: 0,
-            max_wait_ms: 200,
-            max_records: 500,
-            topics: topics(Vec::new()),
-            ..Default::default()
-        };
-        let response = client.call_in(leader, 2, &request).await?;
+        let sharer = Sharer(SHARE_GROUP, self.id);
+        let response = client.call_in(leader, 2, &sharer.fetch(0, id, 200, 500)).await?;
         check(|| "share fetch".to_owned(), response.error_code, None)?;
         let mut batches = Vec::new();
         for found in response.responses.iter().flat_map(|it| &it.partitions) {
             check(|| "share fetch".to_owned(), found.error_code, None)?;
-            batches.extend(found.acquired_records.iter().map(|it| AcknowledgementBatch {
-                first_offset: it.first_offset,
-                last_offset: it.last_offset,
-                types: vec![ACCEPT],
-                ..Default::default()
-            }));
+            let acquired = found.acquired_records.iter();
+            batches.extend(acquired.map(|it| (it.first_offset..=it.last_offset, ACCEPT)));
         }
-        let request = ShareAcknowledgeRequest {
-            group_id: request.group_id,
-            member_id: request.member_id,
-            session_epoch: -1,
-            topics: topics(batches),
-            ..Default::default()
-        };
-        client.call_in(leader, 2, &request).await.map(drop)
+        client.call_in(leader, 2, &sharer.acknowledge(-1, id, batches)).await.map(drop)
     }
 }

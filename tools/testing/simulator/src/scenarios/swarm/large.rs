@@ -13,7 +13,7 @@ use flowstone_wire::client::{Request, decode, encode};
 use super::commands::create_unjudged;
 use super::ledger::TopicPartition;
 use super::run::Run;
-use crate::client::{CLIENT_ID, fetch_request, one_record, produce_request};
+use crate::client::{CLIENT_ID, fetch_request, one_record, produce_error, produce_request};
 
 /// The free space of a small disk, and the part of it that records take.
 const FREE_BYTES: u64 = 20 << 20;
@@ -72,8 +72,7 @@ pub async fn write(run: &Run, partition: TopicPartition, batch: &Bytes) -> i32 {
     run.insist("a write to a disk with space", async |client| {
         let leader = run.site().leader(partition).ok_or(Error::UnknownBroker(-1))?;
         let response = client.call_in(leader, 9, &request).await?;
-        let code = response.responses[0].partition_responses[0].error_code;
-        check(|| partition.to_string(), code, None).map(|()| leader)
+        check(|| partition.to_string(), produce_error(&response), None).map(|()| leader)
     })
     .await
 }

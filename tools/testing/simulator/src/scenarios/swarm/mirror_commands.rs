@@ -1,39 +1,17 @@
 //! The configuration and the commands of `flowstone mirror`.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use flowstone_batch::Record;
 use flowstone_client::Error;
 use flowstone_mirror::verify::verify;
-use flowstone_mirror::{Config, Flow, FlowConfig, Promotion, Surveyed};
+use flowstone_mirror::{Flow, Promotion, Surveyed};
 use flowstone_plan::Difference;
 use flowstone_protect::Comparison;
 use flowstone_runtime::now;
 use flowstone_runtime::sim::Control;
 
 use crate::network::Simulated;
-use crate::scenarios::transactions::mirrored::list;
-
-/// The flow from the plant, and the flow from the cloud, with `more` keys.
-pub fn flows(plant: &[SocketAddr], cloud: &[SocketAddr], more: &[(&str, &str)]) -> [FlowConfig; 2] {
-    let keys = [
-        ("clusters", "a,b"),
-        ("a.bootstrap.servers", &list(plant)),
-        ("b.bootstrap.servers", &list(cloud)),
-        ("a.request.timeout.ms", "3000"),
-        ("b.request.timeout.ms", "3000"),
-        ("a->b.enabled", "true"),
-        ("b->a.enabled", "true"),
-        ("mode", "exact"),
-        ("replication.policy.class", "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"),
-        ("refresh.topics.interval.seconds", "2"),
-    ];
-    let config = Config::parse(
-        keys.iter().chain(more).map(|&(key, value)| (key.to_owned(), value.to_owned())),
-    );
-    config.expect("the keys are right").flows.try_into().expect("there are two flows")
-}
 
 /// `flowstone mirror promote --all --yes`. Without a time to wait, it is forced, and does not ask the source.
 pub async fn promote(

@@ -2,17 +2,13 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_broker::{Probe, ReplicaState};
-use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::{ConfigResource, Delta, Image, Partition};
-use flowstone_runtime::fs;
 use flowstone_runtime::sim::{Control, DiskFaults, World};
 use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 
@@ -22,7 +18,7 @@ use super::table::Kind;
 use super::{guests, registry};
 use crate::scenarios::cluster::stalls::at_its_site;
 use crate::scenarios::cluster::witness::Witness;
-use crate::scenarios::cluster::{CLUSTER_ID, DATA, Layout, Member};
+use crate::scenarios::cluster::{DATA, Layout, Member, ONE_REPLICA, tiered_to};
 use crate::workload::pause;
 
 /// Kafka's defaults where [`Layout`] has short times, and short times for tasks that no fault depends on.
@@ -30,9 +26,6 @@ const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.
     initial.broker.registration.timeout.ms=600000\noffsets.topic.num.partitions=1\ndefault.replication.factor=3\n\
     transaction.state.log.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\nlog.cleaner.backoff.ms=500\n\
     transaction.abort.timed.out.transaction.cleanup.interval.ms=1000\nshare.coordinator.state.topic.num.partitions=1\n";
-const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\ndefault.replication.factor=1\nmin.insync.replicas=1\n\
-    transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
-    share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n";
 /// Defaults with which a restored topic would lose its records.
 const FORGETFUL: &str = "log.retention.ms=1000\nlog.cleanup.policy=compact,delete\n";
 /// The other log directory of a broker with two disks. It gets the first partition.
@@ -107,13 +100,7 @@ impl Site {
             properties += if is_second { FORGETFUL } else { "log.retention.ms=-1\n" };
         }
         if history.has("tiered") {
-            writeln!(
-                properties,
-                "remote.log.storage.system.enable=true\nrsm.config.storage.s3.endpoint.url=http://{store}\n\
-                 rsm.config.storage.s3.bucket.name=bucket\nrsm.config.storage.aws.access.key.id=id\n\
-                 rsm.config.storage.aws.secret.access.key=secret\nrsm.config.storage.s3.api.call.attempt.timeout=1000"
-            )
-            .expect("a string takes everything");
+            properties += &tiered_to(store, 1_000);
         }
         let ((controllers, combined), has_rooms) = (shape, history.has("two-rooms"));
         let dynamic = history.has("dynamic-quorum") && !is_second;
@@ -165,7 +152,7 @@ impl Site {
             self.control.set_disk_faults(member.machine, self.healthy_disk.clone());
             member.format(&self.control).await;
             if self.has_two_disks && member.is_broker() {
-                member.on_disk(&self.control, format_second_disk(member.id)).await;
+                member.format_others(&self.control, &[SECOND_DISK]).await;
             }
         }
         for voter in self.voters() {
@@ -331,16 +318,4 @@ impl Site {
 
 pub fn is_tiered_in(image: &Image, topic: &str) -> bool {
     image.config(&ConfigResource::topic(topic), "remote.storage.enable") == Some("true")
-}
-
-async fn format_second_disk(node: i32) -> std::io::Result<()> {
-    let meta = MetaProperties {
-        cluster_id: CLUSTER_ID.to_string(),
-        node_id: NodeId(node),
-        directory_id: Some(Uuid(10_000 + node as u128)),
-    };
-    let directory = Path::new(SECOND_DISK);
-    fs::create_dir_all(directory).await?;
-    fs::write_atomic(&directory.join(names::META_PROPERTIES), meta.encode().into_bytes()).await?;
-    fs::sync_dir(Path::new("/")).await
 }

@@ -13,7 +13,7 @@ use flowstone_wire::client::Request;
 use flowstone_wire::messages::TransactionalId;
 
 use crate::client::{
-    CLIENT_ID, Client, create_request, find_coordinator_request, metadata_request,
+    CLIENT_ID, Client, create_request, find_coordinator_request, leader_in, metadata_request,
     offset_fetch_request, produce_request,
 };
 
@@ -52,6 +52,7 @@ struct Route {
 }
 
 /// The connections of one client.
+#[derive(Default)]
 pub struct Brokers {
     pub client_id: &'static str,
     addresses: Rc<[SocketAddr]>,
@@ -65,15 +66,7 @@ pub struct Brokers {
 
 impl Brokers {
     pub fn new(addresses: Rc<[SocketAddr]>) -> Self {
-        let (connections, answered) = (BTreeMap::new(), BTreeMap::new());
-        Self {
-            client_id: CLIENT_ID,
-            addresses,
-            connections,
-            answered,
-            routes: BTreeMap::new(),
-            has_lost_request: false,
-        }
+        Self { client_id: CLIENT_ID, addresses, ..Self::default() }
     }
 
     /// Each request tries the next broker first.
@@ -182,21 +175,25 @@ impl Brokers {
     ) -> Option<(i32, SocketAddr)> {
         let request = metadata_request(topic).with_allow_auto_topic_creation(false);
         let told = self.ask_once(broker, 9, &request).await?;
-        let found = told.topics[0].partitions.iter().find(|it| it.partition_index == *index)?;
-        let leader = told.brokers.iter().find(|it| it.node_id == found.leader_id)?;
-        Some((found.leader_epoch, SocketAddr::new(leader.host.parse().ok()?, leader.port as u16)))
+        leader_in(&told, *index).and_then(|(epoch, leader)| Some((epoch, leader?)))
     }
 
-    /// Creates a topic with three replicas.
-    pub async fn create(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-        let request = create_request(name, partitions, 3, configs).with_timeout_ms(1_000);
+    /// Creates a topic, unless it exists.
+    pub async fn create(
+        &mut self,
+        name: &str,
+        count: i32,
+        replicas: i16,
+        configs: &[(&str, &str)],
+    ) {
+        let request = create_request(name, count, replicas, configs).with_timeout_ms(1_000);
         let created = self.ask((5, 0), &request, |it| it.topics[0].error_code).await;
         assert!(matches!(created, Ok(_) | Err(ErrorCode::TopicAlreadyExists)), "{created:?}");
     }
 
     /// Creates the topic, and the two internal ones.
     pub async fn create_topics(mut self) {
-        self.create(TOPIC, PARTITIONS, &[]).await;
+        self.create(TOPIC, PARTITIONS, 3, &[]).await;
         for key_type in [0, 1] {
             let request = find_coordinator_request("a").with_key_type(key_type);
             self.ask((3, 0), &request, |it| it.error_code).await.expect("it has a coordinator");

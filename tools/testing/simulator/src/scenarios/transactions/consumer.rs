@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_batch::{ControlType, Limits, Record, batches, records};
+use flowstone_batch::{ControlType, Record, batches};
 use flowstone_runtime::{now, sleep};
 
 use super::brokers::{Brokers, OPEN_MAX};
 use crate::client::fetch_request;
+use crate::records::records_of;
 
 /// A few batches, so that responses end inside of transactions.
 const FETCH_BYTES: i32 = 700;
@@ -78,16 +79,14 @@ impl Consumer {
         let (bytes, mut listed) = (found.records.unwrap_or_default(), found.aborted_transactions);
         let mut aborted = BTreeSet::new();
         // The last batch may be cut off.
-        for (at, header, batch) in batches(&bytes).map_while(Result::ok) {
+        for (_, header, batch) in batches(&bytes).map_while(Result::ok) {
             let (producer, last) = (header.producer_id.0, header.last_offset().0);
             assert!(last < found.last_stable_offset, "offset {last} is not stable");
             if let Some(listed) = &mut listed {
                 let begun = listed.extract_if(.., |it| it.first_offset <= last);
                 aborted.extend(begun.map(|it| it.producer_id.0));
             }
-            let batch = bytes.slice(at..at + batch.len());
-            let all = records(&batch, &Limits::default()).and_then(Iterator::collect);
-            let all: Vec<Record> = all.expect("the batch is valid");
+            let all = records_of(&bytes.slice_ref(batch));
             if header.attributes.is_control() {
                 if all.iter().any(|it| ControlType::of(it) == Ok(Some(ControlType::Abort))) {
                     aborted.remove(&producer);

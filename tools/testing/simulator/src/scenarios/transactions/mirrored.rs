@@ -15,25 +15,26 @@ use flowstone_client::mirror::state_of;
 use flowstone_client::{
     Acks, Cluster, Error, Fetcher, IsolationLevel, NewTopic, Outgoing, Producer as Writer,
 };
-use flowstone_mirror::{Config, Flow, Host};
-use flowstone_runtime::sim::{Control, MachineId, World};
-use flowstone_runtime::{local, sleep, wall_clock};
+use flowstone_mirror::{Config, Flow, FlowConfig, Host};
+use flowstone_runtime::sim::{Control, World};
+use flowstone_runtime::{sleep, wall_clock};
 use flowstone_types::{Offset, ProducerId, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;
 
 use super::brokers::{Brokers, PARTITIONS, TOPIC};
 use super::producer::Producer;
 use super::{FINISHES_WITHIN, PROPERTIES, Run};
-use crate::nemesis::{Kinds, Victim};
+use crate::nemesis::Kinds;
 use crate::network::Simulated;
-use crate::scenarios::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS, members_with};
+use crate::scenarios::cluster::{
+    EAGER_CLEANER, ONE_REPLICA, SHORT_SESSIONS, addresses, members_with, start_all,
+};
 use crate::seeds::Stats;
+use crate::workload::start_on;
 
 const FAULTS: usize = 5;
 /// Faults of a short run.
 const SHORT_FAULTS: usize = 2;
-const ONE_REPLICA: &str = "offsets.topic.replication.factor=1\nmin.insync.replicas=1\n\
-    transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 const COMPACTED: &str = "c";
 const KEYS: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,17 +72,8 @@ pub fn play(world: &World) -> Stats {
     play_with(world, world.control().random().is_multiple_of(2), false)
 }
 
-/// A short run in `mode = exact`, with one broker as the target.
-pub fn play_short_exact(world: &World) -> Stats {
-    play_with(world, true, true)
-}
-
-/// The same in `mode = copy`.
-pub fn play_short_copy(world: &World) -> Stats {
-    play_with(world, false, true)
-}
-
-fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
+/// Plays it in `mode = exact` or `mode = copy`. A short run has one broker as the target.
+pub fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
     let control = world.control();
     let (target_brokers, faults) = if is_short { (1, SHORT_FAULTS) } else { (3, FAULTS) };
     let properties =
@@ -93,32 +85,30 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
             members_with(world, count, true, &properties, || 1 + control.random() as usize % 2);
         members.into_iter().map(|member| member.in_cluster(Uuid(id))).collect::<Vec<_>>()
     });
-    let addresses =
-        |members: &[Member]| members.iter().map(|it| it.address(&control)).collect::<Rc<[_]>>();
-    let (from, to) = (addresses(&source), addresses(&target));
+    let (from, to) = (addresses(&control, &source), addresses(&control, &target));
     let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
     let mirrors = ["mirror 1", "mirror 2"].map(|name| world.machine(name));
-    let config = config(&from, &to, is_exact);
+    let keys = [
+        ("mode", if is_exact { "exact" } else { "copy" }),
+        ("replication.factor", &to.len().to_string()),
+        ("offset.storage.replication.factor", &to.len().to_string()),
+        ("offset.storage.partitions", "2"),
+        ("refresh.topics.interval.seconds", "5"),
+        ("emit.heartbeats.enabled", "false"),
+    ];
+    let [config, _] = flows(&from, &to, &keys);
     control.note(format_args!("exact: {is_exact}, {kinds:?}"));
     world.run(async move {
-        for member in source.iter().chain(&target) {
-            member.format(&control).await;
-            member.boot(&control);
-        }
+        start_all(&control, &[&source[..], &target].concat()).await;
         Brokers::new(Rc::clone(&from)).create_topics().await;
         let run = Rc::<Run>::default();
         let mut ends = Vec::new();
         for (number, id) in ["a", "b"].into_iter().enumerate() {
-            let producer = Producer::new(
-                Brokers::new(Rc::clone(&from)),
-                control.clone(),
-                Rc::clone(&run),
-                number,
-                id,
-            );
-            ends.push(start(&control, clients, producer.run()));
+            let brokers = Brokers::new(Rc::clone(&from));
+            let producer = Producer::new(brokers, control.clone(), Rc::clone(&run), number, id);
+            ends.push(start_on(&control, clients, producer.run()));
         }
-        ends.push(start(&control, clients, write_keys(client(&from), Rc::clone(&run))));
+        ends.push(start_on(&control, clients, write_keys(client(&from), Rc::clone(&run))));
         let boot = |machine| {
             let (config, host) = (config.clone(), Rc::new(Process(control.clone())));
             control.boot(machine, 1, move |_| {
@@ -159,19 +149,7 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
                 }
                 _ => {
                     let member = &members[control.random() as usize % members.len()];
-                    let others =
-                        members.iter().map(|it| it.machine).filter(|it| *it != member.machine);
-                    let others: Vec<_> = others.chain(mirrors).collect();
-                    let (machine, boot) = (member.machine, || member.boot(&control));
-                    stats += Victim {
-                        control: &control,
-                        machine,
-                        others: &others,
-                        boot: &boot,
-                        stops: true,
-                    }
-                    .torment(1, kinds)
-                    .await;
+                    stats += member.torment(&control, members, &mirrors, 1, kinds).await;
                 }
             }
         }
@@ -189,45 +167,34 @@ fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
     })
 }
 
-pub(crate) fn list(addresses: &[SocketAddr]) -> String {
+fn list(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn config(from: &[SocketAddr], to: &[SocketAddr], is_exact: bool) -> flowstone_mirror::FlowConfig {
+/// The flow from the plant, and the flow from the cloud. `more` keys replace the usual ones.
+pub(crate) fn flows(
+    plant: &[SocketAddr],
+    cloud: &[SocketAddr],
+    more: &[(&str, &str)],
+) -> [FlowConfig; 2] {
     let keys = [
         ("clusters", "a,b"),
-        ("a.bootstrap.servers", &list(from)),
-        ("b.bootstrap.servers", &list(to)),
+        ("a.bootstrap.servers", &list(plant)),
+        ("b.bootstrap.servers", &list(cloud)),
         ("a.request.timeout.ms", "3000"),
         ("b.request.timeout.ms", "3000"),
         ("a->b.enabled", "true"),
-        ("a->b.mode", if is_exact { "exact" } else { "copy" }),
+        ("b->a.enabled", "true"),
+        ("mode", "exact"),
         ("replication.policy.class", "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"),
-        ("replication.factor", &to.len().to_string()),
-        ("offset.storage.replication.factor", &to.len().to_string()),
-        ("offset.storage.partitions", "2"),
-        ("refresh.topics.interval.seconds", "5"),
-        ("emit.heartbeats.enabled", "false"),
+        ("refresh.topics.interval.seconds", "2"),
     ];
-    let config = Config::parse(keys.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    config.expect("the keys are right").flows.remove(0)
+    let keys = keys.iter().chain(more).map(|it| (it.0.to_owned(), it.1.to_owned()));
+    Config::parse(keys).expect("the keys are right").flows.try_into().expect("there are two flows")
 }
 
 pub(crate) fn client(addresses: &[SocketAddr]) -> Client {
     Cluster::new(Simulated, &list(addresses), TIMEOUT).expect("the addresses are right")
-}
-
-fn start(
-    control: &Control,
-    machine: MachineId,
-    task: impl Future<Output = ()> + 'static,
-) -> local::Receiver<()> {
-    let (done, ended) = local::oneshot();
-    control.spawn_on(machine, async move {
-        task.await;
-        let _ = done.send(());
-    });
-    ended
 }
 
 /// Repeats a call until it succeeds.

@@ -17,12 +17,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_runtime::sim::{Control, MachineId, World};
-use flowstone_runtime::{local, sleep};
+use flowstone_runtime::sleep;
 
-use super::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS, members_with};
+use super::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS, addresses, members_with, start_all};
 use super::share_group::ShareGroup;
-use crate::nemesis::{Kinds, Victim};
+use crate::nemesis::Kinds;
 use crate::seeds::Stats;
+use crate::workload::start_on;
 use brokers::{Brokers, PARTITIONS, TOPIC};
 use consumer::{Consumer, Source};
 use producer::{Outcome, Producer, Transaction};
@@ -67,15 +68,11 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
     };
     let (properties, run) = (properties + &more, Rc::new(Run { table, ..Run::default() }));
     let members = members_with(world, 3, coin(), &properties, || 1 + usize::from(coin()));
-    let addresses = members.iter().filter(|it| it.is_broker()).map(|it| it.address(&control));
-    let addresses: Rc<[_]> = addresses.collect();
+    let addresses = addresses(&control, &members);
     let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
     control.note(format_args!("{properties:?}, {kinds:?}"));
     world.run(async move {
-        for member in &members {
-            member.format(&control).await;
-            member.boot(&control);
-        }
+        start_all(&control, &members).await;
         let brokers = || Brokers::new(Rc::clone(&addresses));
         if let Some(group) = &group {
             group.begin(&control, clients, &addresses).await;
@@ -89,26 +86,19 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         }
         let producers = IDS.into_iter().enumerate().map(|(number, id)| {
             let producer = Producer::new(brokers(), control.clone(), Rc::clone(&run), number, id);
-            let (done, ended) = local::oneshot();
-            control.spawn_on(clients, async move {
-                producer.run().await;
-                let _ = done.send(());
-            });
-            ended
+            start_on(&control, clients, producer.run())
         });
         let producers: Vec<_> = producers.collect();
         let consumers = (0..PARTITIONS).map(|partition| {
             let (mut consumer, run) = (Consumer::new(brokers(), TOPIC, partition), Rc::clone(&run));
-            let (done, ended) = local::oneshot();
-            control.spawn_on(clients, async move {
+            start_on(&control, clients, async move {
                 while !run.have_producers_ended.get() {
                     consumer.fetch(source).await;
                     sleep(Duration::from_millis(100)).await;
                 }
                 consumer.read_to_end().await;
-                drop(done.send(consumer.transactions()));
-            });
-            ended
+                consumer.transactions()
+            })
         });
         let consumers: Vec<_> = consumers.collect();
 
@@ -167,10 +157,7 @@ pub(super) async fn torment(
     if control.is_running(paused.machine) && control.random().is_multiple_of(3) {
         control.pause(paused.machine, Duration::from_millis(control.random() % 4_000));
     }
-    let others = members.iter().map(|it| it.machine).filter(|it| *it != member.machine);
-    let others: Vec<_> = others.chain([clients]).collect();
-    let (machine, boot) = (member.machine, || member.boot(control));
-    Victim { control, machine, others: &others, boot: &boot, stops: true }.torment(2, kinds).await
+    member.torment(control, members, &[clients], 2, kinds).await
 }
 
 impl Run {

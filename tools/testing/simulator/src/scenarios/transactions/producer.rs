@@ -9,19 +9,13 @@ use flowstone_batch::BatchBuilder;
 use flowstone_runtime::sim::Control;
 use flowstone_runtime::{sleep, wall_clock};
 use flowstone_types::{Offset, Timestamp};
-use flowstone_wire::messages::txn_offset_commit_request::{
-    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::{
-    AddOffsetsToTxnRequest, EndTxnRequest, GroupId, InitProducerIdRequest, ProducerId,
-    TransactionalId, TxnOffsetCommitRequest,
-};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::messages::{AddOffsetsToTxnRequest, GroupId, ProducerId};
+use flowstone_wire::{ErrorCode, string};
 
 use super::Run;
 use super::brokers::{Brokers, PARTITIONS, TOPIC};
 use super::table::TABLE;
-use crate::client::add_partition_request;
+use crate::client::{Transactor, add_error, init_request, transactional_id};
 
 const TIMEOUT_MS: u16 = 3_000;
 
@@ -62,7 +56,7 @@ pub struct Producer {
     control: Control,
     run: Rc<Run>,
     number: usize,
-    transactional_id: TransactionalId,
+    name: &'static str,
     is_version_2: bool,
     id: ProducerId,
     epoch: i16,
@@ -70,13 +64,19 @@ pub struct Producer {
 }
 
 impl Producer {
-    pub fn new(brokers: Brokers, control: Control, run: Rc<Run>, number: usize, id: &str) -> Self {
+    pub fn new(
+        brokers: Brokers,
+        control: Control,
+        run: Rc<Run>,
+        number: usize,
+        name: &'static str,
+    ) -> Self {
         Self {
             brokers,
             control,
             run,
             number,
-            transactional_id: TransactionalId(string(id)),
+            name,
             is_version_2: number % 2 == 1,
             id: ProducerId(-1),
             epoch: -1,
@@ -109,12 +109,12 @@ impl Producer {
         self.control.random() % bound
     }
 
+    const fn transactor(&self) -> Transactor<'static> {
+        Transactor(self.name, self.id.0, self.epoch)
+    }
+
     async fn init(&mut self) {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(self.transactional_id.clone()))
-            .with_transaction_timeout_ms(TIMEOUT_MS.into())
-            .with_producer_id(ProducerId(-1))
-            .with_producer_epoch(-1);
+        let request = init_request(Some(self.name), TIMEOUT_MS.into());
         let response = self.brokers.ask((4, 0), &request, |it| it.error_code).await;
         let response = response.expect("a new producer gets an epoch");
         (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
@@ -165,12 +165,8 @@ impl Producer {
         records: &[Written],
     ) -> Result<i64, ErrorCode> {
         if !self.is_version_2 {
-            let id = self.transactional_id.clone();
-            let request = add_partition_request(id, (self.id, self.epoch), topic, partition);
-            let added = self.brokers.ask((3, 0), &request, |it| {
-                it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
-            });
-            added.await?;
+            let request = self.transactor().add(&[topic], partition);
+            self.brokers.ask((3, 0), &request, add_error).await?;
         }
         let sequence = self.sequences.entry((topic, partition)).or_default();
         let mut batch = BatchBuilder::new(Offset::ZERO)
@@ -179,8 +175,7 @@ impl Producer {
         for record in records {
             batch.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &[]);
         }
-        let (version, id) =
-            (if self.is_version_2 { 12 } else { 11 }, self.transactional_id.clone());
+        let (version, id) = (if self.is_version_2 { 12 } else { 11 }, transactional_id(self.name));
         let offset =
             self.brokers.produce(version, Some(id), (topic, partition), batch.build()).await?;
         *sequence += records.len() as i32;
@@ -188,25 +183,16 @@ impl Producer {
     }
 
     async fn send_offset(&mut self, number: usize) -> Result<(), ErrorCode> {
-        let group = GroupId(string(group(self.number)));
+        let group = group(self.number);
         if !self.is_version_2 {
             let request = AddOffsetsToTxnRequest::default()
-                .with_transactional_id(self.transactional_id.clone())
+                .with_transactional_id(transactional_id(self.name))
                 .with_producer_id(self.id)
                 .with_producer_epoch(self.epoch)
-                .with_group_id(group.clone());
+                .with_group_id(GroupId(string(&group)));
             self.brokers.ask((3, 0), &request, |it| it.error_code).await?;
         }
-        let offset =
-            TxnOffsetCommitRequestPartition::default().with_committed_offset(number as i64);
-        let topic = TxnOffsetCommitRequestTopic::default().with_name(topic_name(TOPIC));
-        let request = TxnOffsetCommitRequest::default()
-            .with_transactional_id(self.transactional_id.clone())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_group_id(group)
-            .with_generation_id_or_member_epoch(-1)
-            .with_topics(vec![topic.with_partitions(vec![offset])]);
+        let request = self.transactor().commit_offset(&group, TOPIC, number as i64);
         let version = if self.is_version_2 { 5 } else { 4 };
         let sent =
             self.brokers.ask((version, 0), &request, |it| it.topics[0].partitions[0].error_code);
@@ -214,11 +200,7 @@ impl Producer {
     }
 
     async fn end(&mut self, is_commit: bool) -> Result<(), ErrorCode> {
-        let request = EndTxnRequest::default()
-            .with_transactional_id(self.transactional_id.clone())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_committed(is_commit);
+        let request = self.transactor().end(is_commit);
         let version = if self.is_version_2 { 5 } else { 4 };
         let response = self.brokers.ask((version, 0), &request, |it| it.error_code).await?;
         if self.is_version_2 {

@@ -53,7 +53,7 @@ impl Table {
             ("min.cleanable.dirty.ratio", "0"),
             ("segment.bytes", "1048576"),
         ];
-        brokers.create(TABLE, 1, &configs).await;
+        brokers.create(TABLE, 1, 3, &configs).await;
     }
 
     /// The records of a batch. Keys go out of use, so a wrong value is not overwritten later.

@@ -10,10 +10,11 @@ use flowstone_runtime::sim::{Control, World};
 use flowstone_runtime::{now, sleep, wall_clock};
 use flowstone_simulator::client::{
     Client, alteration, commit_request, create_request, find_coordinator_request, metadata_request,
-    produce_request, reassignment,
+    produce_error, produce_request, reassignment,
 };
 use flowstone_simulator::daemon_log::traced;
 use flowstone_simulator::scenarios::cluster::{Member, SHORT_SESSIONS, members_with};
+use flowstone_simulator::workload::code;
 use flowstone_types::Offset;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{GroupId, MetadataRequest, OffsetFetchRequest};
@@ -21,6 +22,7 @@ use flowstone_wire::{ErrorCode, string};
 
 /// How long one waits for an answer.
 pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const CONTROLLERS: &[i32] = &[1, 2, 3];
 /// Nothing here takes as long.
 const AT_LAST: Duration = Duration::from_secs(30);
 
@@ -28,67 +30,56 @@ pub struct Cluster {
     pub control: Control,
     pub members: Vec<Member>,
     pub addresses: Vec<SocketAddr>,
+    /// Broker 4 on another machine, with an empty disk. It does not run.
+    pub double: Member,
 }
 
 impl Cluster {
-    /// Plays `story` with three controllers and three brokers, of which the first has a double that does not run. There is
-    /// a topic with three replicas, and a record in it.
-    pub fn with<F: Future<Output = ()> + 'static>(story: fn(Rc<Self>, Member) -> F) {
-        Self::with_properties(SHORT_SESSIONS, story);
+    /// Plays `story` with three controllers and three brokers. There is a topic with three replicas, and a record in it.
+    pub fn with(story: impl AsyncFnOnce(Rc<Self>) + 'static) {
+        Self::with_properties(&[SHORT_SESSIONS], story);
     }
 
     /// The same with other lines in `server.properties` than those for short sessions.
-    pub fn with_properties<F: Future<Output = ()> + 'static>(
-        properties: &str,
-        story: fn(Rc<Self>, Member) -> F,
-    ) {
+    pub fn with_properties(properties: &[&str], story: impl AsyncFnOnce(Rc<Self>) + 'static) {
         Self::with_controller_properties(properties, "", story);
     }
 
     /// The same with more lines for the controllers alone.
-    pub fn with_controller_properties<F: Future<Output = ()> + 'static>(
-        properties: &str,
-        of_controllers: &str,
-        story: fn(Rc<Self>, Member) -> F,
+    pub fn with_controller_properties(
+        properties: &[&str],
+        more: &str,
+        story: impl AsyncFnOnce(Rc<Self>) + 'static,
     ) {
         let world = World::new(1);
-        let mut members = members_with(&world, 3, false, properties, || 1);
+        let mut members = members_with(&world, 3, false, &properties.concat(), || 1);
         for controller in &mut members[..3] {
-            *controller = controller.configured(of_controllers);
+            *controller = controller.configured(more);
         }
         Self::play(&world, members, story);
     }
 
     /// The same with six nodes, each of which is a controller and a broker.
-    pub fn combined<F: Future<Output = ()> + 'static>(
-        properties: &str,
-        story: fn(Rc<Self>, Member) -> F,
-    ) {
+    pub fn combined(properties: &[&str], story: impl AsyncFnOnce(Rc<Self>) + 'static) {
         let world = World::new(1);
-        Self::play(&world, members_with(&world, 6, true, properties, || 1), story);
+        Self::play(&world, members_with(&world, 6, true, &properties.concat(), || 1), story);
     }
 
-    fn play<F: Future<Output = ()> + 'static>(
-        world: &World,
-        members: Vec<Member>,
-        story: fn(Rc<Self>, Member) -> F,
-    ) {
+    fn play(world: &World, members: Vec<Member>, story: impl AsyncFnOnce(Rc<Self>) + 'static) {
         let double = members[3].replaced_by(world, world.machine("double"));
-        let address = |member: &Member| SocketAddr::new(world.address(member.machine), 9092);
-        let addresses = members.iter().map(address).collect();
-        let cluster = Rc::new(Self { control: world.control(), members, addresses });
+        let addresses = members.iter().map(|member| member.address(world)).collect();
+        let cluster = Rc::new(Self { control: world.control(), members, addresses, double });
         let play = async move {
-            for member in &cluster.members {
+            for member in cluster.members.iter().chain([&cluster.double]) {
                 member.format(&cluster.control).await;
             }
-            double.format(&cluster.control).await;
             for member in &cluster.members {
                 member.boot(&cluster.control);
             }
-            cluster.until("there is a topic", async |it| it.create().await).await;
+            cluster.until("there is a topic", async |it| it.create("t").await).await;
             cluster.until("it takes a record", async |it| it.produce(10).await).await;
             cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
-            story(cluster, double).await;
+            story(cluster).await;
         };
         traced(world.control(), || world.run(play));
     }
@@ -111,14 +102,9 @@ impl Cluster {
         Client::connect(self.addresses[5], PATIENCE).await.ok()?.ask(version, request).await.ok()
     }
 
-    pub async fn create(&self) -> bool {
-        self.create_named("t").await
-    }
-
-    pub async fn create_named(&self, name: &str) -> bool {
+    pub async fn create(&self, name: &str) -> bool {
         let request = create_request(name, 1, 3, &[]).with_timeout_ms(1_000);
-        let Some(response) = self.ask_last(5, &request).await else { return false };
-        let code = ErrorCode::from_number(response.topics[0].error_code);
+        let code = self.ask_last(5, &request).await.map(|it| code(it.topics[0].error_code));
         matches!(code, Some(ErrorCode::None | ErrorCode::TopicAlreadyExists))
     }
 
@@ -156,6 +142,15 @@ impl Cluster {
         self.members.iter().position(|member| member.id == response.node_id.0)
     }
 
+    /// Waits until the group has a coordinator, which has stored this offset. Returns which member that is.
+    pub async fn store_offset(&self, offset: i64) -> usize {
+        self.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
+        let at = self.coordinator().await.unwrap();
+        let commit = async || self.commit(self.addresses[at], offset).await;
+        self.until("it is stored", async |_| commit().await == Some(ErrorCode::None)).await;
+        at
+    }
+
     /// Sets a config of the topic (resource 2), of all brokers (4) or of the group (32).
     pub async fn configure(&self, resource: i8, key: &str, value: &str) -> bool {
         let resource = match resource {
@@ -186,20 +181,11 @@ impl Cluster {
     /// Whether the leader acknowledges a record of so many bytes for all in-sync replicas.
     pub async fn produce(&self, bytes: usize) -> bool {
         let Some((_, leader)) = self.broker(self.led().await.0) else { return false };
-        self.produce_to(leader, bytes).await == Some(ErrorCode::None)
+        self.produce_with(leader, bytes, -1).await == Some(ErrorCode::None)
     }
 
-    pub async fn produce_to(&self, address: SocketAddr, bytes: usize) -> Option<ErrorCode> {
-        self.produce_with(address, bytes, -1).await
-    }
-
-    pub async fn produce_with(
-        &self,
-        address: SocketAddr,
-        bytes: usize,
-        acks: i16,
-    ) -> Option<ErrorCode> {
-        self.produce_record(address, None, Some(&vec![7; bytes]), acks).await
+    pub async fn produce_with(&self, to: SocketAddr, bytes: usize, acks: i16) -> Option<ErrorCode> {
+        self.produce_record(to, None, Some(&vec![7; bytes]), acks).await
     }
 
     pub async fn produce_record(
@@ -214,7 +200,6 @@ impl Cluster {
         let request =
             produce_request("t", 0, builder.build()).with_acks(acks).with_timeout_ms(1_000);
         let mut client = Client::connect(address, PATIENCE).await.ok()?;
-        let response = client.ask(8, &request).await.ok()?;
-        ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)
+        ErrorCode::from_number(produce_error(&client.ask(8, &request).await.ok()?))
     }
 }

@@ -3,17 +3,17 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{CONTROLLERS, Cluster};
 use flowstone_runtime::sleep;
-use flowstone_simulator::scenarios::cluster::{
-    EAGER_CLEANER, Member, SHORT_SESSIONS, SHORT_TOMBSTONES,
-};
+use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS, SHORT_TOMBSTONES};
 use flowstone_wire::ErrorCode;
 
 const KEY: &[u8] = b"the first key";
+const SMALL_FETCHES: &[&str] =
+    &[SHORT_SESSIONS, "replica.fetch.max.bytes=10000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
 
-fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
-    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER, SHORT_TOMBSTONES].concat(), story);
+fn play(story: impl AsyncFnOnce(Rc<Cluster>) + 'static) {
+    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER, SHORT_TOMBSTONES], story);
 }
 
 async fn write(cluster: &Cluster, key: &[u8], value: Option<&[u8]>) {
@@ -25,11 +25,7 @@ async fn write(cluster: &Cluster, key: &[u8], value: Option<&[u8]>) {
 }
 
 fn has_key(cluster: &Cluster, broker: i32) -> bool {
-    has(cluster, broker, KEY)
-}
-
-fn has(cluster: &Cluster, broker: i32, wanted: &[u8]) -> bool {
-    cluster.stores(broker, "t", wanted)
+    cluster.stores(broker, "t", KEY)
 }
 
 async fn assign(cluster: &Cluster, brokers: &[i32]) {
@@ -88,9 +84,7 @@ fn boot(cluster: &Cluster) {
 }
 
 fn cut(cluster: &Cluster) {
-    for other in &cluster.members {
-        cluster.control.cut(cluster.members[3].machine, other.machine);
-    }
+    cluster.set_cut(&[4], &[1, 2, 3, 5, 6], true);
 }
 
 fn heal(cluster: &Cluster) {
@@ -102,17 +96,17 @@ fn heal(cluster: &Cluster) {
 
 #[test]
 fn a_stopped_broker_brings_no_deleted_key_back() {
-    play(|cluster, _| async move { misses_a_tombstone(&cluster, crash, boot).await });
+    play(async |cluster| misses_a_tombstone(&cluster, crash, boot).await);
 }
 
 #[test]
 fn a_broker_that_was_cut_off_brings_no_deleted_key_back() {
-    play(|cluster, _| async move { misses_a_tombstone(&cluster, cut, heal).await });
+    play(async |cluster| misses_a_tombstone(&cluster, cut, heal).await);
 }
 
 #[test]
 fn a_reassignment_that_is_cancelled_and_repeated_brings_no_deleted_key_back() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         add_for_long(&cluster).await;
         misses_a_tombstone(&cluster, cut, heal).await;
     });
@@ -121,7 +115,7 @@ fn a_reassignment_that_is_cancelled_and_repeated_brings_no_deleted_key_back() {
 /// The metadata still names a leader that may be lost. Then broker 4 has the last copy of the records.
 #[test]
 fn an_added_replica_keeps_its_log_while_the_leader_does_not_answer() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         add_for_long(&cluster).await;
         write_and_leave(&cluster, crash).await;
         write(&cluster, b"another key", Some(b"value")).await;
@@ -136,7 +130,7 @@ fn an_added_replica_keeps_its_log_while_the_leader_does_not_answer() {
 /// Broker 6 copies the log after compaction has removed the record that has the offset of the uncommitted one.
 #[test]
 fn a_former_leader_drops_its_uncommitted_record_for_a_leader_that_has_copied_a_compacted_log() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         assert!(cluster.configure(2, "min.insync.replicas", "1").await);
         assign(&cluster, &[4]).await;
@@ -150,8 +144,8 @@ fn a_former_leader_drops_its_uncommitted_record_for_a_leader_that_has_copied_a_c
         for value in [b"replaced", b"the last"] {
             write(&cluster, b"another key", Some(value)).await;
         }
-        cluster.until("it is written", async |it| has(it, 5, b"the last")).await;
-        cluster.until("it is compacted", async |it| !has(it, 5, b"replaced")).await;
+        cluster.until("it is written", async |it| it.stores(5, "t", b"the last")).await;
+        cluster.until("it is compacted", async |it| !it.stores(5, "t", b"replaced")).await;
         assign(&cluster, &[6, 4]).await;
         cluster.until("it leads", async |it| it.led().await.0 == 6).await;
         assert!(!has_key(&cluster, 6));
@@ -164,7 +158,7 @@ fn a_former_leader_drops_its_uncommitted_record_for_a_leader_that_has_copied_a_c
 /// Broker 4 is no longer among the replicas that the latest target adds, but it has not been in sync since it was added.
 #[test]
 fn a_reassignment_that_is_replaced_brings_no_deleted_key_back() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         assert!(cluster.configure(2, "min.insync.replicas", "1").await);
         write_and_leave(&cluster, crash).await;
         assign(&cluster, &[6]).await;
@@ -183,31 +177,27 @@ fn a_follower_with_an_outdated_isr_keeps_its_tombstones() {
     // The controllers do not fence broker 5 meanwhile.
     let sessions = "broker.heartbeat.interval.ms=200\nbroker.session.timeout.ms=25000\n";
     let properties = [sessions, "replica.lag.time.max.ms=1000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
-    Cluster::with_properties(&properties.concat(), |cluster, _| async move {
-        let (control, stale) = (&cluster.control, cluster.members[4].machine);
+    Cluster::with_properties(&properties, async |cluster| {
+        let control = &cluster.control;
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         assign(&cluster, &[6]).await;
         assign(&cluster, &[6, 5, 4]).await;
         cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
         write(&cluster, KEY, Some(b"deleted value")).await;
         cluster.until("it is in a segment", async |it| has_key(it, 4) && has_key(it, 5)).await;
-        for controller in &cluster.members[..3] {
-            control.cut(controller.machine, stale);
-        }
+        cluster.set_cut(CONTROLLERS, &[5], true);
         crash(&cluster);
         write(&cluster, KEY, None).await;
         write(&cluster, b"another key", Some(b"value")).await;
-        cluster.until("it is compacted", async |it| !has(it, 5, b"deleted value")).await;
+        cluster.until("it is compacted", async |it| !it.stores(5, "t", b"deleted value")).await;
         sleep(Duration::from_secs(8)).await;
         assert_eq!(cluster.led().await, (6, vec![6, 5]));
-        for controller in &cluster.members[..3] {
-            control.heal(controller.machine, stale);
-        }
+        cluster.set_cut(CONTROLLERS, &[5], false);
         let leader = &cluster.members[5];
         control.terminate(leader.machine);
         cluster.until("broker 5 leads", async |it| !it.control.is_running(leader.machine)).await;
         boot(&cluster);
-        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        cluster.until("it has caught up", async |it| it.stores(4, "t", b"another key")).await;
         leader.boot(control);
         cluster.until("the key is gone", async |it| !has_key(it, 4) && !has_key(it, 5)).await;
     });
@@ -230,9 +220,7 @@ async fn delete_behind_the_leader(cluster: &Cluster) {
 /// Broker 4 gets the value from broker 6, and the rest of the log from broker 5.
 #[test]
 fn a_new_replica_whose_leader_changes_brings_no_deleted_key_back() {
-    let properties =
-        [SHORT_SESSIONS, "replica.fetch.max.bytes=10000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
-    Cluster::with_properties(&properties.concat(), |cluster, _| async move {
+    Cluster::with_properties(SMALL_FETCHES, async |cluster| {
         assert!(cluster.configure(2, "min.insync.replicas", "1").await);
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         assign(&cluster, &[6]).await;
@@ -241,9 +229,9 @@ fn a_new_replica_whose_leader_changes_brings_no_deleted_key_back() {
         delete_behind_the_leader(&cluster).await;
         assign(&cluster, &[6, 5, 4]).await;
         cluster.until("it has the value", async |it| has_key(it, 4)).await;
-        assert!(!has(&cluster, 4, b"another key"), "its copy is not complete");
+        assert!(!cluster.stores(4, "t", b"another key"), "its copy is not complete");
         cluster.crash(6);
-        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        cluster.until("it has caught up", async |it| it.stores(4, "t", b"another key")).await;
         assert!(!has_key(&cluster, 4));
     });
 }
@@ -251,7 +239,7 @@ fn a_new_replica_whose_leader_changes_brings_no_deleted_key_back() {
 /// KAFKA-17076. The log ends with the empty batch of the tombstone.
 #[test]
 fn a_new_replica_joins_the_isr_of_a_quiet_partition_whose_last_record_is_gone() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         assert!(cluster.configure(2, "min.insync.replicas", "1").await);
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         assign(&cluster, &[6]).await;
@@ -267,9 +255,7 @@ fn a_new_replica_joins_the_isr_of_a_quiet_partition_whose_last_record_is_gone() 
 /// No reassignment adds broker 4, and it restarts before its copy is complete. Broker 6 does not compact.
 #[test]
 fn a_restart_during_the_refill_of_a_disk_brings_no_deleted_key_back() {
-    let properties =
-        [SHORT_SESSIONS, "replica.fetch.max.bytes=10000\n", EAGER_CLEANER, SHORT_TOMBSTONES];
-    Cluster::with_properties(&properties.concat(), |cluster, _| async move {
+    Cluster::with_properties(SMALL_FETCHES, async |cluster| {
         assert!(cluster.configure(2, "min.insync.replicas", "1").await);
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         assign(&cluster, &[6]).await;
@@ -283,25 +269,25 @@ fn a_restart_during_the_refill_of_a_disk_brings_no_deleted_key_back() {
         cluster.members[3].replace_disk(&cluster.control).await;
         boot(&cluster);
         cluster.until("it has the value", async |it| has_key(it, 4)).await;
-        assert!(!has(&cluster, 4, b"another key"), "its copy is not complete");
+        assert!(!cluster.stores(4, "t", b"another key"), "its copy is not complete");
         crash(&cluster);
         assert!(cluster.configure(4, "follower.replication.throttled.rate", "1000000").await);
         assert!(!has_key(&cluster, 5));
         cluster.crash(6);
         boot(&cluster);
-        cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+        cluster.until("it has caught up", async |it| it.stores(4, "t", b"another key")).await;
         assert!(!has_key(&cluster, 4));
     });
 }
 
 #[test]
 fn a_disk_that_is_restored_from_a_snapshot_brings_no_deleted_key_back() {
-    play(|cluster, _| async move { restore_a_snapshot(&cluster, "compact").await });
+    play(async |cluster| restore_a_snapshot(&cluster, "compact").await);
 }
 
 #[test]
 fn a_topic_that_is_no_longer_compacted_gets_no_deleted_key_back() {
-    play(|cluster, _| async move { restore_a_snapshot(&cluster, "delete").await });
+    play(async |cluster| restore_a_snapshot(&cluster, "delete").await);
 }
 
 /// Broker 4 returns with a disk that has [`KEY`]. The topic has got `policy` after the tombstone expired.
@@ -317,6 +303,6 @@ async fn restore_a_snapshot(cluster: &Cluster, policy: &str) {
     cluster.until("it has left", async |it| !it.led().await.1.contains(&4)).await;
     control.insert_disk(machine, &snapshot);
     boot(cluster);
-    cluster.until("it has caught up", async |it| has(it, 4, b"another key")).await;
+    cluster.until("it has caught up", async |it| it.stores(4, "t", b"another key")).await;
     assert!(!has_key(cluster, 4));
 }

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::requests::{ONE_COORDINATOR, code};
+use super::requests::ONE_COORDINATOR;
 use flowstone_runtime::sleep;
+use flowstone_simulator::client::acl_request;
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
-use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, CONSUMER_OFFSETS};
+use flowstone_simulator::workload::code;
+use flowstone_types::{AclOperation, AclPermission, CONSUMER_OFFSETS};
 use flowstone_wire::messages::consumer_group_describe_response::{Assignment, DescribedGroup};
 use flowstone_wire::messages::consumer_group_heartbeat_request::TopicPartitions;
-use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::{
-    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreateAclsRequest,
-    DeleteGroupsRequest, GroupId,
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, GroupId,
 };
 use flowstone_wire::{ErrorCode, Uuid, string};
 
@@ -88,47 +88,33 @@ fn name_of(key: &[u8]) -> String {
 /// before that of its target epoch. A group that changes its type must end first.
 #[test]
 fn a_group_writes_its_tombstones_in_the_order_that_kafka_loads() {
-    Cluster::with_properties(
-        &[SHORT_SESSIONS, ONE_COORDINATOR].concat(),
-        |cluster, _| async move {
-            cluster.until("there is a topic", async |it| it.create_named("u").await).await;
-            cluster
-                .until("it has a coordinator", async |it| it.coordinator().await.is_some())
-                .await;
-            let address = cluster.addresses[cluster.coordinator().await.unwrap()];
-            let commits = async |it: &Cluster| it.commit(address, 7).await == Some(ErrorCode::None);
-            cluster.until("a classic group has an offset", commits).await;
-            let mut members = [Consumer::new("a", "t"), Consumer::new("b", "u")];
-            for member in &mut members {
-                member.own(&cluster, 1).await;
-            }
-            for member in members {
-                member.leave(&cluster).await;
-            }
-            let delete =
-                DeleteGroupsRequest::default().with_groups_names(vec![GroupId(string("g"))]);
-            cluster.have_done(2, &delete, |it| it.results[0].error_code).await;
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], async |cluster| {
+        cluster.until("there is a topic", async |it| it.create("u").await).await;
+        cluster.store_offset(7).await; // That makes a classic group.
+        let mut members = [Consumer::new("a", "t"), Consumer::new("b", "u")];
+        for member in &mut members {
+            member.own(&cluster, 1).await;
+        }
+        for member in members {
+            member.leave(&cluster).await;
+        }
+        let delete = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(string("g"))]);
+        cluster.have_done(2, &delete, |it| it.results[0].error_code).await;
 
-            let records = cluster.read(CONSUMER_OFFSETS).await;
-            let log =
-                records.iter().map(|it| (name_of(it.key.as_ref().unwrap()), it.value.is_some()));
-            let log: Vec<_> = log.collect();
-            assert_eq!(
-                log[..2],
-                [("offset".to_owned(), true), ("classic group".to_owned(), false)]
-            );
-            let ended: Vec<_> =
-                log[2..].iter().filter(|it| !it.1).map(|it| it.0.as_str()).collect();
-            let expected = [
-                &["assignment a", "target a", "member a", "expression t"][..],
-                &["assignment b", "target b", "member b", "expression u"],
-                &["offset", "target epoch", "topics", "group"],
-            ];
-            assert_eq!(ended, expected.concat());
-            let last: BTreeMap<_, _> = log.into_iter().collect();
-            assert!(last.values().all(|has_value| !has_value), "{last:?}");
-        },
-    );
+        let records = cluster.read(CONSUMER_OFFSETS).await;
+        let log = records.iter().map(|it| (name_of(it.key.as_ref().unwrap()), it.value.is_some()));
+        let log: Vec<_> = log.collect();
+        assert_eq!(log[..2], [("offset".to_owned(), true), ("classic group".to_owned(), false)]);
+        let ended: Vec<_> = log[2..].iter().filter(|it| !it.1).map(|it| it.0.as_str()).collect();
+        let expected = [
+            &["assignment a", "target a", "member a", "expression t"][..],
+            &["assignment b", "target b", "member b", "expression u"],
+            &["offset", "target epoch", "topics", "group"],
+        ];
+        assert_eq!(ended, expected.concat());
+        let last: BTreeMap<_, _> = log.into_iter().collect();
+        assert!(last.values().all(|has_value| !has_value), "{last:?}");
+    });
 }
 
 /// As in Kafka, the member keeps the topic until the expression is resolved again. The group is not described meanwhile.
@@ -136,31 +122,24 @@ fn a_group_writes_its_tombstones_in_the_order_that_kafka_loads() {
 fn a_regular_expression_loses_a_topic_that_may_no_longer_be_described() {
     let acls = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
         allow.everyone.if.no.acl.found=true\n";
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, acls].concat();
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, acls];
     // A controller that has not loaded the ACLs serves only super users. On the brokers, the client is none.
     let nodes = "super.users=User:ANONYMOUS\n";
-    Cluster::with_controller_properties(&properties, nodes, |cluster, _| async move {
+    Cluster::with_controller_properties(&properties, nodes, async |cluster| {
         let names = |assignment: &Assignment| {
             let topics = assignment.topic_partitions.iter();
             let mut names: Vec<_> = topics.map(|it| it.topic_name.to_string()).collect();
             names.sort();
             names
         };
-        cluster.until("there is a topic", async |it| it.create_named("trade").await).await;
+        cluster.until("there is a topic", async |it| it.create("trade").await).await;
         cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
         let mut member = Consumer::new("a", "t.*");
         member.own(&cluster, 2).await;
         assert_eq!(names(&describe(&cluster).await.members[0].assignment), ["t", "trade"]);
 
-        let denial = AclCreation::default()
-            .with_resource_type(AclResource::Topic.number())
-            .with_resource_name(string("trade"))
-            .with_resource_pattern_type(AclPattern::Literal.number())
-            .with_principal(string("User:ANONYMOUS"))
-            .with_host(string("*"))
-            .with_operation(AclOperation::Describe.number())
-            .with_permission_type(AclPermission::Deny.number());
-        let request = CreateAclsRequest::default().with_creations(vec![denial]);
+        let request =
+            acl_request("ANONYMOUS", AclPermission::Deny, AclOperation::Describe, "trade");
         cluster.have_done(2, &request, |it| it.results[0].error_code).await;
         cluster.until("it is denied", async |it| describe(it).await.error_code != 0).await;
         let refused = describe(&cluster).await;

@@ -4,18 +4,16 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::{CONTROLLERS, Cluster, PATIENCE};
+use super::producer::offset_of;
+use flowstone_metadata::ResourceKind;
 use flowstone_runtime::sim::{NetFaults, World};
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::{Client, metadata_request, one_record, produce_request};
-use flowstone_simulator::scenarios::cluster::{Member, members_with};
-use flowstone_wire::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
+use flowstone_simulator::client::{
+    Client, alteration, init_request, metadata_request, one_record, produce_request,
 };
-use flowstone_wire::messages::{
-    IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest,
-};
-use flowstone_wire::string;
+use flowstone_simulator::scenarios::cluster::{Member, members_with, start_all};
+use flowstone_wire::messages::JoinGroupRequest;
 
 /// Kafka's defaults.
 const SESSIONS: &str = "broker.heartbeat.interval.ms=2000\nbroker.session.timeout.ms=9000\n";
@@ -25,8 +23,7 @@ const MILLI: Duration = Duration::from_millis(1);
 async fn produce(address: SocketAddr) -> Option<i64> {
     let request = produce_request("t", 0, one_record(b"value")).with_acks(1).with_timeout_ms(0);
     let response = Client::connect(address, PATIENCE).await.ok()?.ask(8, &request).await.ok()?;
-    let partition = &response.responses[0].partition_responses[0];
-    (partition.error_code == 0).then_some(partition.base_offset)
+    offset_of(&response).ok()
 }
 
 /// For 4 s, every connection between the leader and these nodes is reset, while a client writes to the leader with `acks=1`.
@@ -66,7 +63,7 @@ async fn reset_leader(cluster: &Rc<Cluster>, from: fn(&Member) -> bool) -> (i32,
 /// A proxy restarts, or a firewall rejects. Apache Kafka changes no leader and loses nothing.
 #[test]
 fn a_leader_that_is_cut_off_from_the_controllers_for_a_moment_keeps_its_records() {
-    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+    Cluster::with_properties(&[SESSIONS], async |cluster| {
         let (leader, acknowledged) = reset_leader(&cluster, Member::is_controller).await;
         assert!(acknowledged > 50, "it serves meanwhile: {acknowledged}");
         assert_eq!(cluster.led().await.0, leader);
@@ -76,7 +73,7 @@ fn a_leader_that_is_cut_off_from_the_controllers_for_a_moment_keeps_its_records(
 /// For the other nodes, its process has ended. So it must know that it may be replaced.
 #[test]
 fn a_leader_that_is_cut_off_from_all_nodes_acknowledges_nothing_that_is_lost() {
-    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+    Cluster::with_properties(&[SESSIONS], async |cluster| {
         reset_leader(&cluster, |_| true).await;
     });
 }
@@ -94,7 +91,7 @@ async fn lose_power(cluster: &Cluster) {
 
 #[test]
 fn flushed_replicas_lead_after_a_power_failure_without_the_last_broker() {
-    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+    Cluster::with_properties(&[SESSIONS], async |cluster| {
         lose_power(&cluster).await;
         cluster.until("it takes a record", async |it| it.produce(10).await).await;
         let (_, leader) = cluster.broker(cluster.led().await.0).unwrap();
@@ -105,7 +102,7 @@ fn flushed_replicas_lead_after_a_power_failure_without_the_last_broker() {
 /// It does not help that the topic is `flushed` again: the disks may not have caught up.
 #[test]
 fn replicas_that_were_not_flushed_wait_for_the_last_broker() {
-    Cluster::with_properties(SESSIONS, |cluster, _| async move {
+    Cluster::with_properties(&[SESSIONS], async |cluster| {
         assert!(cluster.configure(2, "flowstone.durability", "written").await);
         assert!(cluster.configure(2, "flowstone.durability", "flushed").await);
         lose_power(&cluster).await;
@@ -116,8 +113,7 @@ fn replicas_that_were_not_flushed_wait_for_the_last_broker() {
 }
 
 async fn producer_id(client: &mut Client) -> i64 {
-    let request = InitProducerIdRequest::default().with_transactional_id(None);
-    let response = client.ask(1, &request).await.unwrap();
+    let response = client.ask(1, &init_request(None, 0)).await.unwrap();
     assert_eq!(response.error_code, 0);
     response.producer_id.0
 }
@@ -129,10 +125,7 @@ fn all_shards_hand_out_producer_ids_while_the_controller_is_down() {
     let (control, members) = (world.control(), members_with(&world, 1, false, SESSIONS, || 2));
     world.run(async move {
         let (controller, broker) = (&members[0], &members[1]);
-        for member in [controller, broker] {
-            member.format(&control).await;
-            member.boot(&control);
-        }
+        start_all(&control, &members[..2]).await;
         sleep(Duration::from_secs(5)).await;
         // Connections that stay open are spread over the shards.
         let mut clients = Vec::new();
@@ -153,15 +146,11 @@ fn all_shards_hand_out_producer_ids_while_the_controller_is_down() {
 /// KIP-919: `kafka-configs.sh --bootstrap-controller`.
 #[test]
 fn the_configs_of_a_controller_can_be_changed() {
-    Cluster::with(|cluster, _| async move {
-        let config = AlterableConfig::default().with_name(string("max.connections"));
-        let resource = AlterConfigsResource::default()
-            .with_resource_type(4)
-            .with_configs(vec![config.with_value(Some(string("1000")))]);
+    Cluster::with(async |cluster| {
         sleep(Duration::from_secs(1)).await;
-        let resources =
-            ["1", "2", "3", "9"].map(|id| resource.clone().with_resource_name(string(id)));
-        let request = IncrementalAlterConfigsRequest::default().with_resources(resources.into());
+        let change = |id| alteration((ResourceKind::Broker, id), "max.connections", Some("1000"));
+        let mut request = change("1");
+        request.resources.extend(["2", "3", "9"].into_iter().flat_map(|id| change(id).resources));
         let address = SocketAddr::new(cluster.addresses[0].ip(), 9093);
         let mut client = Client::connect(address, PATIENCE).await.unwrap();
         let response = client.ask(1, &request).await.unwrap();
@@ -173,7 +162,7 @@ fn the_configs_of_a_controller_can_be_changed() {
 /// The group leader of kafka-go assigns what its Metadata response has, and then watches for changes only.
 #[test]
 fn only_a_member_of_a_group_gets_the_topic_that_its_metadata_request_creates() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let mut client = Client::connect(cluster.addresses[3], PATIENCE).await.unwrap();
         // The controller refuses the last name, because it collides with the one before.
         for (name, partitions) in [("before.join", 0), ("after.join", 1), ("after_join", 0)] {
@@ -190,38 +179,21 @@ fn only_a_member_of_a_group_gets_the_topic_that_its_metadata_request_creates() {
 async fn format_controllers_again(cluster: &Cluster) {
     let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
     for member in brokers.iter().chain(controllers) {
-        control.terminate(member.machine);
-        control.ended(member.machine).await;
+        member.stop(control).await;
     }
-    let log = |member: &Member| {
-        let path = "/data/__cluster_metadata-0/00000000000000000000.log";
-        control.files(member.machine).remove(std::path::Path::new(path)).unwrap()
-    };
-    let before = log(&brokers[0]);
-    let controllers: Vec<Member> = controllers.iter().map(Member::without_history).collect();
-    for member in &controllers {
-        member.replace_disk(control).await;
-        member.boot(control);
-    }
-    // The new quorum gets beyond the broker's epoch.
-    sleep(Duration::from_secs(20)).await;
-    for member in controllers.iter().cycle().take(6) {
-        control.terminate(member.machine);
-        control.ended(member.machine).await;
-        member.boot(control);
-        sleep(Duration::from_secs(4)).await;
-    }
+    let before = cluster.metadata_log(4);
+    cluster.start_anew(CONTROLLERS).await;
     control.keep_trace(10_000);
     brokers[0].boot(control);
     cluster.until("the broker exits", async |_| !control.is_running(brokers[0].machine)).await;
     assert!(control.trace().contains("the controllers lack the metadata that was committed"));
-    assert!(log(&brokers[0]) == before);
+    assert!(cluster.metadata_log(4) == before);
 }
 
 /// The broker's epoch has more records than the same epoch of the new quorum, so Raft would truncate the broker's log.
 #[test]
 fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         sleep(Duration::from_secs(30)).await;
         format_controllers_again(&cluster).await;
     });
@@ -230,5 +202,5 @@ fn a_broker_keeps_its_committed_metadata_from_controllers_that_lack_it() {
 /// The broker's epoch has fewer records, so Raft would append the records of the new quorum.
 #[test]
 fn a_broker_does_not_continue_its_metadata_with_that_of_other_controllers() {
-    Cluster::with(|cluster, _| async move { format_controllers_again(&cluster).await });
+    Cluster::with(async |cluster| format_controllers_again(&cluster).await);
 }

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
-use crate::log_dirs::format_others;
 use flowstone_runtime::sim::{DiskFaults, DiskOperation};
 use flowstone_runtime::{File, OpenOptions, connect, fs, now, sleep, spawn};
 use flowstone_simulator::client::{
-    Client, create_on_request, fetch_request, list_offsets_request, one_record, produce_request,
+    Client, create_on_request, fetch_request, list_offsets_request, metadata_request, one_record,
+    produce_error, produce_request,
 };
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_wire::client::encode;
@@ -84,15 +84,15 @@ fn segments(cluster: &Cluster, member: &Member, fits: impl Fn(&str) -> bool) -> 
         path.ends_with("00000000000000000000.log")
             && fits(&path.parent().unwrap().to_string_lossy())
     };
-    let files = cluster.control.files(member.machine);
-    files.into_iter().filter(|(path, _)| is_wanted(path)).map(|(_, bytes)| bytes).collect()
+    let disk = cluster.control.image(member.machine);
+    disk.paths().into_iter().filter(is_wanted).map(|path| disk.read(&path)).collect()
 }
 
 /// After a restore of older metadata, a broker has replicas that the metadata does not assign to it. Here they are copied there:
 /// the metadata never assigned `u-0` to the broker, and removed `t-0` from it before this replica existed.
 #[test]
 fn a_replica_that_the_metadata_does_not_know_is_kept() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, member, other) = (&cluster.control, &cluster.members[3], &cluster.members[4]);
         create(&cluster, "u", 1, &[other.id]).await;
         cluster.until("it moves", async |it| it.assign(&[5, 6]).await).await;
@@ -121,7 +121,7 @@ fn a_replica_that_the_metadata_does_not_know_is_kept() {
 /// kafka-go's connections and the admin client of kafkajs do not retry after NOT_LEADER_OR_FOLLOWER.
 #[test]
 fn produce_and_list_offsets_wait_for_the_log_of_a_new_partition() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let latency = (Duration::from_millis(20), Duration::from_millis(20));
         let slow = DiskFaults { latency, ..DiskFaults::default() };
         cluster.control.set_disk_faults(cluster.broker(4).unwrap().0.machine, slow);
@@ -136,7 +136,7 @@ fn produce_and_list_offsets_wait_for_the_log_of_a_new_partition() {
 
 #[test]
 fn requests_wait_one_second_in_all_for_a_new_log_that_hangs() {
-    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
         let mut other = create(&cluster, "old", 1, &[4]).await;
         cluster.control.hang(cluster.broker(4).unwrap().0.machine, "/data/new-0/");
         let mut client = client_of_new_topic(&cluster, "new").await;
@@ -154,7 +154,7 @@ fn requests_wait_one_second_in_all_for_a_new_log_that_hangs() {
 /// A consumer without a session that keeps the order of its partitions would never get the second one.
 #[test]
 fn a_first_batch_beyond_its_limit_leaves_room_for_other_partitions() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let mut client = create(&cluster, "u", 2, &[4]).await;
         produce_value(&mut client, "u", 0, &vec![7; 100_000]).await;
         let partitions = [(0, 1), (1, 0)].map(|(index, offset)| {
@@ -173,7 +173,7 @@ fn a_first_batch_beyond_its_limit_leaves_room_for_other_partitions() {
 
 #[test]
 fn a_synchronous_producer_waits_no_longer_with_many_partitions() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let slow_one = async |name: &str, partitions: i32, in_a_row: i32| {
             let mut client = create(&cluster, name, partitions, &[4, 5, 6]).await;
             let mut took = Vec::new();
@@ -195,7 +195,7 @@ async fn add_second_log_directories(cluster: &Cluster) {
     let control = &cluster.control;
     for broker in &cluster.members[3..] {
         control.crash(broker.machine);
-        control.spawn_on(broker.machine, format_others(broker.id));
+        broker.format_others(control, &["/second"]).await;
         sleep(Duration::from_secs(1)).await;
         broker.configured("log.dirs=/data,/second\n").boot(control);
         cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
@@ -205,7 +205,7 @@ async fn add_second_log_directories(cluster: &Cluster) {
 /// The follower gets more records than its write buffer for that directory holds.
 #[test]
 fn a_follower_with_a_hanging_disk_copies_the_partitions_of_its_other_disks() {
-    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
         add_second_log_directories(&cluster).await;
         let mut client = create(&cluster, "u", 6, &[4, 5]).await;
         let follower = cluster.broker(5).unwrap().0;
@@ -233,7 +233,7 @@ fn a_follower_with_a_hanging_disk_copies_the_partitions_of_its_other_disks() {
 /// The follower's broker is not fenced, and the replica never fetches again.
 #[test]
 fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fails() {
-    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
         let control = &cluster.control;
         add_second_log_directories(&cluster).await;
         // The new replicas go to the empty directories.
@@ -257,7 +257,7 @@ fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fai
 #[test]
 fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncate() {
     const MILLI: Duration = Duration::from_millis(1);
-    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
         let (control, (leader, mut replicas)) = (&cluster.control, cluster.led().await);
         replicas.sort_by_key(|id| *id == leader);
         let [(new, new_address), (third, _), (old, address)] =
@@ -268,9 +268,7 @@ fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncat
             produce_value(&mut busy, "busy", 0, &vec![7; bytes]).await;
         }
         // A record arrives during each write of the journal.
-        let latency = (2 * MILLI, 2 * MILLI);
-        let disk = DiskFaults { latency, sync_latency: latency, ..DiskFaults::default() };
-        control.set_disk_faults(old.machine, disk);
+        cluster.set_latency(old.id, 2 * MILLI);
         spawn(async move {
             loop {
                 spawn(async move {
@@ -328,15 +326,15 @@ fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncat
 /// A leader that returns alone below `min.insync.replicas` serves the records below this offset.
 #[test]
 fn the_high_watermark_is_stored_every_five_seconds() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let mut client = create(&cluster, "u", 1, &[4, 5]).await;
         for end in [2, 3] {
             produce(&mut client, "u", 0).await;
             sleep(Duration::from_secs(7)).await;
             for member in &cluster.members[3..5] {
-                let files = cluster.control.files(member.machine);
-                let stored = &files[Path::new("/data/replication-offset-checkpoint")];
-                let stored = String::from_utf8_lossy(stored);
+                let path = Path::new("/data/replication-offset-checkpoint");
+                let stored =
+                    String::from_utf8(cluster.control.image(member.machine).read(path)).unwrap();
                 assert!(stored.contains(&format!("u 0 {end}\n")), "{stored}");
             }
         }
@@ -346,24 +344,24 @@ fn the_high_watermark_is_stored_every_five_seconds() {
 /// With the default `segment.bytes`, all records are in active segments.
 #[test]
 fn retention_frees_the_full_disks_of_all_replicas() {
-    Cluster::with(|cluster, _| fill_and_free(cluster, -1, [2, 2, 2]));
+    Cluster::with(|cluster| fill_and_free(cluster, -1, [2, 2, 2]));
 }
 
 /// The replicas stop at different offsets. The one with the shortest log becomes the leader, so the others must truncate theirs.
 #[test]
 fn retention_frees_full_disks_with_records_that_are_not_committed() {
-    Cluster::with(|cluster, _| fill_and_free(cluster, 1, [10, 7, 8]));
+    Cluster::with(|cluster| fill_and_free(cluster, 1, [10, 7, 8]));
 }
 
 /// A follower's high watermark is behind its log, and the leaders change.
 #[test]
 fn retention_frees_disks_that_acks_1_has_filled_at_the_same_time() {
-    Cluster::with(|cluster, _| fill_and_free(cluster, 1, [2, 2, 2]));
+    Cluster::with(|cluster| fill_and_free(cluster, 1, [2, 2, 2]));
 }
 
 #[test]
 fn retention_frees_full_disks_under_other_load_with_the_default_timeouts() {
-    Cluster::with_properties(DEFAULT_TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
         start_other_load(&cluster, &[4, 5, 6]).await;
         fill_and_free(cluster, -1, [2, 2, 2]).await;
     });
@@ -371,7 +369,7 @@ fn retention_frees_full_disks_under_other_load_with_the_default_timeouts() {
 
 #[test]
 fn the_reserve_lets_a_broker_replay_its_journal_on_a_full_disk() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         start_with_a_journal_on_a_full_disk(&cluster, true).await;
         cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
         assert!(
@@ -382,7 +380,7 @@ fn the_reserve_lets_a_broker_replay_its_journal_on_a_full_disk() {
 
 #[test]
 fn a_broker_that_has_no_space_for_its_journal_ends_and_starts_once_there_is_space() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, member) = (&cluster.control, &cluster.members[3]);
         start_with_a_journal_on_a_full_disk(&cluster, false).await;
         control.set_capacity(member.machine, Some(0)); // Other programs take all that it frees.
@@ -442,12 +440,12 @@ async fn fill_and_free(cluster: Rc<Cluster>, acks: i16, free_mib: [u64; 3]) {
 /// After a response that names a leader, librdkafka does not ask for metadata.
 #[test]
 fn a_leader_that_is_cut_off_does_not_name_itself_to_producers() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let leader = cluster.led().await.0;
         let (_, address) = cluster.broker(leader).unwrap();
         cluster.set_isolated(leader, true);
         let refuses = async |it: &Cluster| {
-            it.produce_to(address, 10).await == Some(ErrorCode::NotLeaderOrFollower)
+            it.produce_with(address, 10, -1).await == Some(ErrorCode::NotLeaderOrFollower)
         };
         cluster.until("it refuses records", refuses).await;
         let response =
@@ -455,5 +453,24 @@ fn a_leader_that_is_cut_off_does_not_name_itself_to_producers() {
         let answer = &response.responses[0].partition_responses[0];
         assert_eq!(answer.error_code, ErrorCode::NotLeaderOrFollower as i16);
         assert_eq!((answer.current_leader.leader_id.0, response.node_endpoints.len()), (-1, 0));
+    });
+}
+
+/// The controllers and one follower are lost for longer than a session, and than the patience for a follower.
+#[test]
+fn a_leader_that_is_cut_off_sends_away_only_the_producers_that_it_refuses() {
+    Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
+        cluster.place("t", &[4, 5, 6]).await;
+        (1..=3).chain([6]).for_each(|id| cluster.crash(id));
+        sleep(Duration::from_secs(12)).await;
+        for (acks, code, leader) in
+            [(1, ErrorCode::None, 4), (-1, ErrorCode::NotLeaderOrFollower, -1)]
+        {
+            let mut client = cluster.connect(4).await;
+            let produce = produce_request("t", 0, one_record(b"value")).with_acks(acks);
+            assert_eq!(produce_error(&client.ask(9, &produce).await.unwrap()), code as i16);
+            let told = client.ask(8, &metadata_request("t")).await.unwrap();
+            assert_eq!(told.topics[0].partitions[0].leader_id.0, leader, "with acks={acks}");
+        }
     });
 }

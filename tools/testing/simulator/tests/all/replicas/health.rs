@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{connect, now, sleep};
-use flowstone_simulator::client::{Client, one_record, produce_request};
+use flowstone_simulator::client::{Client, one_record, produce_error, produce_request};
 use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::client::encode;
@@ -19,7 +19,12 @@ use flowstone_wire::topic_name;
 /// Kafka's defaults.
 pub const TIMEOUTS: &str = "broker.heartbeat.interval.ms=2000\nbroker.session.timeout.ms=9000\nreplica.lag.time.max.ms=30000\n";
 /// A part of the `client.id` with which a node fetches the metadata log.
-pub const METADATA_FETCHES: &str = "raft-client-";
+const METADATA_FETCHES: &str = "raft-client-";
+
+/// Each request to it takes so long.
+pub fn slow_drive(time: Duration) -> DiskFaults {
+    DiskFaults { latency: (time, time), sync_latency: (time, time), ..DiskFaults::default() }
+}
 
 impl Cluster {
     pub fn node(&self, id: i32) -> &Member {
@@ -39,16 +44,15 @@ impl Cluster {
 
     pub async fn symptoms(&self, broker: i32) -> Symptoms {
         let request = Symptoms::ask(DescribeLogDirsRequest::default());
-        let mut client = Client::connect(self.broker(broker).unwrap().1, PATIENCE).await.unwrap();
-        Symptoms::of(&client.ask(4, &request).await.unwrap()).unwrap()
+        Symptoms::of(&self.ask(broker, 4, &request).await).unwrap()
     }
 
     pub async fn takes_record(&self, topic: &str) -> bool {
         let Some((_, leader)) = self.broker(self.led_of(topic).await.0) else { return false };
-        let request = produce_request(topic, 0, one_record(b"value")).with_acks(-1);
+        let request = produce_request(topic, 0, one_record(b"value"));
         let Ok(mut client) = Client::connect(leader, PATIENCE).await else { return false };
         let response = client.ask(8, &request.with_timeout_ms(500)).await;
-        response.is_ok_and(|it| it.responses[0].partition_responses[0].error_code == 0)
+        response.is_ok_and(|it| produce_error(&it) == 0)
     }
 
     fn freeze_disk(&self, id: i32) {
@@ -57,14 +61,23 @@ impl Cluster {
         self.control.set_disk_faults(self.node(id).machine, faults);
     }
 
-    /// Cuts or heals both directions between each of `these` nodes and each of `those`.
-    pub fn set_links(&self, these: &[i32], those: &[i32], are_cut: bool) {
-        for (one, other) in these.iter().flat_map(|one| those.iter().map(move |it| (one, it))) {
-            let [one, other] = [one, other].map(|id| self.node(*id).machine);
-            for (from, to) in [(one, other), (other, one)] {
-                if are_cut { self.control.cut(from, to) } else { self.control.heal(from, to) }
-            }
+    /// Each operation on the disk of a node takes so long.
+    pub fn set_latency(&self, id: i32, time: Duration) {
+        self.control.set_disk_faults(self.node(id).machine, slow_drive(time));
+    }
+
+    /// Cuts or heals the direction from each of `these` nodes to each of `those`.
+    pub fn set_cut(&self, these: &[i32], those: &[i32], is_cut: bool) {
+        for (from, to) in these.iter().flat_map(|one| those.iter().map(move |it| (one, it))) {
+            let [from, to] = [from, to].map(|id| self.node(*id).machine);
+            if is_cut { self.control.cut(from, to) } else { self.control.heal(from, to) }
         }
+    }
+
+    /// The same for both directions.
+    pub fn set_links(&self, these: &[i32], those: &[i32], are_cut: bool) {
+        self.set_cut(these, those, are_cut);
+        self.set_cut(those, these, are_cut);
     }
 
     /// The same between one node and all others.
@@ -72,10 +85,32 @@ impl Cluster {
         self.set_links(&[id], &(1..=6).filter(|it| *it != id).collect::<Vec<_>>(), is_isolated);
     }
 
+    /// The fetches of the metadata log by a broker stop.
+    pub fn delay_metadata(&self, id: i32) {
+        for controller in &self.members[..3] {
+            self.control.delay(self.node(id).machine, controller.machine, METADATA_FETCHES);
+        }
+    }
+
+    /// Starts stopped voters on empty disks. They get beyond the epoch and the log that their quorum had.
+    pub async fn start_anew(&self, ids: &[i32]) {
+        let voters: Vec<_> = ids.iter().map(|id| self.node(*id).without_history()).collect();
+        for voter in &voters {
+            voter.replace_disk(&self.control).await;
+            voter.boot(&self.control);
+        }
+        sleep(Duration::from_secs(20)).await;
+        for voter in voters.iter().cycle().take(6) {
+            voter.stop(&self.control).await;
+            voter.boot(&self.control);
+            sleep(Duration::from_secs(4)).await;
+        }
+    }
+
     /// Without the zeros after the last batch, which a node removes when it closes the log.
-    fn metadata_log(&self, id: i32) -> Vec<u8> {
+    pub fn metadata_log(&self, id: i32) -> Vec<u8> {
         let path = Path::new("/data/__cluster_metadata-0/00000000000000000000.log");
-        let mut bytes = self.control.files(self.node(id).machine).remove(path).unwrap();
+        let mut bytes = self.control.image(self.node(id).machine).read(path);
         bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1);
         bytes
     }
@@ -83,19 +118,19 @@ impl Cluster {
 
 #[test]
 fn an_active_controller_whose_disk_hangs_resigns() {
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         let first = cluster.controller().await.unwrap();
         cluster.freeze_disk(first);
         let is_replaced = async |it: &Cluster| it.controller().await.is_some_and(|id| id != first);
         cluster.until("another controller is active", is_replaced).await;
         assert_eq!(cluster.brokers().await.len(), 3);
-        assert!(cluster.create_named("u").await);
+        assert!(cluster.create("u").await);
     });
 }
 
 #[test]
 fn a_leader_stays_on_a_hanging_disk_until_its_producer_with_acks_0_disconnects() {
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         let leader = cluster.led().await.0;
         let client = connect(cluster.broker(leader).unwrap().1).await.unwrap();
         let request = produce_request("t", 0, one_record(b"value")).with_acks(0);
@@ -125,25 +160,25 @@ fn a_voter_whose_disk_hangs_keeps_no_connection_that_its_peer_has_closed() {
         let (_, connections) = control.open_handles(cluster.node(id).machine);
         assert!(connections <= 20, "{connections} connections");
     }
-    Cluster::with_properties(TIMEOUTS, |cluster, _| hang(cluster, true));
-    Cluster::with_properties(TIMEOUTS, |cluster, _| hang(cluster, false));
+    Cluster::with_properties(&[TIMEOUTS], |cluster| hang(cluster, true));
+    Cluster::with_properties(&[TIMEOUTS], |cluster| hang(cluster, false));
 }
 
 /// Nothing writes to the disk, so only the new logs show that it hangs.
 #[test]
 fn new_partitions_take_records_beside_a_disk_that_hangs() {
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         sleep(Duration::from_secs(2)).await;
         cluster.freeze_disk(4);
         let (began, topics) = (now(), ["a", "b", "c", "d", "e", "f"]);
         for topic in topics {
-            cluster.until("it is created", async |it| it.create_named(topic).await).await;
+            cluster.until("it is created", async |it| it.create(topic).await).await;
         }
         for topic in topics {
             cluster.until(topic, async |it| it.takes_record(topic).await).await;
         }
         assert!(now().since(began) < Duration::from_secs(12), "{:?}", now().since(began));
-        assert!(cluster.create_named("later").await);
+        assert!(cluster.create("later").await);
         cluster.until("it is known", async |it| it.led_of("later").await.0 > 0).await;
         assert!(!cluster.led_of("later").await.1.contains(&4));
     });
@@ -151,8 +186,7 @@ fn new_partitions_take_records_beside_a_disk_that_hangs() {
 
 #[test]
 fn a_broker_reports_the_replicas_of_an_idle_disk_that_hangs() {
-    let properties = [TIMEOUTS, "flowstone.silence.ms=0\n"].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS, "flowstone.silence.ms=0\n"], async |cluster| {
         let healthy = cluster.symptoms(4).await;
         assert!(healthy.broken.is_empty() && healthy.metadata_problem.is_empty(), "{healthy:?}");
         sleep(Duration::from_secs(2)).await;
@@ -167,43 +201,30 @@ fn a_broker_reports_the_replicas_of_an_idle_disk_that_hangs() {
 /// The broker's metadata stops as the leader is killed, so the controller may elect it.
 #[test]
 fn a_partition_does_not_wait_for_a_broker_without_metadata() {
-    Cluster::with_properties(
-        &[TIMEOUTS, "min.insync.replicas=1\n"].concat(),
-        |cluster, _| async move {
-            for replicas in [&[4][..], &[4, 5, 6]] {
-                cluster.until("it moves", async |it| it.assign(replicas).await).await;
-                cluster
-                    .until("it has moved", async |it| it.led().await.1.len() == replicas.len())
-                    .await;
-            }
-            let control = &cluster.control;
-            for controller in &cluster.members[..3] {
-                control.delay(cluster.node(5).machine, controller.machine, METADATA_FETCHES);
-            }
-            sleep(Duration::from_millis(600)).await;
-            control.crash(cluster.node(4).machine);
-            cluster.until("broker 5 is elected", async |it| it.led().await.0 == 5).await;
-            cluster.until("it takes records", async |it| it.takes_record("t").await).await;
-            assert_eq!(cluster.led().await, (6, vec![6]));
-            assert!(cluster.symptoms(5).await.metadata_problem.contains("no metadata"));
-        },
-    );
+    Cluster::with_properties(&[TIMEOUTS, "min.insync.replicas=1\n"], async |cluster| {
+        cluster.place("t", &[4, 5, 6]).await;
+        cluster.delay_metadata(5);
+        sleep(Duration::from_millis(600)).await;
+        cluster.crash(4);
+        cluster.until("broker 5 is elected", async |it| it.led().await.0 == 5).await;
+        cluster.until("it takes records", async |it| it.takes_record("t").await).await;
+        assert_eq!(cluster.led().await, (6, vec![6]));
+        assert!(cluster.symptoms(5).await.metadata_problem.contains("no metadata"));
+    });
 }
 
 /// The same voter is elected again after its restart, so the broker finds it without metadata.
 #[test]
 fn a_new_controller_replaces_a_leader_that_has_missed_its_election() {
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         cluster.place("t", &[4, 5, 6]).await;
         let control = &cluster.control;
         let id = cluster.controller().await.unwrap();
         let [active, behind, third] = [0, 1, 2].map(|step| cluster.node((id - 1 + step) % 3 + 1));
         control.crash(behind.machine);
-        for controller in &cluster.members[..3] {
-            control.delay(cluster.node(5).machine, controller.machine, METADATA_FETCHES);
-        }
+        cluster.delay_metadata(5);
         sleep(Duration::from_millis(600)).await;
-        control.crash(cluster.node(4).machine);
+        cluster.crash(4);
         cluster.until("broker 5 is elected", async |it| it.led().await.0 == 5).await;
         control.crash(active.machine);
         control.crash(third.machine);
@@ -216,10 +237,9 @@ fn a_new_controller_replaces_a_leader_that_has_missed_its_election() {
 /// Voter 1 and the brokers 5 and 6 are in one room. Voter 2 and broker 4 are in the other.
 #[test]
 fn a_witness_does_not_resign_to_a_room_without_in_sync_replicas() {
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         let control = &cluster.control;
-        control.terminate(cluster.node(3).machine);
-        control.ended(cluster.node(3).machine).await;
+        cluster.node(3).stop(control).await;
         cluster.node(3).configured("flowstone.controller.witness=true\n").boot(control);
         sleep(Duration::from_secs(3)).await;
         cluster.set_links(&[2], &[1, 3, 4, 5, 6], true);
@@ -240,22 +260,8 @@ fn a_witness_does_not_resign_to_a_room_without_in_sync_replicas() {
 
 /// The voters 2 and 3 start on empty disks, and get beyond the epoch and the log of voter 1.
 async fn replace_two_voters(cluster: &Cluster) {
-    let control = &cluster.control;
-    for member in &cluster.members[1..] {
-        control.crash(member.machine);
-    }
-    let voters = [2, 3].map(|id| cluster.node(id).without_history());
-    for voter in &voters {
-        voter.replace_disk(control).await;
-        voter.boot(control);
-    }
-    sleep(Duration::from_secs(20)).await;
-    for voter in voters.iter().cycle().take(6) {
-        control.terminate(voter.machine);
-        control.ended(voter.machine).await;
-        voter.boot(control);
-        sleep(Duration::from_secs(4)).await;
-    }
+    (2..=6).for_each(|id| cluster.crash(id));
+    cluster.start_anew(&[2, 3]).await;
 }
 
 async fn exits_with_its_log(cluster: &Cluster, before: &[u8]) {
@@ -269,7 +275,7 @@ async fn exits_with_its_log(cluster: &Cluster, before: &[u8]) {
 /// No checkpoint has its high watermark yet.
 #[test]
 fn a_killed_voter_keeps_its_metadata_from_two_empty_voters() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         cluster.control.crash(cluster.node(1).machine);
         replace_two_voters(&cluster).await;
         let before = cluster.metadata_log(1);
@@ -282,7 +288,7 @@ fn a_killed_voter_keeps_its_metadata_from_two_empty_voters() {
 /// The new quorum's first epoch is longer than the voter's log, so Raft would append the new records to that log.
 #[test]
 fn a_running_voter_keeps_its_metadata_from_two_empty_voters() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         cluster.set_links(&[1], &[2, 3], true);
         replace_two_voters(&cluster).await;
         let before = cluster.metadata_log(1);
@@ -295,7 +301,7 @@ fn a_running_voter_keeps_its_metadata_from_two_empty_voters() {
 #[test]
 fn a_broker_reports_the_damage_that_compaction_has_found() {
     const DAMAGED: &str = "/data/t-0/00000000000000000000.log";
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, member) = (&cluster.control, cluster.node(4));
         assert!(cluster.configure(2, "segment.bytes", "1048576").await);
         for _ in 0..3 {

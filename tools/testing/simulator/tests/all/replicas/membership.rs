@@ -6,8 +6,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_runtime::sim::NetFaults;
 use flowstone_runtime::{now, sleep};
-use flowstone_simulator::client::{Client, metadata_request};
-use flowstone_wire::messages::InitProducerIdRequest;
+use flowstone_simulator::client::{Client, init_request, metadata_request};
 
 /// Writes more to the metadata log than the 4 MiB that it has set aside.
 async fn fill_metadata_log(cluster: &Cluster) {
@@ -21,7 +20,7 @@ async fn fill_metadata_log(cluster: &Cluster) {
 
 #[test]
 fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, machine) = (&cluster.control, cluster.members[3].machine);
         control.set_capacity(machine, Some(control.disk_used(machine)));
         fill_metadata_log(&cluster).await;
@@ -34,10 +33,9 @@ fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
 
 #[test]
 fn a_broker_that_starts_with_a_full_metadata_disk_names_it_and_waits() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, member) = (&cluster.control, &cluster.members[3]);
-        control.terminate(member.machine);
-        control.ended(member.machine).await;
+        member.stop(control).await;
         control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
         let replicas: Vec<_> = (0..3_000).map(|index| format!("{index}:100")).collect();
         let (key, value) = ("leader.replication.throttled.replicas", replicas.join(","));
@@ -57,8 +55,8 @@ fn a_broker_that_starts_with_a_full_metadata_disk_names_it_and_waits() {
 /// Its partition without another replica is offline meanwhile.
 #[test]
 fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
-    Cluster::with(|cluster, _| async move {
-        assert!(cluster.create_named("u").await);
+    Cluster::with(async |cluster| {
+        assert!(cluster.create("u").await);
         cluster.until("it is known", async |it| it.led_of("u").await.0 > 0).await;
         cluster.place("u", &[4]).await;
         cluster.place("t", &[4, 5, 6]).await;
@@ -84,7 +82,7 @@ fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
 /// It cannot store the new epoch, so Raft fetches no more metadata, although its log has room.
 #[test]
 fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, machine) = (&cluster.control, cluster.members[3].machine);
         control.set_capacity(machine, Some(0)); // Other programs take all that it gives back.
         control.pause(machine, Duration::from_secs(8));
@@ -104,7 +102,7 @@ fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
 /// A site is shut down with its controllers first. Its logs are complete, so two of three brokers can serve them.
 #[test]
 fn a_stop_without_a_controller_is_clean() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let control = &cluster.control;
         for nodes in cluster.members.chunks(3) {
             for node in nodes {
@@ -124,7 +122,7 @@ fn a_stop_without_a_controller_is_clean() {
 #[test]
 fn nobody_waits_for_a_silent_controller_that_has_a_successor() {
     let sessions = "broker.heartbeat.interval.ms=500\nbroker.session.timeout.ms=3000\n";
-    Cluster::with_properties(sessions, |cluster, _| async move {
+    Cluster::with_properties(&[sessions], async |cluster| {
         for silent in &cluster.members[..3] {
             cluster.control.pause(silent.machine, Duration::from_secs(12));
             let until = now().after(Duration::from_secs(12));
@@ -140,7 +138,7 @@ fn nobody_waits_for_a_silent_controller_that_has_a_successor() {
 /// Apache Kafka's follower has one connection. A limit that was made for it must not keep ours from its leader.
 #[test]
 fn a_limit_for_each_address_leaves_room_for_followers() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         assert!(cluster.configure(4, "max.connections.per.ip", "1").await);
         sleep(Duration::from_secs(1)).await;
         cluster.until("there is a coordinator", async |it| it.coordinator().await.is_some()).await;
@@ -154,12 +152,12 @@ fn a_limit_for_each_address_leaves_room_for_followers() {
 /// A transfer was interrupted, or the node was killed while it wrote a snapshot.
 #[test]
 fn a_start_deletes_snapshots_that_have_come_in_part() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, member) = (&cluster.control, &cluster.members[3]);
         let snapshot = "/data/__cluster_metadata-0/00000000000000000007-0000000001.checkpoint";
         let paths = ["part", "tmp"].map(|suffix| PathBuf::from(format!("{snapshot}.{suffix}")));
         let found =
-            || paths.iter().filter(|it| control.files(member.machine).contains_key(*it)).count();
+            || paths.iter().filter(|it| control.image(member.machine).paths().contains(it)).count();
         for path in paths.clone() {
             control.spawn_on(member.machine, async move {
                 flowstone_runtime::fs::write_atomic(&path, vec![7]).await.unwrap();
@@ -177,7 +175,7 @@ fn a_start_deletes_snapshots_that_have_come_in_part() {
 #[test]
 fn a_broker_that_is_killed_soon_after_its_neighbour_is_fenced_before_its_session_expires() {
     let sessions = "broker.heartbeat.interval.ms=20000\nbroker.session.timeout.ms=90000\n";
-    Cluster::with_properties(sessions, |cluster, _| async move {
+    Cluster::with_properties(&[sessions], async |cluster| {
         let (control, first, second) = (&cluster.control, &cluster.members[4], &cluster.members[3]);
         // Broker 4 must connect at its first attempt, because each attempt that fails causes a heartbeat.
         let latency = Duration::from_millis(20);
@@ -195,7 +193,7 @@ fn a_broker_that_is_killed_soon_after_its_neighbour_is_fenced_before_its_session
 /// A request for producer ids waits for a commit, and the controller reads a connection's next request only after that.
 #[test]
 fn heartbeats_do_not_share_their_connection() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let leader = cluster.led().await.0;
         let (follower, address) = cluster.broker(if leader == 4 { 5 } else { 4 }).unwrap();
         let mut client = Client::connect(address, PATIENCE).await.unwrap();
@@ -204,7 +202,7 @@ fn heartbeats_do_not_share_their_connection() {
         };
         sleep(Duration::from_secs(1)).await;
         let before = to_controllers();
-        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        let request = init_request(None, 0);
         while client.ask(1, &request).await.unwrap().error_code != 0 {
             sleep(Duration::from_millis(50)).await;
         }

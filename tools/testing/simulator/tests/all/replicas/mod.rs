@@ -12,6 +12,7 @@ mod old_metadata;
 mod overload;
 mod pending_offsets;
 mod placement;
+mod probed;
 mod producer;
 mod producer_state;
 mod quiet;
@@ -30,7 +31,7 @@ mod undelete;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cluster::{Cluster, PATIENCE};
+use cluster::{CONTROLLERS, Cluster, PATIENCE};
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_simulator::client::{Client, delete_records_request};
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
@@ -40,12 +41,12 @@ use flowstone_wire::messages::MetadataRequest;
 /// Healthy replicas take the records that a broker with a full disk cannot take. Once it has space, it follows.
 #[test]
 fn a_leader_whose_disk_is_full_hands_over_and_follows_later() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (leader, _) = cluster.led().await;
         let (member, address) = cluster.broker(leader).unwrap();
         let control = &cluster.control;
         control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
-        while cluster.produce_to(address, 100_000).await == Some(ErrorCode::None) {}
+        while cluster.produce_with(address, 100_000, -1).await == Some(ErrorCode::None) {}
         let full_since = now();
         cluster.until("another leads", async |it| it.produce(100_000).await).await;
         assert!(now().since(full_since) < Duration::from_secs(10));
@@ -62,7 +63,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_follows_later() {
 /// The follower does not fetch while it waits for space. It learns of the new log start offset all the same.
 #[test]
 fn deleted_records_free_a_follower_whose_disk_is_full() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         assert!(cluster.configure(2, "segment.bytes", "1048576").await);
         assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
         for _ in 0..40 {
@@ -84,7 +85,7 @@ fn deleted_records_free_a_follower_whose_disk_is_full() {
 /// Whichever controller it is, the metadata can be changed meanwhile. With space, it counts for the majority again.
 #[test]
 fn a_controller_whose_disk_is_full_goes_on_once_it_has_space() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, key) = (&cluster.control, "leader.replication.throttled.replicas");
         for full in &cluster.members[..3] {
             control.set_capacity(full.machine, Some(control.disk_used(full.machine)));
@@ -102,13 +103,9 @@ fn a_controller_whose_disk_is_full_goes_on_once_it_has_space() {
 /// A coordinator that is cut off from all other nodes does not hear of its successor. It must not tell its old offsets.
 #[test]
 fn a_replaced_coordinator_tells_no_offsets() {
-    Cluster::with(|cluster, _| async move {
-        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
-        let first = cluster.coordinator().await.unwrap();
+    Cluster::with(async |cluster| {
+        let first = cluster.store_offset(7).await;
         let (old, address) = (&cluster.members[first], cluster.addresses[first]);
-        cluster
-            .until("it is stored", async |it| it.commit(address, 7).await == Some(ErrorCode::None))
-            .await;
         let asked = now();
         assert_eq!(cluster.committed(address).await, Some(7));
         assert!(now().since(asked) < Duration::from_millis(50), "no fetch waits meanwhile");
@@ -127,14 +124,10 @@ fn a_replaced_coordinator_tells_no_offsets() {
 /// An eligible leader replica may have replaced it, and no follower is left in the ISR to show that.
 #[test]
 fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
-    let properties = [SHORT_SESSIONS, "min.insync.replicas=2\n"].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
-        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
-        let first = cluster.coordinator().await.unwrap();
-        let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
+    Cluster::with_properties(&[SHORT_SESSIONS, "min.insync.replicas=2\n"], async |cluster| {
+        let first = cluster.store_offset(7).await;
+        let (control, brokers) = (&cluster.control, &cluster.members[3..]);
         let (old, address) = (&cluster.members[first], cluster.addresses[first]);
-        let commits = async |it: &Cluster| it.commit(address, 7).await == Some(ErrorCode::None);
-        cluster.until("it is stored", commits).await;
         let others: Vec<_> = brokers.iter().filter(|member| member.id != old.id).collect();
         for other in &others {
             control.crash(other.machine);
@@ -147,9 +140,7 @@ fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
         others[0].boot(control);
         cluster.until("another broker is active", async |it| active(it).await == 2).await;
         cluster.until("it tells offsets", async |it| it.committed(address).await == Some(7)).await;
-        for controller in controllers {
-            control.cut(old.machine, controller.machine);
-        }
+        cluster.set_cut(&[old.id], CONTROLLERS, true);
         control.terminate(old.machine);
         // A controlled shutdown moves leaderships before the session ends.
         for pause_ms in [100, 4_000] {
@@ -160,22 +151,12 @@ fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
     });
 }
 
-/// A broker with its old node id and an empty disk copies its replicas from their leaders.
-#[test]
-fn a_broker_with_an_empty_disk_copies_its_replicas() {
-    Cluster::with(|cluster, double| async move {
-        cluster.control.power_loss(cluster.members[3].machine);
-        cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
-        double.boot(&cluster.control);
-        cluster.until("it is in sync", async |it| it.led().await.1.contains(&double.id)).await;
-    });
-}
-
-/// A broker that was not heard for long finds another process registered with its node id. It must not acknowledge any more.
+/// A broker that was not heard for long finds its node id with another process, which has copied the replicas to an empty disk.
+/// It must not acknowledge any more.
 #[test]
 fn a_broker_whose_node_id_was_taken_over_ends() {
-    Cluster::with(|cluster, double| async move {
-        let (control, old) = (&cluster.control, &cluster.members[3]);
+    Cluster::with(async |cluster| {
+        let (control, old, double) = (&cluster.control, cluster.node(4), &cluster.double);
         cluster.set_isolated(old.id, true);
         cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
         double.boot(control);
@@ -192,8 +173,7 @@ fn a_broker_whose_node_id_was_taken_over_ends() {
 fn producers_that_wait_for_a_follower_hold_up_nobody_else() {
     /// More than the memory for requests.
     const PRODUCERS: usize = 16;
-    let properties = [SHORT_SESSIONS, "flowstone.silence.ms=0\n"].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    Cluster::with_properties(&[SHORT_SESSIONS, "flowstone.silence.ms=0\n"], async |cluster| {
         let (leader, in_sync) = cluster.led().await;
         let (_, address) = cluster.broker(leader).unwrap();
         let follower = in_sync.into_iter().find(|id| *id != leader).unwrap();
@@ -201,7 +181,7 @@ fn producers_that_wait_for_a_follower_hold_up_nobody_else() {
         for _ in 0..PRODUCERS {
             let cluster = Rc::clone(&cluster);
             spawn(async move {
-                cluster.produce_to(address, 200_000).await;
+                cluster.produce_with(address, 200_000, -1).await;
             });
         }
         sleep(Duration::from_millis(500)).await;
@@ -209,27 +189,25 @@ fn producers_that_wait_for_a_follower_hold_up_nobody_else() {
         let mut client = Client::connect(address, PATIENCE).await.unwrap();
         client.ask(8, &MetadataRequest::default()).await.unwrap();
         assert!(now().since(asked) < Duration::from_millis(200), "{:?}", now().since(asked));
-        assert!(cluster.produce_to(address, 200_000).await == Some(ErrorCode::RequestTimedOut));
+        assert!(
+            cluster.produce_with(address, 200_000, -1).await == Some(ErrorCode::RequestTimedOut)
+        );
     });
 }
 
 /// The controller counts a replica as lost, and the broker learns that only after its disk has space again.
 #[test]
 fn a_replica_that_takes_records_again_does_not_stay_lost() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let control = &cluster.control;
         let (member, address) = cluster.broker(cluster.led().await.0).unwrap();
         control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
-        while cluster.produce_to(address, 100_000).await == Some(ErrorCode::None) {}
-        for controller in &cluster.members[..3] {
-            control.cut(controller.machine, member.machine);
-        }
+        while cluster.produce_with(address, 100_000, -1).await == Some(ErrorCode::None) {}
+        cluster.set_cut(CONTROLLERS, &[member.id], true);
         sleep(Duration::from_secs(3)).await;
         control.set_capacity(member.machine, None);
         sleep(Duration::from_secs(8)).await;
-        for controller in &cluster.members[..3] {
-            control.heal(controller.machine, member.machine);
-        }
+        cluster.set_cut(CONTROLLERS, &[member.id], false);
         cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
     });
 }
@@ -237,12 +215,9 @@ fn a_replica_that_takes_records_again_does_not_stay_lost() {
 /// A replica moves while its broker does not run. The next start removes its log.
 #[test]
 fn nothing_is_left_of_a_replica_that_moved_while_its_broker_was_away() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, member) = (&cluster.control, &cluster.members[3]);
-        let has_log = || {
-            let files = control.files(member.machine);
-            files.keys().any(|path| path.starts_with("/data/t-0"))
-        };
+        let has_log = || cluster.paths(4).any(|path| path.starts_with("/data/t-0"));
         control.crash(member.machine);
         cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
         cluster.until("it moves", async |it| it.assign(&[5, 6]).await).await;
@@ -256,8 +231,8 @@ fn nothing_is_left_of_a_replica_that_moved_while_its_broker_was_away() {
 /// The process that was replaced takes long to stop. It must not register again when the new one is not heard for a moment.
 #[test]
 fn a_replaced_broker_does_not_take_its_node_id_back() {
-    Cluster::with(|cluster, double| async move {
-        let (control, old) = (&cluster.control, &cluster.members[3]);
+    Cluster::with(async |cluster| {
+        let (control, old, double) = (&cluster.control, cluster.node(4), &cluster.double);
         let set_apart = |machine, is_apart: bool| {
             for other in cluster.members.iter().filter(|member| member.id != old.id) {
                 for (from, to) in [(machine, other.machine), (other.machine, machine)] {
@@ -285,9 +260,9 @@ fn a_replaced_broker_does_not_take_its_node_id_back() {
 /// KIP-73: a new replica gets its records at the rate that was set. The others stay in sync meanwhile.
 #[test]
 fn a_throttled_replica_takes_its_time() {
-    Cluster::with(|cluster, _| copy_throttled(cluster, &["leader", "follower"]));
-    Cluster::with(|cluster, _| copy_throttled(cluster, &["leader"]));
-    Cluster::with(|cluster, _| copy_throttled(cluster, &["follower"]));
+    Cluster::with(|cluster| copy_throttled(cluster, &["leader", "follower"]));
+    Cluster::with(|cluster| copy_throttled(cluster, &["leader"]));
+    Cluster::with(|cluster| copy_throttled(cluster, &["follower"]));
 }
 
 async fn copy_throttled(cluster: Rc<Cluster>, sides: &[&str]) {
@@ -322,13 +297,8 @@ async fn copy_throttled(cluster: Rc<Cluster>, sides: &[&str]) {
 /// `CoordinatorRuntime`: the groups of a partition with too few replicas in sync are read, and their commits fail.
 #[test]
 fn groups_are_served_while_too_few_replicas_are_in_sync() {
-    Cluster::with(|cluster, _| async move {
-        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
-        let coordinator = cluster.coordinator().await.unwrap();
-        let address = cluster.addresses[coordinator];
-        cluster
-            .until("it is stored", async |it| it.commit(address, 7).await == Some(ErrorCode::None))
-            .await;
+    Cluster::with(async |cluster| {
+        let coordinator = cluster.store_offset(7).await;
         sleep(Duration::from_secs(2)).await;
         let left = (3..6).find(|at| *at != coordinator).unwrap();
         for at in (3..6).filter(|at| *at != left) {
@@ -341,10 +311,8 @@ fn groups_are_served_while_too_few_replicas_are_in_sync() {
         let refused = cluster.commit(address, 8).await;
         assert_eq!(refused, Some(ErrorCode::CoordinatorNotAvailable));
         assert_eq!(cluster.committed(address).await, Some(7));
-        for member in &cluster.members[3..] {
-            if !cluster.control.is_running(member.machine) {
-                member.boot(&cluster.control);
-            }
+        for at in (3..6).filter(|at| *at != left) {
+            cluster.members[at].boot(&cluster.control);
         }
         cluster
             .until("commits work", async |it| it.commit(address, 9).await == Some(ErrorCode::None))

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use flowstone_links::Link;
 use flowstone_runtime::local::{Receiver, oneshot};
-use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_simulator::client::{
-    CLIENT_ID, commit_request, link_to, one_record, produce_request,
+    CLIENT_ID, commit_request, link_to, one_record, produce_error, produce_request,
 };
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::{GroupId, OffsetFetchRequest};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::string;
 
 use super::cluster::{Cluster, PATIENCE};
 
@@ -41,22 +40,14 @@ async fn send<R: Request + 'static>(
 
 /// Lets each write and flush take this long. Returns the member that coordinates the group, which has the offset 0.
 async fn coordinator(cluster: &Cluster, disk: Duration) -> usize {
-    cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
-    let at = cluster.coordinator().await.unwrap();
-    let is_stored =
-        async |it: &Cluster| it.commit(it.addresses[at], 0).await == Some(ErrorCode::None);
-    cluster.until("it is stored", is_stored).await;
-    for member in &cluster.members {
-        let latency = (disk, disk);
-        let faults = DiskFaults { latency, sync_latency: latency, ..DiskFaults::default() };
-        cluster.control.set_disk_faults(member.machine, faults);
-    }
+    let at = cluster.store_offset(0).await;
+    (1..=6).for_each(|id| cluster.set_latency(id, disk));
     at
 }
 
 #[test]
 fn the_commits_of_a_connection_overlap_and_keep_their_order() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         const DISK: Duration = Duration::from_millis(5);
         const COMMITS: u32 = 60;
         let link = connect(cluster.addresses[coordinator(&cluster, DISK).await]).await;
@@ -80,7 +71,7 @@ fn the_commits_of_a_connection_overlap_and_keep_their_order() {
 /// A client may commit an offset behind the produce of its result, and rely on Kafka's order.
 #[test]
 fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         const DISK: Duration = Duration::from_millis(20);
         let at = coordinator(&cluster, DISK).await;
         let id = cluster.members[at].id;
@@ -90,7 +81,7 @@ fn a_commit_waits_for_an_earlier_produce_of_its_connection() {
         let produced = send(&link, 8, produce_request("t", 0, one_record(b"result"))).await;
         let committed = send(&link, 8, commit_request("g", "t", 0, 1)).await;
         let (response, of_produce) = produced.await.unwrap();
-        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        assert_eq!(produce_error(&response), 0);
         let (_, of_commit) = committed.await.unwrap();
         assert!(of_commit > of_produce + DISK * 3 / 4, "{of_produce:?}, {of_commit:?}");
     });
@@ -122,7 +113,7 @@ async fn median_time(coordinator: SocketAddr, pause: Option<Duration>) -> Durati
 /// A round is 10 ms after the one before. A commit that does not wait for it takes about 1 ms here.
 #[test]
 fn only_asynchronous_commits_wait_for_a_round_and_only_while_records_flow() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         const PAUSE: Option<Duration> = Some(Duration::from_micros(400));
         const QUICK: Duration = Duration::from_millis(4);
         let address = cluster.addresses[coordinator(&cluster, Duration::from_micros(100)).await];

@@ -4,31 +4,27 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
-use super::health::{METADATA_FETCHES, TIMEOUTS};
+use super::health::TIMEOUTS;
 use super::producer::{Producer, Protocol};
+use super::requests::ONE_COORDINATOR;
 use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{deadline, now, sleep};
 use flowstone_simulator::client::{find_coordinator_request, link_to};
-use flowstone_simulator::scenarios::cluster::Member;
 use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::MetadataRequest;
 use futures_lite::future::zip;
 
-const ONE_COORDINATOR: &str = "transaction.state.log.num.partitions=1\n";
 /// The metadata log shares its directory with the partitions. They must not move because that directory is slow.
 const NO_EARLY_STEPS: &str = "flowstone.silence.ms=0\n";
 
 impl Cluster {
     /// Stops the metadata log of a voter, or the fetches of a node that is only a broker.
     async fn stop_metadata(&self, id: i32) {
-        let machine = self.node(id).machine;
         if self.node(1).is_broker() {
-            self.control.hang(machine, CLUSTER_METADATA);
+            self.control.hang(self.node(id).machine, CLUSTER_METADATA);
         } else {
-            for controller in &self.members[..3] {
-                self.control.delay(machine, controller.machine, METADATA_FETCHES);
-            }
+            self.delay_metadata(id);
         }
         sleep(Duration::from_secs(1)).await;
     }
@@ -39,14 +35,14 @@ impl Cluster {
     }
 }
 
-fn with_both_faults<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
-    Cluster::combined(&[TIMEOUTS, ONE_COORDINATOR, NO_EARLY_STEPS].concat(), story);
-    Cluster::with_properties(&[TIMEOUTS, ONE_COORDINATOR].concat(), story);
+fn with_both_faults(story: impl AsyncFnOnce(Rc<Cluster>) + Copy + 'static) {
+    Cluster::combined(&[TIMEOUTS, ONE_COORDINATOR, NO_EARLY_STEPS], story);
+    Cluster::with_properties(&[TIMEOUTS, ONE_COORDINATOR], story);
 }
 
 #[test]
 fn a_planned_move_loses_no_record() {
-    with_both_faults(|cluster, _| async move {
+    with_both_faults(async |cluster| {
         cluster.place("t", &[4, 5, 6]).await;
         let mut acknowledged = cluster.read("t").await.len();
         cluster.stop_metadata(4).await;
@@ -67,7 +63,7 @@ fn a_planned_move_loses_no_record() {
 /// It cannot store the epoch of its successor.
 #[test]
 fn a_planned_move_from_the_active_controller_loses_no_record() {
-    Cluster::combined(&[TIMEOUTS, NO_EARLY_STEPS].concat(), |cluster, _| async move {
+    Cluster::combined(&[TIMEOUTS, NO_EARLY_STEPS], async |cluster| {
         let active = cluster.controller().await.unwrap();
         cluster.place("t", &[active, active % 6 + 1]).await;
         cluster.stop_metadata(active).await;
@@ -77,14 +73,14 @@ fn a_planned_move_from_the_active_controller_loses_no_record() {
         cluster.until("the move begins", async |it| it.assign(&[successor]).await).await;
         cluster.until("it has moved", async |it| it.led().await.0 == successor).await;
         assert_ne!(cluster.produce_with(address, 10, 1).await, Some(ErrorCode::None));
-        assert!(cluster.create_named("u").await);
+        assert!(cluster.create("u").await);
         cluster.until("it has new metadata", async |it| it.knows_topic(active, "u").await).await;
     });
 }
 
 #[test]
 fn the_markers_of_its_transactions_reach_a_new_leader() {
-    with_both_faults(|cluster, _| async move {
+    with_both_faults(async |cluster| {
         cluster.place("t", &[5, 6]).await;
         cluster.transaction_coordinator().await;
         cluster.place("__transaction_state", &[4, 5, 6]).await;
@@ -100,7 +96,7 @@ fn the_markers_of_its_transactions_reach_a_new_leader() {
 
 #[test]
 fn a_coordinator_that_has_stepped_down_sends_its_clients_to_other_brokers() {
-    Cluster::with_properties(&[TIMEOUTS, ONE_COORDINATOR].concat(), |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS, ONE_COORDINATOR], async |cluster| {
         const TOPIC: &str = "__transaction_state";
         cluster.transaction_coordinator().await;
         cluster.place(TOPIC, &[4, 5, 6]).await;
@@ -122,9 +118,9 @@ fn a_coordinator_that_has_stepped_down_sends_its_clients_to_other_brokers() {
 
 #[test]
 fn a_follower_shuts_down_and_its_partition_goes_on() {
-    with_both_faults(|cluster, _| async move {
+    with_both_faults(async |cluster| {
         cluster.place("t", &[4, 5, 6]).await;
-        assert!(cluster.create_named("u").await);
+        assert!(cluster.create("u").await);
         cluster.until("it is known", async |it| it.led_of("u").await.0 > 0).await;
         cluster.place("u", &[5, 6]).await;
         cluster.stop_metadata(4).await;
@@ -140,7 +136,7 @@ fn a_follower_shuts_down_and_its_partition_goes_on() {
 
 #[test]
 fn a_leader_goes_on_if_the_isr_needs_it_or_no_controller_works() {
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         cluster.place("t", &[4, 5]).await;
         cluster.stop_metadata(4).await;
         for _ in 0..20 {
@@ -148,7 +144,7 @@ fn a_leader_goes_on_if_the_isr_needs_it_or_no_controller_works() {
             assert!(cluster.takes_record("t").await);
         }
     });
-    Cluster::with_properties(TIMEOUTS, |cluster, _| async move {
+    Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         let before = cluster.led().await;
         for controller in &cluster.members[..3] {
             cluster.control.pause(controller.machine, Duration::from_secs(20));
@@ -175,7 +171,7 @@ fn a_weaker_durability_waits_for_a_hanging_disk_and_the_metadata_does_not() {
             async || cluster.produce_with(address, 10, 1).await == Some(ErrorCode::None);
         cluster.control.set_disk_faults(member.machine, hangs());
         assert!(cluster.configure(resource, "flowstone.durability", "memory").await);
-        assert!(cluster.create_named("u").await);
+        assert!(cluster.create("u").await);
         sleep(Duration::from_secs(3)).await;
         assert!(cluster.knows_topic(4, "u").await);
         assert!(!is_acknowledged().await, "the record is not flushed");
@@ -185,16 +181,16 @@ fn a_weaker_durability_waits_for_a_hanging_disk_and_the_metadata_does_not() {
         cluster.control.set_disk_faults(member.machine, hangs());
         assert!(is_acknowledged().await, "the record is in memory");
     }
-    let properties = [TIMEOUTS, NO_EARLY_STEPS].concat();
-    Cluster::with_properties(&properties, |cluster, _| weaken(cluster, 2));
-    Cluster::with_properties(&properties, |cluster, _| weaken(cluster, 4));
+    let properties = [TIMEOUTS, NO_EARLY_STEPS];
+    Cluster::with_properties(&properties, |cluster| weaken(cluster, 2));
+    Cluster::with_properties(&properties, |cluster| weaken(cluster, 4));
 }
 
 /// Meanwhile, the voter wants snapshots of its own, and the leader deletes the log that the voter lacks.
 #[test]
 fn a_voter_catches_up_with_its_own_image_once_its_disk_works() {
     let snapshots = "metadata.log.max.snapshot.interval.ms=3000\nmetadata.max.retention.bytes=1\n";
-    Cluster::combined(&[TIMEOUTS, snapshots].concat(), |cluster, _| async move {
+    Cluster::combined(&[TIMEOUTS, snapshots], async |cluster| {
         let id = if cluster.controller().await == Some(4) { 5 } else { 4 };
         let (control, machine) = (&cluster.control, cluster.node(id).machine);
         let stuck_for = Duration::from_secs(12);
@@ -202,14 +198,14 @@ fn a_voter_catches_up_with_its_own_image_once_its_disk_works() {
             .set_disk_faults(machine, DiskFaults { stuck: 1.0, stuck_for, ..Default::default() });
         for topic in ["a", "b", "c"] {
             sleep(Duration::from_secs(2)).await;
-            assert!(cluster.create_named(topic).await);
+            assert!(cluster.create(topic).await);
             sleep(Duration::from_millis(1_500)).await;
             assert!(cluster.knows_topic(id, topic).await, "{topic}");
         }
         control.set_disk_faults(machine, DiskFaults::default());
         sleep(stuck_for).await;
         assert!(cluster.symptoms(id).await.metadata_problem.is_empty());
-        assert!(cluster.create_named("d").await);
+        assert!(cluster.create("d").await);
         cluster.until("it has new metadata", async |it| it.knows_topic(id, "d").await).await;
     });
 }

@@ -5,28 +5,22 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::log_dirs::format_others;
-use bytes::Bytes;
+use super::probed::{PRODUCE_VERSION, Probed, TIMEOUT, frame, receive, receive_length};
 use flowstone_batch::BatchBuilder;
-use flowstone_broker::Probe;
-use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
-use flowstone_runtime::{Buffer, Connection, connect, now, sleep, spawn, wall_clock};
+use flowstone_runtime::sim::DiskFaults;
+use flowstone_runtime::{connect, now, sleep, spawn, wall_clock};
 use flowstone_simulator::client::{
-    CLIENT_ID, Client, create_on_request, fetch_request, one_record, produce_request,
+    Client, fetch_request, one_record, produce_error, produce_request, transactional_id,
 };
-use flowstone_simulator::scenarios::cluster::members_with;
 use flowstone_types::{Instant, Offset, ProducerId};
-use flowstone_wire::client::{decode, encode};
-use flowstone_wire::messages::{ProduceRequest, TransactionalId};
-use flowstone_wire::{Api, ErrorCode, string};
+use flowstone_wire::client::decode;
+use flowstone_wire::messages::ProduceRequest;
+use flowstone_wire::{Api, ErrorCode};
 
 /// A follower that is cut off stays in the ISR, so produces wait for it.
 const PROPERTIES: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms=30000\nflowstone.silence.ms=0\nmin.insync.replicas=1\n";
-const MEMORY_BYTES: u64 = 16 << 20;
 /// So many that a follower's fetch needs a buffer of its own.
 const PARTITIONS: i32 = 160;
-const PRODUCE_VERSION: i16 = 9;
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time without an acknowledgement.
 const GAP_MAX: Duration = Duration::from_secs(1);
 
@@ -36,35 +30,30 @@ const PRODUCERS: [(usize, usize, usize); 2] = [(2, 1000, 10), (24, 4, 140_000)];
 /// When each produce was acknowledged.
 type Acks = Rc<RefCell<Vec<Instant>>>;
 
-pub async fn create(leader: SocketAddr, name: &str, partitions: i32, brokers: &[i32]) {
-    let request = create_on_request(name, partitions, brokers, &[]);
-    let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
-    assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
-}
-
-pub async fn receive(connection: &Connection, bytes: usize) -> Bytes {
-    let (received, buffer) = connection.recv_exact(Buffer::with_capacity(bytes), bytes).await;
-    received.expect("a producer is never disconnected");
-    buffer.freeze()
+/// Plays `story` with little memory. Broker 2 has the only replica of the topic `alone`.
+fn play(properties: &str, story: impl AsyncFnOnce(Rc<Probed>) + 'static) {
+    Probed::with(1, &[PROPERTIES, properties].concat(), (&[1; 4], 16), async |cluster| {
+        cluster.create("alone", 1, &[2]).await;
+        sleep(Duration::from_secs(1)).await;
+        story(cluster).await;
+    });
 }
 
 /// Sends `count` requests at once, to one partition after the other, as librdkafka does.
 async fn produce(leader: SocketAddr, first: usize, count: usize, bytes: usize, acks: Acks) {
     let batch = one_record(&vec![7; bytes]);
-    let frame = |number: usize| {
+    let request = |number: usize| {
         let request = produce_request("wide", number as i32 % PARTITIONS, batch.clone());
-        let request = request.with_timeout_ms(TIMEOUT.as_millis() as i32);
-        encode(&request, PRODUCE_VERSION, 0, Some(CLIENT_ID)).unwrap()
+        frame(PRODUCE_VERSION, &request.with_timeout_ms(TIMEOUT.as_millis() as i32))
     };
-    let frames = (first..first + count).map(frame).collect();
+    let frames = (first..first + count).map(request).collect();
     let connection = connect(leader).await.unwrap();
     let sender = connection.clone();
     spawn(async move { sender.send(frames).await.unwrap() });
     for _ in 0..count {
-        let length = i32::from_be_bytes(receive(&connection, 4).await[..].try_into().unwrap());
-        let frame = receive(&connection, length as usize).await;
+        let frame = receive(&connection, receive_length(&connection).await).await;
         let response = decode::<ProduceRequest>(PRODUCE_VERSION, frame).unwrap();
-        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        assert_eq!(produce_error(&response), 0);
         acks.borrow_mut().push(now());
     }
 }
@@ -84,8 +73,7 @@ async fn send_slowly(leader: SocketAddr, api: Api) {
 /// Asks for more records than its socket takes, and reads none.
 async fn leave_unread(leader: SocketAddr) {
     let connection = connect(leader).await.unwrap();
-    let frame = encode(&fetch_request("alone", 0, 0), 11, 0, Some(CLIENT_ID)).unwrap();
-    connection.send(vec![frame]).await.unwrap();
+    connection.send(vec![frame(11, &fetch_request("alone", 0, 0))]).await.unwrap();
     sleep(TIMEOUT).await;
 }
 
@@ -94,29 +82,17 @@ async fn produce_alone(client: &mut Client, bytes: usize) {
     let request = produce_request("alone", 0, one_record(&vec![7; bytes]));
     let began = now();
     let response = client.ask(PRODUCE_VERSION, &request).await.unwrap();
-    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    assert_eq!(produce_error(&response), 0);
     assert!(now().since(began) < GAP_MAX, "{bytes} bytes took {:?}", now().since(began));
 }
 
 #[test]
 fn overload_slows_clients_down_and_stops_nothing() {
-    let world = World::new(1);
-    let members = members_with(&world, 1, false, PROPERTIES, || 1);
-    let control = world.control();
-    world.run(async move {
-        let probes: Rc<RefCell<Vec<Probe>>> = Rc::default();
-        for member in &members {
-            member.format(&control).await;
-            let probes = Rc::clone(&probes);
-            let started = move |probe| probes.borrow_mut().push(probe);
-            member.boot_probed(&control, MEMORY_BYTES, Rc::new(started));
-        }
-        sleep(Duration::from_secs(4)).await;
-        let leader = members[1].address(&control);
-        create(leader, "wide", PARTITIONS, &[2, 3, 4]).await;
-        create(leader, "alone", 1, &[2]).await;
+    play("", async |cluster| {
+        let Probed { ref control, ref members, leader, .. } = *cluster;
+        cluster.create("wide", PARTITIONS, &[2, 3, 4]).await;
         sleep(Duration::from_secs(3)).await;
-        let mut alone = Client::connect(leader, TIMEOUT).await.unwrap();
+        let mut alone = cluster.connect().await;
         produce_alone(&mut alone, 900_000).await;
 
         let link = [members[1].machine, members[3].machine];
@@ -147,11 +123,7 @@ fn overload_slows_clients_down_and_stops_nothing() {
             sleep(Duration::from_millis(100)).await;
             produce_alone(&mut alone, 10_000).await;
         }
-        for probe in probes.borrow().iter() {
-            let (image, _) = probe.image().unwrap();
-            let mut partitions = image.topics.named("wide").unwrap().partitions();
-            assert!(partitions.all(|(_, it)| it.partition_epoch == 0), "an ISR has changed");
-        }
+        assert!(cluster.isrs("wide").iter().all(|isr| *isr == (3, false)), "an ISR has changed");
     });
 }
 
@@ -160,32 +132,22 @@ async fn begin_transaction(leader: SocketAddr, producer: i64, retries: Acks) {
     let mut batch =
         BatchBuilder::new(Offset::ZERO).producer(ProducerId(producer), 0, 0).transactional();
     batch.push(wall_clock(), None, Some(&vec![7; 200_000][..]), &[]);
-    let id = TransactionalId(string(format!("producer-{producer}")));
+    let id = transactional_id(&format!("producer-{producer}"));
     let request = produce_request("alone", 0, batch.build()).with_transactional_id(Some(id));
     let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
     let response = client.ask(PRODUCE_VERSION, &request).await.unwrap();
-    let code = response.responses[0].partition_responses[0].error_code;
-    assert_eq!(code, ErrorCode::NotEnoughReplicas as i16);
+    assert_eq!(produce_error(&response), ErrorCode::NotEnoughReplicas as i16);
     retries.borrow_mut().push(now());
 }
 
 #[test]
 fn a_coordinator_that_hangs_holds_up_only_its_own_producers() {
     const TRANSACTIONS: usize = 8;
-    let world = World::new(1);
-    let members = members_with(&world, 1, false, PROPERTIES, || 1);
-    let control = world.control();
-    world.run(async move {
-        for member in &members {
-            member.format(&control).await;
-            member.boot_probed(&control, MEMORY_BYTES, Rc::new(drop));
-        }
-        sleep(Duration::from_secs(4)).await;
-        let leader = members[1].address(&control);
-        create(leader, "__transaction_state", 1, &[3]).await;
-        create(leader, "alone", 1, &[2]).await;
+    play("", async |cluster| {
+        let Probed { ref control, ref members, leader, .. } = *cluster;
+        cluster.create("__transaction_state", 1, &[3]).await;
         sleep(Duration::from_secs(3)).await;
-        let mut alone = Client::connect(leader, TIMEOUT).await.unwrap();
+        let mut alone = cluster.connect().await;
 
         control.cut(members[1].machine, members[2].machine);
         let retries = Acks::default();
@@ -198,41 +160,6 @@ fn a_coordinator_that_hangs_holds_up_only_its_own_producers() {
         sleep(TIMEOUT).await;
         assert_eq!(retries.borrow().len(), TRANSACTIONS);
     });
-}
-
-/// Plays `story` with the address and the machine of a broker that leads the topic `alone`. It has so many log directories.
-fn with_one_leader<F: Future<Output = ()> + 'static>(
-    properties: &str,
-    dirs: usize,
-    story: fn(Control, SocketAddr, MachineId) -> F,
-) {
-    let world = World::new(1);
-    let dirs = ["/data", "/second"][..dirs].join(",");
-    let properties = format!("{PROPERTIES}{properties}log.dirs={dirs}\n");
-    let members = members_with(&world, 1, false, &properties, || 1);
-    let control = world.control();
-    world.run(async move {
-        for member in &members {
-            control.spawn_on(member.machine, format_others(member.id));
-            member.format(&control).await;
-        }
-        sleep(Duration::from_secs(1)).await;
-        for member in &members {
-            member.boot_probed(&control, MEMORY_BYTES, Rc::new(drop));
-        }
-        sleep(Duration::from_secs(4)).await;
-        let leader = members[1].address(&control);
-        create(leader, "alone", 1, &[2]).await;
-        sleep(Duration::from_secs(1)).await;
-        story(control, leader, members[1].machine).await;
-    });
-}
-
-/// Sends a batch on a new connection, and returns the error of the response.
-async fn send_once(leader: SocketAddr, topic: &str, batch: Bytes) -> ErrorCode {
-    let mut client = Client::connect(leader, TIMEOUT).await.unwrap();
-    let response = client.ask(PRODUCE_VERSION, &produce_request(topic, 0, batch)).await.unwrap();
-    ErrorCode::from_number(response.responses[0].partition_responses[0].error_code).unwrap()
 }
 
 /// Sends more than the write buffer of a log directory and the memory for requests take.
@@ -248,50 +175,52 @@ fn flood(leader: SocketAddr, topic: &'static str) {
 
 #[test]
 fn a_log_directory_that_hangs_holds_up_only_its_own_producers() {
-    with_one_leader("", 2, |control, leader, machine| async move {
-        create(leader, "stuck", 1, &[2]).await;
+    play("log.dirs=/data,/second\n", async |cluster| {
+        let Probed { ref control, leader, machine, .. } = *cluster;
+        cluster.create("stuck", 1, &[2]).await;
         sleep(Duration::from_secs(1)).await;
-        let files = control.files(machine);
-        let is_second = |topic| files.keys().any(|it| it.starts_with(format!("/second/{topic}-0")));
+        let files = control.image(machine).paths();
+        let is_second = |topic| files.iter().any(|it| it.starts_with(format!("/second/{topic}-0")));
         assert_ne!(is_second("stuck"), is_second("alone"));
         control.hang(machine, if is_second("stuck") { "/second/" } else { "/data/" });
         flood(leader, "stuck");
         sleep(Duration::from_secs(1)).await;
-        produce_alone(&mut Client::connect(leader, TIMEOUT).await.unwrap(), 200_000).await;
+        produce_alone(&mut cluster.connect().await, 200_000).await;
     });
 }
 
 /// If the second batch were stored, each retry of the first one would be out of order.
 #[test]
 fn no_batch_overtakes_one_that_was_refused_for_a_hanging_disk() {
-    with_one_leader("", 1, |control, leader, machine| async move {
+    play("", async |cluster| {
+        let Probed { ref control, leader, machine, .. } = *cluster;
         let write = async |sequence| {
             let mut batch = BatchBuilder::new(Offset::ZERO).producer(ProducerId(1), 0, sequence);
             batch.push(wall_clock(), None, Some(b"value"), &[]);
-            send_once(leader, "alone", batch.build()).await
+            cluster.send("alone", 0, batch.build()).await
         };
-        assert_eq!(send_once(leader, "alone", one_record(b"first")).await, ErrorCode::None);
+        assert_eq!(cluster.send("alone", 0, one_record(b"first")).await, Ok(0));
         let stuck_for = Duration::from_secs(15);
         let faults = DiskFaults { stuck: 1.0, stuck_for, ..DiskFaults::default() };
         control.set_disk_faults(machine, faults);
         flood(leader, "alone");
         sleep(Duration::from_secs(1)).await;
-        assert_eq!(write(0).await, ErrorCode::RequestTimedOut);
+        assert_eq!(write(0).await, Err(ErrorCode::RequestTimedOut));
         control.set_disk_faults(machine, DiskFaults::default());
         sleep(stuck_for).await;
-        assert_eq!(write(1).await, ErrorCode::OutOfOrderSequenceNumber);
-        assert_eq!([write(0).await, write(1).await], [ErrorCode::None; 2]);
+        assert_eq!(write(1).await, Err(ErrorCode::OutOfOrderSequenceNumber));
+        assert_eq!([write(0).await.err(), write(1).await.err()], [None; 2]);
     });
 }
 
 /// The slow request keeps its memory, because the spill file hangs.
 #[test]
 fn a_request_that_waits_for_memory_is_not_idle() {
-    with_one_leader("connections.max.idle.ms=2000\n", 1, |control, leader, machine| async move {
+    play("connections.max.idle.ms=2000\n", async |cluster| {
+        let Probed { ref control, leader, machine, .. } = *cluster;
         control.hang(machine, "spill");
         let batch = one_record(&vec![7; 900_000]);
-        let request = produce_request("alone", 0, batch.clone());
-        let frame = encode(&request, PRODUCE_VERSION, 0, Some(CLIENT_ID)).unwrap();
+        let frame = frame(PRODUCE_VERSION, &produce_request("alone", 0, batch.clone()));
         spawn(async move {
             let slow = connect(leader).await.unwrap();
             for start in (0..frame.len()).step_by(100_000) {
@@ -302,7 +231,7 @@ fn a_request_that_waits_for_memory_is_not_idle() {
         });
         sleep(Duration::from_secs(1)).await;
         let began = now();
-        assert_eq!(send_once(leader, "alone", batch).await, ErrorCode::None);
+        assert_eq!(cluster.send("alone", 0, batch).await.err(), None);
         assert!(now().since(began) > Duration::from_secs(5), "it has waited for the slow one");
     });
 }

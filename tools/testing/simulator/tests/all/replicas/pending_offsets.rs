@@ -1,16 +1,13 @@
 //! A plain offset commit that follows one in a transaction. The later record wins, not the later marker.
 
 use super::cluster::Cluster;
-use super::producer::{Producer, Protocol, transactional_id};
-use super::requests::{ONE_COORDINATOR, code};
+use super::producer::{Producer, Protocol};
+use super::requests::ONE_COORDINATOR;
 use flowstone_simulator::client::offset_fetch_request;
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
+use flowstone_simulator::workload::code;
 use flowstone_types::CONSUMER_OFFSETS;
-use flowstone_wire::messages::txn_offset_commit_request::{
-    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-};
-use flowstone_wire::messages::{GroupId, TxnOffsetCommitRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, string};
 
 /// The metadata of the offset in the transaction.
 const METADATA: &str = "sent in a transaction";
@@ -31,17 +28,8 @@ async fn overwrite_pending(cluster: &Cluster) -> Producer {
     cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
     cluster.place(CONSUMER_OFFSETS, &[4, 5, 6]).await;
     let producer = Producer::init(cluster, Protocol::V2).await;
-    let partition = TxnOffsetCommitRequestPartition::default()
-        .with_committed_offset(5)
-        .with_committed_metadata(Some(string(METADATA)));
-    let topic = TxnOffsetCommitRequestTopic::default().with_name(topic_name("t"));
-    let request = TxnOffsetCommitRequest::default()
-        .with_transactional_id(transactional_id())
-        .with_producer_id(producer.id)
-        .with_producer_epoch(producer.epoch)
-        .with_group_id(GroupId(string("g")))
-        .with_generation_id_or_member_epoch(-1)
-        .with_topics(vec![topic.with_partitions(vec![partition])]);
+    let mut request = producer.transactor().commit_offset("g", "t", 5);
+    request.topics[0].partitions[0].committed_metadata = Some(string(METADATA));
     cluster.have_done(5, &request, |it| it.topics[0].partitions[0].error_code).await;
     assert_eq!(cluster.commit(cluster.addresses[3], 7).await, Some(ErrorCode::None));
     assert_pending(cluster).await;
@@ -61,8 +49,8 @@ async fn commit(cluster: &Cluster, mut producer: Producer) {
 
 #[test]
 fn the_later_offset_wins_also_after_compaction_and_a_crash() {
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, EAGER_CLEANER].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, EAGER_CLEANER];
+    Cluster::with_properties(&properties, async |cluster| {
         let producer = overwrite_pending(&cluster).await;
         cluster.until_stored_by(3, CONSUMER_OFFSETS, METADATA.as_bytes()).await;
         commit(&cluster, producer).await;
@@ -74,25 +62,19 @@ fn the_later_offset_wins_also_after_compaction_and_a_crash() {
 
 #[test]
 fn the_later_offset_wins_at_a_coordinator_that_loads_both_and_the_marker() {
-    Cluster::with_properties(
-        &[SHORT_SESSIONS, ONE_COORDINATOR].concat(),
-        |cluster, _| async move {
-            commit(&cluster, overwrite_pending(&cluster).await).await;
-            cluster.crash(4);
-            assert_eq!(offset(&cluster, true).await, Ok(7));
-        },
-    );
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], async |cluster| {
+        commit(&cluster, overwrite_pending(&cluster).await).await;
+        cluster.crash(4);
+        assert_eq!(offset(&cluster, true).await, Ok(7));
+    });
 }
 
 #[test]
 fn the_later_offset_wins_at_a_coordinator_that_loads_the_open_transaction() {
-    Cluster::with_properties(
-        &[SHORT_SESSIONS, ONE_COORDINATOR].concat(),
-        |cluster, _| async move {
-            let producer = overwrite_pending(&cluster).await;
-            cluster.crash(4);
-            assert_pending(&cluster).await;
-            commit(&cluster, producer).await;
-        },
-    );
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], async |cluster| {
+        let producer = overwrite_pending(&cluster).await;
+        cluster.crash(4);
+        assert_pending(&cluster).await;
+        commit(&cluster, producer).await;
+    });
 }

@@ -1,79 +1,46 @@
 //! Partitions that change their shard: when they do, what that saves, and that clients do not notice.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::probed::{Probed, TIMEOUT};
 use flowstone_broker::Probe;
 use flowstone_links::Link;
-use flowstone_runtime::sim::World;
 use flowstone_runtime::{now, sleep, spawn};
-use flowstone_simulator::client::{
-    CLIENT_ID, create_on_request, fetch_request, link_to, one_record, produce_request,
-};
-use flowstone_simulator::scenarios::cluster::members_with;
+use flowstone_simulator::client::{CLIENT_ID, fetch_request, link_to, one_record, produce_request};
 use flowstone_wire::messages::produce_request::PartitionProduceData;
 
 const TOPIC: &str = "t";
-const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A controller and brokers 2 to 4, with one topic. Broker 2 leads all partitions.
-struct Cluster {
-    leader: SocketAddr,
+/// Plays `story` with one topic on all brokers.
+fn play<T: 'static>(
+    (shards, placement): (usize, &str),
     partitions: i32,
-    /// Of the brokers' shards.
-    probes: Rc<RefCell<Vec<Probe>>>,
+    story: impl AsyncFnOnce(Rc<Probed>) -> T + 'static,
+) -> T {
+    let properties =
+        format!("flowstone.shard.placement={placement}\nlog.segment.bytes=100000000\n");
+    let mib = 256 * shards.div_ceil(16) as u64;
+    Probed::with(1, &properties, (&[1, shards, shards, shards], mib), async move |cluster| {
+        cluster.create(TOPIC, partitions, &[2, 3, 4]).await;
+        sleep(Duration::from_secs(1)).await;
+        story(cluster).await
+    })
 }
 
-impl Cluster {
-    fn with<T: 'static>(
-        (shards, placement): (usize, &str),
-        partitions: i32,
-        story: impl AsyncFnOnce(Rc<Self>) -> T + 'static,
-    ) -> T {
-        let (world, of_next) = (World::new(1), Cell::new(1));
-        let properties =
-            format!("flowstone.shard.placement={placement}\nlog.segment.bytes=100000000\n");
-        let members = members_with(&world, 1, false, &properties, || of_next.replace(shards));
-        let control = world.control();
-        world.run(async move {
-            let leader = members[1].address(&control);
-            let cluster = Rc::new(Self { leader, partitions, probes: Rc::default() });
-            for member in &members {
-                member.format(&control).await;
-                let (probes, is_broker) = (Rc::clone(&cluster.probes), member.is_broker());
-                let started = move |probe| probes.borrow_mut().extend(is_broker.then_some(probe));
-                member.boot_probed(
-                    &control,
-                    (256 << 20) * shards.div_ceil(16) as u64,
-                    Rc::new(started),
-                );
-            }
-            sleep(Duration::from_secs(4)).await;
-            cluster.create().await;
-            story(cluster).await
-        })
-    }
-
+impl Probed {
     fn link(&self) -> Link {
         link_to(self.leader, CLIENT_ID)
-    }
-
-    async fn create(&self) {
-        let request = create_on_request(TOPIC, self.partitions, &[2, 3, 4], &[]);
-        let response = self.link().call_in(5..=5, &request, PATIENCE).await.unwrap();
-        assert_eq!(response.topics[0].error_code, 0);
-        sleep(Duration::from_secs(1)).await;
     }
 
     /// Writes a record to each partition, in one request. Returns their common offset.
     async fn produce(&self, link: &Link, value: &[u8]) -> i64 {
         let mut request = produce_request(TOPIC, 0, one_record(value));
         let data = PartitionProduceData::default().with_records(Some(one_record(value)));
-        let others = (1..self.partitions).map(|index| data.clone().with_index(index));
+        let others = (1..self.isrs(TOPIC).len() as i32).map(|index| data.clone().with_index(index));
         request.topic_data[0].partition_data.extend(others);
-        let response = link.call_in(8..=8, &request, PATIENCE).await.unwrap();
+        let response = link.call_in(8..=8, &request, TIMEOUT).await.unwrap();
         let all = &response.responses[0].partition_responses;
         let offset = all[0].base_offset;
         assert!(all.iter().all(|it| (it.error_code, it.base_offset) == (0, offset)), "{all:?}");
@@ -85,10 +52,6 @@ impl Cluster {
             self.produce(link, b"value").await;
             sleep(pause).await;
         }
-    }
-
-    fn sum(&self, of_shard: impl Fn(&Probe) -> u64) -> u64 {
-        self.probes.borrow().iter().map(of_shard).sum()
     }
 
     /// The shards of all brokers that own a partition.
@@ -104,8 +67,7 @@ impl Cluster {
 /// Waits for records from `offset` on. Returns the high watermark.
 async fn fetch(link: &Link, partition: i32, offset: i64) -> i64 {
     let request = fetch_request(TOPIC, partition, offset).with_min_bytes(1);
-    let response =
-        link.call_in(11..=11, &request.with_max_wait_ms(60_000), PATIENCE).await.unwrap();
+    let response = link.call_in(11..=11, &request.with_max_wait_ms(60_000), TIMEOUT).await.unwrap();
     let answer = &response.responses[0].partitions[0];
     assert_eq!(answer.error_code, 0);
     answer.high_watermark
@@ -115,7 +77,7 @@ async fn fetch(link: &Link, partition: i32, offset: i64) -> i64 {
 fn a_light_load_costs_on_sixteen_shards_what_it_costs_on_one() {
     const REQUESTS: u64 = 10;
     let [one, gathered, spread] = [(1, "load"), (16, "load"), (16, "fixed")].map(|shards| {
-        Cluster::with(shards, 16, async |cluster| {
+        play(shards, 16, async |cluster| {
             let link = cluster.link();
             cluster.trickle(&link, 10, Duration::from_millis(500)).await;
             let commits = || cluster.sum(|probe| probe.commits().unwrap().groups);
@@ -146,7 +108,7 @@ fn a_burst_spreads_the_partitions_over_as_many_shards_as_it_needs() {
 
 /// The leader's shards in use, 4 s after consumers begin to read 360 MB.
 fn shards_after_a_burst(shards: usize, partitions: i32) -> u64 {
-    Cluster::with((shards, "load"), partitions, async |cluster| {
+    play((shards, "load"), partitions, async |cluster| {
         let link = cluster.link();
         cluster.produce(&link, &vec![0; 900_000]).await;
         cluster.trickle(&link, 10, Duration::from_millis(500)).await;
@@ -168,7 +130,7 @@ fn shards_after_a_burst(shards: usize, partitions: i32) -> u64 {
 #[test]
 fn clients_get_no_error_no_other_order_and_no_long_pause() {
     const REQUESTS: i64 = 250;
-    Cluster::with((3, "random"), 3, async |cluster| {
+    play((3, "random"), 3, async |cluster| {
         let (link, waits, read) =
             (cluster.link(), Rc::new(RefCell::new(Vec::new())), Rc::new(Cell::new(0)));
         let (consumer, position) = (cluster.link(), Rc::clone(&read));
@@ -194,8 +156,6 @@ fn clients_get_no_error_no_other_order_and_no_long_pause() {
         let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
         println!("{moves} moves; acknowledgements took {median:?}, and at most {longest:?}");
         assert!(moves >= 20 && longest < Duration::from_millis(100));
-        let (image, _) = cluster.probes.borrow()[0].image().unwrap();
-        let mut partitions = image.topics.named(TOPIC).unwrap().partitions();
-        assert!(partitions.all(|(_, it)| it.isr.len() == 3 && it.partition_epoch == 0));
+        assert_eq!(cluster.isrs(TOPIC), [(3, false); 3]);
     });
 }

@@ -1,22 +1,20 @@
 //! A producer of the topic, whose tests choose each sequence number. Its transactional id is `a`.
 
 use super::cluster::Cluster;
-use super::requests::code;
 use flowstone_batch::BatchBuilder;
 use flowstone_runtime::wall_clock;
-use flowstone_simulator::client::{add_partition_request, produce_request};
+use flowstone_simulator::client::{
+    Transactor, add_error, init_request, produce_error, produce_request, transactional_id,
+};
+use flowstone_simulator::workload::code;
 use flowstone_types::Offset;
 use flowstone_wire::messages::describe_producers_request::TopicRequest;
 use flowstone_wire::messages::describe_producers_response::ProducerState;
-use flowstone_wire::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic,
-};
 use flowstone_wire::messages::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, DescribeProducersRequest, EndTxnRequest,
-    InitProducerIdRequest, ProduceRequest, ProduceResponse, ProducerId, TransactionalId,
+    DescribeProducersRequest, InitProducerIdRequest, ProduceRequest, ProduceResponse, ProducerId,
     WriteTxnMarkersRequest,
 };
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, topic_name};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
@@ -35,20 +33,14 @@ pub struct Producer {
     pub partition: i32,
 }
 
-pub fn transactional_id() -> TransactionalId {
-    TransactionalId(string("a"))
-}
-
 impl Protocol {
-    fn transactional_id(self) -> Option<TransactionalId> {
-        (self != Self::Idempotent).then(transactional_id)
+    fn name(self) -> Option<&'static str> {
+        (self != Self::Idempotent).then_some("a")
     }
 
     /// No transaction of a test times out.
     pub fn init_request(self) -> InitProducerIdRequest {
-        InitProducerIdRequest::default()
-            .with_transactional_id(self.transactional_id())
-            .with_transaction_timeout_ms(600_000)
+        init_request(self.name(), 600_000)
     }
 
     fn produce_version(self) -> i16 {
@@ -65,14 +57,14 @@ impl Producer {
         Self { protocol, id: given.producer_id, epoch: given.producer_epoch, partition: 0 }
     }
 
-    pub fn add_request(self) -> AddPartitionsToTxnRequest {
-        add_partition_request(transactional_id(), (self.id, self.epoch), "t", self.partition)
+    pub const fn transactor(self) -> Transactor<'static> {
+        Transactor("a", self.id.0, self.epoch)
     }
 
     /// Adds the partition to the transaction, if the protocol leaves that to the producer.
     pub async fn begin(self, cluster: &Cluster) {
         if self.protocol == Protocol::V1 {
-            cluster.have_done(3, &self.add_request(), add_error).await;
+            cluster.have_done(3, &self.transactor().add(&["t"], self.partition), add_error).await;
         }
     }
 
@@ -87,7 +79,7 @@ impl Producer {
             batch.push(wall_clock(), Some(key.as_bytes()), Some(value), &[]);
         }
         produce_request("t", self.partition, batch.build())
-            .with_transactional_id(self.protocol.transactional_id())
+            .with_transactional_id(self.protocol.name().map(transactional_id))
             .with_timeout_ms(5_000)
     }
 
@@ -100,8 +92,7 @@ impl Producer {
         value: &[u8],
     ) -> Result<i64, ErrorCode> {
         let request = self.produce_request(sequence, keys, value);
-        let code_of = |it: &ProduceResponse| it.responses[0].partition_responses[0].error_code;
-        offset_of(&cluster.ask_any(self.protocol.produce_version(), &request, code_of).await)
+        offset_of(&cluster.ask_any(self.protocol.produce_version(), &request, produce_error).await)
     }
 
     /// The same with any one record.
@@ -120,33 +111,19 @@ impl Producer {
         offset_of(&cluster.ask(broker, self.protocol.produce_version(), &request).await)
     }
 
-    pub fn end_request(self, is_commit: bool) -> EndTxnRequest {
-        EndTxnRequest::default()
-            .with_transactional_id(transactional_id())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_committed(is_commit)
-    }
-
     /// Ends a transaction of version 2, and takes the epoch for the next one.
     pub async fn end(&mut self, cluster: &Cluster, is_commit: bool) {
-        let ended = cluster.have_done(5, &self.end_request(is_commit), |it| it.error_code).await;
+        let request = self.transactor().end(is_commit);
+        let ended = cluster.have_done(5, &request, |it| it.error_code).await;
         (self.id, self.epoch) = (ended.producer_id, ended.producer_epoch);
     }
 
     /// The marker with which a coordinator of this epoch ends its transaction.
     pub fn marker(self, is_commit: bool, coordinator_epoch: i32) -> WriteTxnMarkersRequest {
-        let topic = WritableTxnMarkerTopic::default()
-            .with_name(topic_name("t"))
-            .with_partition_indexes(vec![self.partition]);
-        let marker = WritableTxnMarker::default()
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_transaction_result(is_commit)
-            .with_topics(vec![topic])
-            .with_coordinator_epoch(coordinator_epoch)
-            .with_transaction_version(if self.protocol == Protocol::V2 { 2 } else { 0 });
-        WriteTxnMarkersRequest::default().with_markers(vec![marker])
+        let mut request = self.transactor().marker("t", self.partition, is_commit);
+        request.markers[0].coordinator_epoch = coordinator_epoch;
+        request.markers[0].transaction_version = if self.protocol == Protocol::V2 { 2 } else { 0 };
+        request
     }
 
     /// What the partition's leader knows of it.
@@ -160,11 +137,7 @@ impl Producer {
     }
 }
 
-pub fn add_error(response: &AddPartitionsToTxnResponse) -> i16 {
-    response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
-}
-
-fn offset_of(response: &ProduceResponse) -> Result<i64, ErrorCode> {
+pub fn offset_of(response: &ProduceResponse) -> Result<i64, ErrorCode> {
     let partition = &response.responses[0].partition_responses[0];
     match code(partition.error_code) {
         ErrorCode::None => Ok(partition.base_offset),

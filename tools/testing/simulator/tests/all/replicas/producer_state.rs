@@ -2,9 +2,10 @@
 
 use super::cluster::{Cluster, PATIENCE};
 use super::producer::{Producer, Protocol};
-use super::requests::{ONE_COORDINATOR, code};
-use flowstone_links::{Address, Link, Security};
+use super::requests::ONE_COORDINATOR;
+use flowstone_simulator::client::{CLIENT_ID, link_to};
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
+use flowstone_simulator::workload::code;
 use flowstone_types::TRANSACTION_STATE;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::WriteTxnMarkersRequest;
@@ -12,7 +13,7 @@ use flowstone_wire::messages::WriteTxnMarkersRequest;
 /// The cleaner keeps a producer's last batch, without its records.
 #[test]
 fn a_new_replica_knows_a_producer_whose_records_were_all_compacted_away() {
-    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER].concat(), |cluster, _| async move {
+    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER], async |cluster| {
         assert!(cluster.configure(2, "cleanup.policy", "compact").await);
         cluster.place("t", &[6]).await;
         let first = Producer::init(&cluster, Protocol::Idempotent).await;
@@ -39,9 +40,9 @@ fn a_new_replica_knows_a_producer_whose_records_were_all_compacted_away() {
 /// If the second batch were stored, each retry of the first one would be out of order.
 #[test]
 fn no_batch_overtakes_one_that_could_not_be_verified() {
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR].concat();
-    Cluster::with_properties(&properties, |it, _| async move { overtake(&it, Protocol::V1).await });
-    Cluster::with_properties(&properties, |it, _| async move { overtake(&it, Protocol::V2).await });
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR];
+    Cluster::with_properties(&properties, async |it| overtake(&it, Protocol::V1).await);
+    Cluster::with_properties(&properties, async |it| overtake(&it, Protocol::V2).await);
 }
 
 async fn overtake(cluster: &Cluster, protocol: Protocol) {
@@ -64,37 +65,32 @@ async fn overtake(cluster: &Cluster, protocol: Protocol) {
 /// With transaction version 2, a marker has the epoch of the producer's next transaction.
 #[test]
 fn a_repeated_marker_does_not_end_the_next_transaction() {
-    Cluster::with_properties(
-        &[SHORT_SESSIONS, ONE_COORDINATOR].concat(),
-        |cluster, _| async move {
-            let stable = async || cluster.fetch("t").await.last_stable_offset;
-            let mut producer = Producer::init(&cluster, Protocol::V2).await;
-            assert_eq!(producer.write(&cluster, 0).await, Ok(1));
-            producer.end(&cluster, true).await;
-            cluster.until("it is committed", async |_| stable().await == 3).await;
-            let marked = producer.state(&cluster).await.unwrap();
-            assert_eq!((marked.producer_epoch, producer.epoch), (1, 1));
-            let commit = producer.marker(true, marked.coordinator_epoch);
-            assert_eq!(write_marker(&cluster, &commit).await, ErrorCode::None, "a harmless retry");
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], async |cluster| {
+        let stable = async || cluster.fetch("t").await.last_stable_offset;
+        let mut producer = Producer::init(&cluster, Protocol::V2).await;
+        assert_eq!(producer.write(&cluster, 0).await, Ok(1));
+        producer.end(&cluster, true).await;
+        cluster.until("it is committed", async |_| stable().await == 3).await;
+        let marked = producer.state(&cluster).await.unwrap();
+        assert_eq!((marked.producer_epoch, producer.epoch), (1, 1));
+        let commit = producer.marker(true, marked.coordinator_epoch);
+        assert_eq!(write_marker(&cluster, &commit).await, ErrorCode::None, "a harmless retry");
 
-            let next = producer.write(&cluster, 0).await.unwrap();
-            assert_eq!(write_marker(&cluster, &commit).await, ErrorCode::InvalidProducerEpoch);
-            assert_eq!(producer.state(&cluster).await.unwrap().current_txn_start_offset, next);
-            assert_eq!(stable().await, next);
-            producer.end(&cluster, false).await;
-            cluster.until("it is aborted", async |_| stable().await == next + 2).await;
-            let aborted = cluster.fetch("t").await.aborted_transactions.unwrap();
-            assert_eq!(aborted.iter().map(|it| it.first_offset).collect::<Vec<_>>(), [next]);
-        },
-    );
+        let next = producer.write(&cluster, 0).await.unwrap();
+        assert_eq!(write_marker(&cluster, &commit).await, ErrorCode::InvalidProducerEpoch);
+        assert_eq!(producer.state(&cluster).await.unwrap().current_txn_start_offset, next);
+        assert_eq!(stable().await, next);
+        producer.end(&cluster, false).await;
+        cluster.until("it is aborted", async |_| stable().await == next + 2).await;
+        let aborted = cluster.fetch("t").await.aborted_transactions.unwrap();
+        assert_eq!(aborted.iter().map(|it| it.first_offset).collect::<Vec<_>>(), [next]);
+    });
 }
 
 /// Sends the leader WriteTxnMarkers in version 2.
 async fn write_marker(cluster: &Cluster, request: &WriteTxnMarkersRequest) -> ErrorCode {
     let (_, leader) = cluster.broker(cluster.led().await.0).unwrap();
-    let to = Address { host: leader.ip().to_string(), port: leader.port() };
-    let link = Link::new(to, "simulator", &Security::default());
-    let response = link.call(request, PATIENCE).await.unwrap();
+    let response = link_to(leader, CLIENT_ID).call(request, PATIENCE).await.unwrap();
     code(response.markers[0].topics[0].partitions[0].error_code)
 }
 
@@ -103,9 +99,9 @@ async fn write_marker(cluster: &Cluster, request: &WriteTxnMarkersRequest) -> Er
 fn a_fenced_producer_cannot_write_after_the_partition_has_forgotten_it() {
     let expiration =
         "producer.id.expiration.ms=1000\nproducer.id.expiration.check.interval.ms=500\n";
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, expiration].concat();
-    Cluster::with_properties(&properties, |it, _| async move { forget(&it, Protocol::V1).await });
-    Cluster::with_properties(&properties, |it, _| async move { forget(&it, Protocol::V2).await });
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, expiration];
+    Cluster::with_properties(&properties, async |it| forget(&it, Protocol::V1).await);
+    Cluster::with_properties(&properties, async |it| forget(&it, Protocol::V2).await);
 }
 
 async fn forget(cluster: &Cluster, protocol: Protocol) {

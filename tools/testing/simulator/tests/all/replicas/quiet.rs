@@ -4,32 +4,24 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::health::slow_drive;
+use super::probed::Probed;
 use flowstone_broker::{Probe, ShardWork};
-use flowstone_runtime::sim::{Control, DiskFaults, World};
+use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{now, sleep, spawn};
 use flowstone_simulator::client::{
-    Client, create_on_request, delete_records_request, delete_request, one_record, produce_request,
+    Client, delete_records_request, delete_request, one_record, produce_error, produce_request,
 };
-use flowstone_simulator::scenarios::cluster::{Member, members_with};
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::fetch_response::PartitionData;
 use flowstone_wire::messages::{FetchRequest, MetadataRequest};
 use flowstone_wire::{ErrorCode, topic_name};
 
 const TOPIC: &str = "t";
-const PATIENCE: Duration = Duration::from_secs(20);
 /// Several times the `replica.lag.time.max.ms` of these clusters.
 const LONG: Duration = Duration::from_secs(5);
 /// Retention as by default, and checkpoints more often. Partitions stay spread over the shards.
 const PROPERTIES: &str = "log.retention.check.interval.ms=300000\nlog.flush.offset.checkpoint.interval.ms=2000\nflowstone.shard.placement=fixed\n";
-
-/// A controller and brokers 2 to 4. Broker 2 leads all partitions. Only it may have several shards.
-struct Cluster {
-    control: Control,
-    members: Vec<Member>,
-    /// Of the brokers' shards.
-    probes: Rc<RefCell<Vec<Probe>>>,
-}
 
 /// A consumer of all partitions, with a session.
 struct Consumer {
@@ -39,48 +31,16 @@ struct Consumer {
     named: Vec<(i32, i64)>,
 }
 
-impl Cluster {
-    fn with<T: 'static>(shards: usize, story: impl AsyncFnOnce(Self) -> T + 'static) -> T {
-        Self::of_seed(1, shards, story)
-    }
+/// Only broker 2 may have several shards.
+fn play<T: 'static>(
+    seed: u64,
+    shards: usize,
+    story: impl AsyncFnOnce(Rc<Probed>) -> T + 'static,
+) -> T {
+    Probed::with(seed, PROPERTIES, (&[1, shards, 1, 1], 256), story)
+}
 
-    fn of_seed<T: 'static>(
-        seed: u64,
-        shards: usize,
-        story: impl AsyncFnOnce(Self) -> T + 'static,
-    ) -> T {
-        let world = World::new(seed);
-        let of_nodes = RefCell::new([1, shards, 1, 1].into_iter());
-        let of_next = || of_nodes.borrow_mut().next().unwrap();
-        let members = members_with(&world, 1, false, PROPERTIES, of_next);
-        let cluster = Self { control: world.control(), members, probes: Rc::default() };
-        world.run(async move {
-            for member in &cluster.members {
-                member.format(&cluster.control).await;
-                let (probes, is_broker) = (Rc::clone(&cluster.probes), member.is_broker());
-                let started = move |probe| probes.borrow_mut().extend(is_broker.then_some(probe));
-                member.boot_probed(&cluster.control, 256 << 20, Rc::new(started));
-            }
-            sleep(Duration::from_secs(4)).await;
-            story(cluster).await
-        })
-    }
-
-    async fn connect(&self) -> Client {
-        Client::connect(self.members[1].address(&self.control), PATIENCE).await.unwrap()
-    }
-
-    async fn create(&self, partitions: i32) -> Client {
-        self.create_on(&[2, 3, 4], partitions).await
-    }
-
-    async fn create_on(&self, brokers: &[i32], partitions: i32) -> Client {
-        let request = create_on_request(TOPIC, partitions, brokers, &[]);
-        let mut client = self.connect().await;
-        assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
-        client
-    }
-
+impl Probed {
     async fn consumer(&self, partitions: i32) -> Consumer {
         let named = (0..partitions).map(|index| (index, 0)).collect();
         let mut consumer = Consumer { client: self.connect().await, session: (0, 0), named };
@@ -98,13 +58,6 @@ impl Cluster {
             messages: now.messages - before.messages,
         };
         so_far().into_iter().zip(before).map(since).collect()
-    }
-
-    /// The size of each partition's ISR, and whether that has ever changed.
-    fn isrs(&self) -> Vec<(usize, bool)> {
-        let (image, _) = self.probes.borrow()[0].image().unwrap();
-        let partitions = image.topics.named(TOPIC).unwrap().partitions();
-        partitions.map(|(_, it)| (it.isr.len(), it.partition_epoch > 0)).collect()
     }
 }
 
@@ -132,8 +85,7 @@ impl Consumer {
 /// Writes a record with `acks=all`.
 async fn produce(client: &mut Client, index: i32) -> Option<ErrorCode> {
     let request = produce_request(TOPIC, index, one_record(b"value")).with_timeout_ms(10_000);
-    let response = client.ask(8, &request).await.unwrap();
-    ErrorCode::from_number(response.responses[0].partition_responses[0].error_code)
+    ErrorCode::from_number(produce_error(&client.ask(8, &request).await.unwrap()))
 }
 
 /// What each shard does at rest, and for 20 writes to as many partitions. A consumer reads all partitions.
@@ -143,8 +95,8 @@ fn rest_and_writes(
     brokers: &'static [i32],
     partitions: i32,
 ) -> [Vec<ShardWork>; 2] {
-    Cluster::of_seed(seed, shards, async move |cluster| {
-        let mut client = cluster.create_on(brokers, partitions).await;
+    play(seed, shards, async move |cluster| {
+        let mut client = cluster.create(TOPIC, partitions, brokers).await;
         sleep(LONG).await;
         let (mut consumer, read) = (cluster.consumer(partitions).await, Rc::new(RefCell::new(0)));
         let counted = Rc::clone(&read);
@@ -164,7 +116,10 @@ fn rest_and_writes(
         };
         let for_writes = cluster.work(writes).await;
         assert_eq!(*read.borrow(), 20);
-        assert!(cluster.isrs().iter().all(|isr| *isr == (brokers.len(), false)), "rest is no lag");
+        assert!(
+            cluster.isrs(TOPIC).iter().all(|isr| *isr == (brokers.len(), false)),
+            "rest is no lag"
+        );
         [at_rest, for_writes]
     })
 }
@@ -216,8 +171,8 @@ fn followers_add_no_messages_on_a_larger_host() {
 /// Its session stands for a follower only as long as its requests come.
 #[test]
 fn a_follower_that_has_stopped_leaves_the_isr_at_the_next_write() {
-    Cluster::with(1, async |cluster| {
-        let mut client = cluster.create(40).await;
+    play(1, 1, async |cluster| {
+        let mut client = cluster.create(TOPIC, 40, &[2, 3, 4]).await;
         sleep(LONG).await;
         let (leader, follower) = (cluster.members[1].machine, cluster.members[3].machine);
         cluster.control.cut(follower, leader);
@@ -226,18 +181,18 @@ fn a_follower_that_has_stopped_leaves_the_isr_at_the_next_write() {
         assert_eq!(produce(&mut client, 7).await, Some(ErrorCode::None));
         assert!(now().since(began) < Duration::from_millis(500), "it has been silent for long");
         sleep(Duration::from_secs(1)).await;
-        let shrunk: Vec<_> = (0..).zip(cluster.isrs()).filter(|(_, isr)| isr.0 < 3).collect();
+        let shrunk: Vec<_> = (0..).zip(cluster.isrs(TOPIC)).filter(|(_, isr)| isr.0 < 3).collect();
         assert_eq!(shrunk, [(7, (2, true))]);
         cluster.control.heal(follower, leader);
         sleep(LONG).await;
-        assert_eq!(cluster.isrs()[7], (3, true));
+        assert_eq!(cluster.isrs(TOPIC)[7], (3, true));
     });
 }
 
 #[test]
 fn a_session_hears_of_each_change_of_a_partition_that_rests() {
-    Cluster::with(3, async |cluster| {
-        let mut client = cluster.create(60).await;
+    play(1, 3, async |cluster| {
+        let mut client = cluster.create(TOPIC, 60, &[2, 3, 4]).await;
         sleep(Duration::from_secs(2)).await;
         let mut consumer = cluster.consumer(60).await;
         let told = |all: Vec<PartitionData>| -> Vec<_> {
@@ -265,8 +220,8 @@ fn a_session_hears_of_each_change_of_a_partition_that_rests() {
 /// The errors are those of Apache Kafka 4.3.1.
 #[test]
 fn a_session_knows_the_name_of_a_deleted_topic() {
-    Cluster::with(1, async |cluster| {
-        let mut client = cluster.create(1).await;
+    play(1, 1, async |cluster| {
+        let mut client = cluster.create(TOPIC, 1, &[2, 3, 4]).await;
         sleep(Duration::from_secs(1)).await;
         let all = MetadataRequest::default().with_topics(None);
         let id = client.ask(12, &all).await.unwrap().topics[0].topic_id;
@@ -285,7 +240,7 @@ fn a_session_knows_the_name_of_a_deleted_topic() {
         client.ask(4, &delete_request(TOPIC)).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         assert_eq!(fetch((session, 1)).await.1, ErrorCode::UnknownTopicOrPartition);
-        cluster.create(1).await;
+        cluster.create(TOPIC, 1, &[2, 3, 4]).await;
         sleep(Duration::from_secs(1)).await;
         assert_eq!(fetch((session, 2)).await.1, ErrorCode::InconsistentTopicId);
         assert_eq!(fetch((0, 0)).await.1, ErrorCode::UnknownTopicId);
@@ -296,7 +251,7 @@ fn a_session_knows_the_name_of_a_deleted_topic() {
 #[test]
 fn a_new_partition_with_a_write_is_opened_first_and_no_isr_shrinks() {
     const PARTITIONS: i32 = 400;
-    Cluster::with(1, async |cluster| {
+    play(1, 1, async |cluster| {
         for (member, ms) in cluster.members[1..].iter().zip([20, 40, 40]) {
             let latency = (Duration::from_millis(ms), Duration::from_millis(ms));
             let faults = DiskFaults { latency, ..DiskFaults::default() };
@@ -307,7 +262,7 @@ fn a_new_partition_with_a_write_is_opened_first_and_no_isr_shrinks() {
             cluster.probes.borrow().iter().for_each(|probe| probe.replicas(|_| count += 1));
             count
         };
-        let mut client = cluster.create(PARTITIONS).await;
+        let mut client = cluster.create(TOPIC, PARTITIONS, &[2, 3, 4]).await;
         while produce(&mut client, PARTITIONS - 1).await != Some(ErrorCode::None) {
             sleep(Duration::from_millis(100)).await;
         }
@@ -317,19 +272,18 @@ fn a_new_partition_with_a_write_is_opened_first_and_no_isr_shrinks() {
             sleep(Duration::from_secs(1)).await;
         }
         sleep(Duration::from_secs(2)).await;
-        assert!(cluster.isrs().iter().all(|isr| *isr == (3, false)), "{:?}", cluster.isrs());
+        assert_eq!(cluster.isrs(TOPIC), [(3, false); PARTITIONS as usize]);
     });
 }
 
 /// A producer would wait for each new connection, with its TLS handshake and its authentication.
 #[test]
 fn followers_keep_their_connections_under_load() {
-    Cluster::with(1, async |cluster| {
+    play(1, 1, async |cluster| {
         const PRODUCERS: u64 = 20;
-        cluster.create(200).await;
+        cluster.create(TOPIC, 200, &[2, 3, 4]).await;
         sleep(LONG).await;
-        let accepted = || cluster.probes.borrow().iter().map(Probe::accepted).sum::<u64>();
-        let before = accepted();
+        let before = cluster.sum(Probe::accepted);
         for producer in 0..PRODUCERS {
             let mut client = cluster.connect().await;
             spawn(async move {
@@ -341,19 +295,18 @@ fn followers_keep_their_connections_under_load() {
             });
         }
         sleep(LONG).await;
-        assert_eq!(accepted() - before, PRODUCERS);
+        assert_eq!(cluster.sum(Probe::accepted) - before, PRODUCERS);
     });
 }
 
 #[test]
 fn a_follower_fetches_while_it_flushes_and_reports_the_flush_at_once() {
     const STEP: Duration = Duration::from_millis(50);
-    Cluster::with(1, async |cluster| {
-        cluster.create_on(&[2, 3], 1).await;
+    play(1, 1, async |cluster| {
+        cluster.create(TOPIC, 1, &[2, 3]).await;
         sleep(Duration::from_secs(1)).await;
-        let (follower, latency) = (cluster.members[2].machine, (4 * STEP, 4 * STEP));
-        let slow = DiskFaults { sync_latency: latency, latency, ..DiskFaults::default() };
-        cluster.control.set_disk_faults(follower, slow);
+        let follower = cluster.members[2].machine;
+        cluster.control.set_disk_faults(follower, slow_drive(4 * STEP));
         for _ in 0..3 {
             let mut client = cluster.connect().await;
             spawn(async move { assert_eq!(produce(&mut client, 0).await, Some(ErrorCode::None)) });

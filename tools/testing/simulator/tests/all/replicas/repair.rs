@@ -4,10 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::requests::{code, records_in};
+use super::requests::records_in;
 use flowstone_runtime::sleep;
 use flowstone_simulator::client::fetch_request;
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
+use flowstone_simulator::workload::code;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::symptoms::Kind;
 
@@ -50,14 +51,13 @@ impl Cluster {
 
 #[test]
 fn damage_at_different_offsets_of_all_replicas_costs_nothing() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         cluster.fill_segment().await;
         let intact = cluster.first_segment(4);
         // A restart leaves the records only on disk. The bits are in a record, a length and a base offset.
         for (broker, index, byte) in [(4, 4, 100), (5, 2, 10), (6, 3, 7)] {
             let member = cluster.node(broker);
-            cluster.control.terminate(member.machine);
-            cluster.control.ended(member.machine).await;
+            member.stop(&cluster.control).await;
             cluster.flip(broker, index, byte);
             member.boot(&cluster.control);
             cluster.until("it is in sync", async |it| it.led().await.1.len() == 3).await;
@@ -97,7 +97,7 @@ fn damage_at_different_offsets_of_all_replicas_costs_nothing() {
 
 #[test]
 fn compaction_continues_with_the_batches_of_replicas_that_are_compacted_further() {
-    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER].concat(), |cluster, _| async move {
+    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER], async |cluster| {
         cluster.fill_segment().await;
         cluster.flip(4, 3, 100);
         cluster.control.delay(cluster.node(4).machine, cluster.node(5).machine, "-repair");

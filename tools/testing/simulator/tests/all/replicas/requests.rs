@@ -1,12 +1,14 @@
 //! Requests that are sent until the right broker answers, and the placement and content of any topic's first partition.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use flowstone_batch::{Limits, Record, batches, records};
+use flowstone_batch::{Record, batches};
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::{Client, fetch_request, find_coordinator_request, reassignment};
+use flowstone_simulator::records::records_of;
+use flowstone_simulator::workload::code;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
 use flowstone_wire::messages::fetch_response::PartitionData;
@@ -29,17 +31,10 @@ const RETRIED: [ErrorCode; 7] = [
     ErrorCode::ConcurrentTransactions,
 ];
 
-pub fn code(number: i16) -> ErrorCode {
-    ErrorCode::from_number(number).unwrap()
-}
-
 /// The records of all batches, without markers.
 pub fn records_in(bytes: &bytes::Bytes) -> Vec<Record> {
     let data = batches(bytes).map(Result::unwrap).filter(|it| !it.1.attributes.is_control());
-    let read = data.flat_map(|(at, _, batch)| {
-        records(&bytes.slice(at..at + batch.len()), &Limits::default()).unwrap()
-    });
-    read.map(Result::unwrap).collect()
+    data.flat_map(|(_, _, batch)| records_of(&bytes.slice_ref(batch))).collect()
 }
 
 impl Cluster {
@@ -126,12 +121,17 @@ impl Cluster {
     /// Whether these bytes are in a segment of the broker's replica.
     pub fn stores(&self, broker: i32, topic: &str, wanted: &[u8]) -> bool {
         let directory = Path::new("/data").join(format!("{topic}-0"));
-        let files = self.control.files(self.broker(broker).unwrap().0.machine);
-        files.iter().any(|(path, bytes)| {
+        let disk = self.control.image(self.node(broker).machine);
+        disk.paths().iter().any(|path| {
             path.parent() == Some(&directory)
                 && path.extension().is_some_and(|it| it == "log")
-                && bytes.windows(wanted.len()).any(|it| it == wanted)
+                && disk.read(path).windows(wanted.len()).any(|it| it == wanted)
         })
+    }
+
+    /// The files of a node.
+    pub fn paths(&self, id: i32) -> impl Iterator<Item = PathBuf> + use<> {
+        self.control.image(self.node(id).machine).paths().into_iter()
     }
 
     /// Waits until so many brokers have these bytes in a segment.

@@ -3,22 +3,17 @@
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::requests::{LONG_PATIENCE, code, records_in};
+use super::requests::{LONG_PATIENCE, records_in};
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::Client;
+use flowstone_simulator::share_requests::{Sharer, offsets_request};
+use flowstone_simulator::workload::code;
 use flowstone_types::PartitionId;
-use flowstone_wire::messages::share::{
-    AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, AskedGroup, AskedTopic,
-    DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
-};
-use flowstone_wire::messages::{GroupId, ShareGroupHeartbeatRequest};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::ErrorCode;
 
 /// The acknowledgement of an acquired offset that has no record.
 const GAP: i8 = 0;
-pub const ACCEPT: i8 = 1;
-pub const RELEASE: i8 = 2;
-pub const REJECT: i8 = 3;
+const MEMBER: Sharer<'_> = Sharer("g", "m");
 
 #[derive(Default)]
 pub struct ShareConsumer {
@@ -28,11 +23,7 @@ pub struct ShareConsumer {
 impl ShareConsumer {
     /// Sends a heartbeat. Returns the partition with this index, if it is assigned.
     pub async fn beat(&mut self, cluster: &Cluster, index: i32) -> Option<PartitionId> {
-        let request = ShareGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(string("g")))
-            .with_member_id(string("m"))
-            .with_member_epoch(self.epoch)
-            .with_subscribed_topic_names(Some(vec![topic_name("t")]));
+        let request = MEMBER.heartbeat(self.epoch, &["t"]);
         let answer = cluster.have_done(1, &request, |it| it.error_code).await;
         self.epoch = answer.member_epoch;
         let topic = answer.assignment?.topic_partitions.pop()?;
@@ -71,23 +62,9 @@ impl Session {
         self.epoch - 1
     }
 
-    fn topics(&self, batches: Vec<AcknowledgementBatch>) -> Vec<AcknowledgedTopic> {
-        let PartitionId { topic: topic_id, index } = self.partition;
-        let partitions = vec![AcknowledgedPartition { index, batches, ..Default::default() }];
-        vec![AcknowledgedTopic { topic_id, partitions, ..Default::default() }]
-    }
-
     /// Fetches once, and returns the offsets of the acquired records. Like Kafka's consumer, it reports gaps itself.
     pub async fn fetch(&mut self) -> Vec<i64> {
-        let request = ShareFetchRequest {
-            group_id: Some("g".into()),
-            member_id: Some("m".into()),
-            session_epoch: self.next_epoch(),
-            max_wait_ms: 500,
-            max_records: 100,
-            topics: self.topics(Vec::new()),
-            ..Default::default()
-        };
+        let request = MEMBER.fetch(self.next_epoch(), self.partition, 500, 100);
         let response = self.client.ask(2, &request).await.unwrap();
         assert_eq!(code(response.error_code), ErrorCode::None);
         let Some(found) = response.responses.iter().flat_map(|it| &it.partitions).next() else {
@@ -117,19 +94,8 @@ impl Session {
 
     /// Acknowledges records. That must succeed.
     pub async fn acknowledge(&mut self, offsets: &[i64], kind: i8) {
-        let batches = offsets.iter().map(|offset| AcknowledgementBatch {
-            first_offset: *offset,
-            last_offset: *offset,
-            types: vec![kind],
-            ..Default::default()
-        });
-        let request = ShareAcknowledgeRequest {
-            group_id: Some("g".into()),
-            member_id: Some("m".into()),
-            session_epoch: self.next_epoch(),
-            topics: self.topics(batches.collect()),
-            ..Default::default()
-        };
+        let ranges = offsets.iter().map(|offset| (*offset..=*offset, kind));
+        let request = MEMBER.acknowledge(self.next_epoch(), self.partition, ranges);
         let answer = self.client.ask(2, &request).await.unwrap();
         assert_eq!(code(answer.error_code), ErrorCode::None);
         assert_eq!(
@@ -142,10 +108,7 @@ impl Session {
 
 /// The start offset that the share coordinator has for the first partition.
 pub async fn start_offset(cluster: &Cluster) -> i64 {
-    let topic = AskedTopic { name: "t".into(), partitions: vec![0], ..Default::default() };
-    let group =
-        AskedGroup { group_id: "g".into(), topics: Some(vec![topic]), ..Default::default() };
-    let request = DescribeShareGroupOffsetsRequest { groups: vec![group], ..Default::default() };
+    let request = offsets_request("g", "t", 1);
     let described = cluster.have_done(0, &request, |it| match it.groups[0].error_code {
         0 => it.groups[0].topics[0].partitions[0].error_code,
         error => error,

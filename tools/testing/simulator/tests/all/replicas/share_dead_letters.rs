@@ -4,23 +4,18 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::requests::ONE_COORDINATOR;
-use super::share_consumer::{REJECT, Session, ShareConsumer, start_offset};
+use super::share_consumer::{Session, ShareConsumer, start_offset};
 use flowstone_runtime::sleep;
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
+use flowstone_simulator::share_requests::{REJECT, enable_dead_letters};
 use flowstone_types::{CONSUMER_OFFSETS, PartitionId, SHARE_GROUP_STATE};
-use flowstone_wire::messages::UpdateFeaturesRequest;
-use flowstone_wire::messages::update_features_request::FeatureUpdateKey;
-use flowstone_wire::string;
 
 const PROPERTIES: [&str; 3] =
     [SHORT_SESSIONS, ONE_COORDINATOR, "errors.deadletterqueue.auto.create.topics.enable=true\n"];
 
 /// Offset 0 gets its dead letter. Offset 1 is rejected on broker 5, after the only replica of the dead-letter topic has crashed.
 async fn reject_without_a_leader(cluster: &Cluster) -> PartitionId {
-    let level =
-        FeatureUpdateKey::default().with_feature(string("share.version")).with_max_version_level(2);
-    let request = UpdateFeaturesRequest::default().with_feature_updates(vec![level]);
-    // The level is refused until all controllers have registered.
+    let request = enable_dead_letters();
     let is_raised =
         async |it: &Cluster| it.ask_any(2, &request, |it| it.error_code).await.error_code == 0;
     cluster.until("the feature level is raised", is_raised).await;
@@ -46,7 +41,7 @@ async fn reject_without_a_leader(cluster: &Cluster) -> PartitionId {
 
 #[test]
 fn a_new_leader_writes_the_dead_letters_of_a_crashed_one() {
-    Cluster::with_properties(&PROPERTIES.concat(), |cluster, _| async move {
+    Cluster::with_properties(&PROPERTIES, async |cluster| {
         let partition = reject_without_a_leader(&cluster).await;
         cluster.crash(5);
         cluster.until("another leads", async |it| it.led().await.0 == 6).await;
@@ -61,7 +56,8 @@ fn a_new_leader_writes_the_dead_letters_of_a_crashed_one() {
 
 #[test]
 fn a_leader_gives_up_after_three_minutes() {
-    Cluster::with_properties(&PROPERTIES.concat(), |cluster, _| async move {
+    // Short sessions would fill the time with heartbeats.
+    Cluster::with_properties(&PROPERTIES[1..], async |cluster| {
         reject_without_a_leader(&cluster).await;
         for (seconds, start) in [(160, 1), (40, 2)] {
             sleep(Duration::from_secs(seconds)).await;

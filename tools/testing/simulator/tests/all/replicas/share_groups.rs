@@ -3,12 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{CONTROLLERS, Cluster};
 use super::producer::{Producer, Protocol};
 use super::requests::ONE_COORDINATOR;
-use super::share_consumer::{ACCEPT, REJECT, RELEASE, Session, ShareConsumer, start_offset};
+use super::share_consumer::{Session, ShareConsumer, start_offset};
 use flowstone_runtime::sleep;
-use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, Member, SHORT_SESSIONS};
+use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
+use flowstone_simulator::share_requests::{ACCEPT, REJECT, RELEASE};
 use flowstone_types::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
 use flowstone_wire::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsTopic,
@@ -16,29 +17,25 @@ use flowstone_wire::messages::create_partitions_request::{
 use flowstone_wire::messages::{BrokerId, CreatePartitionsRequest};
 use flowstone_wire::topic_name;
 
-fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
-    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR].concat(), story);
+fn play(story: impl AsyncFnOnce(Rc<Cluster>) + 'static) {
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], story);
 }
 
 /// Returns a share session on the partition's leader, which then gets no metadata. Its broker session lasts 9 s.
 async fn session_on_a_leader_without_controllers(cluster: &Cluster) -> Session {
     cluster.place("t", &[4, 5, 6]).await;
     let partition = ShareConsumer::default().assigned(cluster, 0).await;
-    for controller in &cluster.members[..3] {
-        cluster.control.cut(controller.machine, cluster.members[3].machine);
-    }
+    cluster.set_cut(CONTROLLERS, &[4], true);
     Session::new(cluster, 4, partition).await
 }
 
 #[test]
 fn a_leader_that_learns_late_of_the_reset_to_earliest_skips_no_record() {
-    Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
+    Cluster::with_properties(&[ONE_COORDINATOR], async |cluster| {
         let mut session = session_on_a_leader_without_controllers(&cluster).await;
         assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
         assert!(session.fetch().await.is_empty());
-        for controller in &cluster.members[..3] {
-            cluster.control.heal(controller.machine, cluster.members[3].machine);
-        }
+        cluster.set_cut(CONTROLLERS, &[4], false);
         assert_eq!(session.fetch_through(0).await, [0]);
     });
 }
@@ -46,7 +43,7 @@ fn a_leader_that_learns_late_of_the_reset_to_earliest_skips_no_record() {
 /// The record is produced while the leader waits for metadata.
 #[test]
 fn without_controllers_a_group_begins_at_the_end_that_its_first_fetch_found() {
-    Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
+    Cluster::with_properties(&[ONE_COORDINATOR], async |cluster| {
         let mut session = session_on_a_leader_without_controllers(&cluster).await;
         cluster.control.keep_trace(usize::MAX);
         assert!(session.fetch().await.is_empty());
@@ -59,7 +56,7 @@ fn without_controllers_a_group_begins_at_the_end_that_its_first_fetch_found() {
 /// The leader waits 5 s for metadata.
 #[test]
 fn a_reset_by_duration_counts_back_from_the_first_fetch() {
-    Cluster::with_properties(ONE_COORDINATOR, |cluster, _| async move {
+    Cluster::with_properties(&[ONE_COORDINATOR], async |cluster| {
         assert!(cluster.configure(32, "share.auto.offset.reset", "by_duration:PT3S").await);
         sleep(Duration::from_secs(4)).await;
         let mut session = session_on_a_leader_without_controllers(&cluster).await;
@@ -71,7 +68,7 @@ fn a_reset_by_duration_counts_back_from_the_first_fetch() {
 /// A reassignment that removes a follower raises the leader epoch. Kafka keeps the locks too.
 #[test]
 fn a_leader_keeps_its_locks_in_its_next_epoch() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
         let partition = ShareConsumer::default().assigned(&cluster, 0).await;
         let (leader, in_sync) = cluster.led().await;
@@ -88,8 +85,8 @@ fn a_leader_keeps_its_locks_in_its_next_epoch() {
 /// The stored ranges begin and end inside of batches. Compaction removes a whole batch, and parts of the two beside it.
 #[test]
 fn a_new_leader_delivers_exactly_the_unacknowledged_records_of_a_compacted_log() {
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, EAGER_CLEANER].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR, EAGER_CLEANER];
+    Cluster::with_properties(&properties, async |cluster| {
         assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
         cluster.place("t", &[4, 5, 6]).await;
         let producer = Producer::init(&cluster, Protocol::Idempotent).await;
@@ -168,7 +165,7 @@ async fn delivered_from_added(cluster: &Cluster, mut member: ShareConsumer) -> V
 /// Kafka 4.3.1 skips the records from before the first fetch.
 #[test]
 fn an_added_partition_is_delivered_from_its_beginning() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         let member = subscribe(&cluster).await;
         add_partition(&cluster).await;
         assert_eq!(delivered_from_added(&cluster, member).await, [0, 1]);
@@ -177,7 +174,7 @@ fn an_added_partition_is_delivered_from_its_beginning() {
 
 #[test]
 fn an_added_partition_is_delivered_from_its_beginning_if_its_initialization_meets_a_crash() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         let mut member = subscribe(&cluster).await;
         add_partition(&cluster).await;
         cluster.crash(4);
@@ -189,7 +186,7 @@ fn an_added_partition_is_delivered_from_its_beginning_if_its_initialization_meet
 
 #[test]
 fn an_added_partition_is_delivered_from_its_beginning_after_a_crash_before_its_first_fetch() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         let mut member = subscribe(&cluster).await;
         add_partition(&cluster).await;
         member.assigned(&cluster, 1).await;
@@ -201,7 +198,7 @@ fn an_added_partition_is_delivered_from_its_beginning_after_a_crash_before_its_f
 /// Broker 4 loses the leadership and the replica in one change.
 #[test]
 fn a_share_coordinator_is_unloaded_when_its_replica_is_reassigned() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         subscribe(&cluster).await;
         cluster.control.keep_trace(100_000);
         cluster.place(SHARE_GROUP_STATE, &[5]).await;
@@ -211,16 +208,23 @@ fn a_share_coordinator_is_unloaded_when_its_replica_is_reassigned() {
     });
 }
 
-#[test]
-fn records_keep_their_locks_when_their_partition_changes_its_shard() {
+/// The session has acquired offset 0 of a partition that changes its shard by chance.
+fn with_moving_partition(story: impl AsyncFnOnce(&Cluster, Session) + 'static) {
     let moving = "flowstone.shards=3\nflowstone.shard.placement=random\n";
-    Cluster::with_properties(&[ONE_COORDINATOR, moving].concat(), |cluster, _| async move {
+    Cluster::with_properties(&[ONE_COORDINATOR, moving], async |cluster| {
         cluster.place("t", &[4]).await;
         assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
         let partition = ShareConsumer::default().assigned(&cluster, 0).await;
         let mut session = Session::new(&cluster, 4, partition).await;
         assert_eq!(session.fetch_through(0).await, [0]);
         cluster.control.keep_trace(usize::MAX);
+        story(&cluster, session).await;
+    });
+}
+
+#[test]
+fn records_keep_their_locks_when_their_partition_changes_its_shard() {
+    with_moving_partition(async |cluster, mut session| {
         // The moves are random, and only one round in five moves exactly one partition.
         for offset in 1..30 {
             assert!(cluster.produce(10).await);
@@ -228,7 +232,7 @@ fn records_keep_their_locks_when_their_partition_changes_its_shard() {
             sleep(Duration::from_millis(300)).await;
             session.acknowledge(&[offset - 1], ACCEPT).await;
         }
-        assert_eq!(start_offset(&cluster).await, 29);
+        assert_eq!(start_offset(cluster).await, 29);
         assert!(cluster.control.trace().matches("moved=1").count() > 1);
     });
 }
@@ -236,14 +240,7 @@ fn records_keep_their_locks_when_their_partition_changes_its_shard() {
 /// A move is due at any time, also while a request waits for the share coordinator.
 #[test]
 fn a_share_partition_that_is_always_in_use_changes_its_shard_between_requests() {
-    let moving = "flowstone.shards=3\nflowstone.shard.placement=random\n";
-    Cluster::with_properties(&[ONE_COORDINATOR, moving].concat(), |cluster, _| async move {
-        cluster.place("t", &[4]).await;
-        assert!(cluster.configure(32, "share.auto.offset.reset", "earliest").await);
-        let partition = ShareConsumer::default().assigned(&cluster, 0).await;
-        let mut session = Session::new(&cluster, 4, partition).await;
-        assert_eq!(session.fetch_through(0).await, [0]);
-        cluster.control.keep_trace(usize::MAX);
+    with_moving_partition(async |cluster, mut session| {
         for offset in 1..=1_500 {
             assert!(cluster.produce(10).await);
             assert_eq!(session.fetch().await, [offset]);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use flowstone_links::Link;
-use flowstone_runtime::sim::{DiskFaults, NetFaults};
+use flowstone_runtime::sim::NetFaults;
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::{
-    CLIENT_ID, create_on_request, link_to, one_record, produce_request,
+    CLIENT_ID, create_on_request, link_to, one_record, produce_error, produce_request,
 };
 use flowstone_store::gather;
 
@@ -19,7 +19,7 @@ async fn produce(link: &Link, partition: usize, bytes: usize) -> f64 {
     let began = now();
     let request = produce_request("slow", partition as i32, one_record(&vec![7; bytes]));
     let response = link.call_in(8..=8, &request, PATIENCE).await.unwrap();
-    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    assert_eq!(produce_error(&response), 0);
     now().since(began).div_duration_f64(L)
 }
 
@@ -46,12 +46,9 @@ async fn five_in_flight(link: &Link, bytes: usize, rounds: usize) -> f64 {
 
 #[test]
 fn a_request_waits_for_the_drives_once() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let control = &cluster.control;
-        let drive = DiskFaults { latency: (L, L), sync_latency: (L, L), ..DiskFaults::default() };
-        for broker in &cluster.members[3..] {
-            control.set_disk_faults(broker.machine, drive.clone());
-        }
+        (4..=6).for_each(|id| cluster.set_latency(id, L));
         let latency = (L / 80, L / 40);
         control.set_net_faults(NetFaults { latency, split: 0.0, ..NetFaults::default() });
         let link = link_to(cluster.broker(4).unwrap().1, CLIENT_ID);

@@ -5,13 +5,10 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
 use super::health::TIMEOUTS;
-use flowstone_runtime::sim::DiskFaults;
 use flowstone_runtime::{sleep, spawn};
-use flowstone_simulator::client::{Client, one_record, produce_request};
-use flowstone_simulator::scenarios::cluster::Member;
-use flowstone_wire::messages::FetchRequest;
-use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
-use flowstone_wire::topic_name;
+use flowstone_simulator::client::{
+    Client, fetch_request, one_record, produce_error, produce_request,
+};
 
 /// Three times `flowstone.slow.request.ms`.
 const DELAY: Duration = Duration::from_millis(300);
@@ -40,27 +37,13 @@ impl Scene {
     async fn produce(&mut self, bytes: usize) -> i16 {
         let request = produce_request("t", 0, one_record(&vec![7; bytes])).with_acks(-1);
         let response = self.client.ask(8, &request.with_timeout_ms(2_000)).await.unwrap();
-        response.responses[0].partition_responses[0].error_code
+        produce_error(&response)
     }
 
     async fn fetch(&mut self, offset: i64, min_bytes: i32) {
-        let partition =
-            FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1_000);
-        let topic =
-            FetchTopic::default().with_topic(topic_name("t")).with_partitions(vec![partition]);
-        let request = FetchRequest::default().with_topics(vec![topic]).with_max_wait_ms(500);
+        let request = fetch_request("t", 0, offset).with_max_wait_ms(500);
         let response = self.client.ask(11, &request.with_min_bytes(min_bytes)).await.unwrap();
         assert_eq!(response.responses[0].partitions[0].error_code, 0);
-    }
-
-    /// Each operation on the disk of this broker takes so long.
-    fn set_latency(&self, broker: i32, time: Duration) {
-        let faults = DiskFaults {
-            latency: (time, time),
-            sync_latency: (time, time),
-            ..DiskFaults::default()
-        };
-        self.cluster.control.set_disk_faults(self.cluster.node(broker).machine, faults);
     }
 
     /// Checks that the leader reports these slow requests of one kind and no others: what they waited for, the stage, the partition.
@@ -85,16 +68,16 @@ impl Scene {
     }
 }
 
-fn play<F: Future<Output = ()> + 'static>(story: fn(Rc<Cluster>, Member) -> F) {
-    Cluster::with_properties(&[TIMEOUTS, "flowstone.silence.ms=0\n"].concat(), story);
+fn play(story: impl AsyncFnOnce(Rc<Cluster>) + 'static) {
+    Cluster::with_properties(&[TIMEOUTS, "flowstone.silence.ms=0\n"], story);
 }
 
 #[test]
 fn a_slow_drive_is_named_once_and_a_waiting_fetch_is_not() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         let mut scene = Scene::new(cluster).await;
         scene.fetch(0, 1 << 20).await;
-        scene.set_latency(scene.leader, DELAY);
+        scene.cluster.set_latency(scene.leader, DELAY);
         for _ in 0..3 {
             assert_eq!(scene.produce(10).await, 0);
         }
@@ -116,11 +99,11 @@ fn a_slow_drive_is_named_once_and_a_waiting_fetch_is_not() {
 /// On this drive, only a roll takes long enough.
 #[test]
 fn a_roll_is_named() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         assert!(cluster.configure(2, "segment.ms", "1000").await);
         sleep(Duration::from_secs(2)).await;
         let mut scene = Scene::new(cluster).await;
-        scene.set_latency(scene.leader, Duration::from_millis(25));
+        scene.cluster.set_latency(scene.leader, Duration::from_millis(25));
         assert_eq!(scene.produce(10).await, 0);
         scene.expect("Produce", &[]).await;
         sleep(Duration::from_secs(2)).await;
@@ -132,11 +115,11 @@ fn a_roll_is_named() {
 /// The first follower is slow. The second one then does not respond, and the produce times out.
 #[test]
 fn the_follower_that_is_last_is_named() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         let mut scene = Scene::new(cluster).await;
         scene.followers.sort_unstable();
         let [slow, stopped] = scene.followers[..] else { panic!("two followers") };
-        scene.set_latency(slow, DELAY);
+        scene.cluster.set_latency(slow, DELAY);
         assert_eq!(scene.produce(10).await, 0);
         let names = [slow, stopped].map(|id| format!("follower {id}"));
         let want = names.each_ref().map(|name| (&**name, "remote", "t-0"));
@@ -150,7 +133,7 @@ fn the_follower_that_is_last_is_named() {
 /// The shard stops before it reads a fetch, and then while a produce waits for its flush.
 #[test]
 fn a_stopped_shard_is_named() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         const SHARD: &str = "shard 0, which was busy or stopped";
         let mut scene = Scene::new(cluster).await;
         let (control, machine) =
@@ -159,7 +142,7 @@ fn a_stopped_shard_is_named() {
         control.pause(machine, DELAY);
         scene.fetch(0, 1).await;
         scene.expect("FetchConsumer", &[(SHARD, "request queue", "")]).await;
-        scene.set_latency(scene.leader, Duration::from_millis(20));
+        scene.cluster.set_latency(scene.leader, Duration::from_millis(20));
         spawn(async move {
             sleep(Duration::from_millis(10)).await;
             control.pause(machine, DELAY);
@@ -172,17 +155,16 @@ fn a_stopped_shard_is_named() {
 /// After a restart, the broker has no records in memory.
 #[test]
 fn a_slow_read_is_named() {
-    play(|cluster, _| async move {
+    play(async |cluster| {
         let broker = cluster.led().await.0;
         cluster.until("it moves", async |it| it.assign(&[broker]).await).await;
         cluster.until("it has moved", async |it| it.led().await.1 == [broker]).await;
         let member = cluster.node(broker);
-        cluster.control.terminate(member.machine);
-        cluster.control.ended(member.machine).await;
+        member.stop(&cluster.control).await;
         member.boot(&cluster.control);
         cluster.until("it leads", async |it| it.produce(10).await).await;
         let mut scene = Scene::new(cluster).await;
-        scene.set_latency(broker, DELAY);
+        scene.cluster.set_latency(broker, DELAY);
         scene.fetch(0, 1).await;
         scene.expect("FetchConsumer", &[("a read from the disk of /data", "local", "t-0")]).await;
     });

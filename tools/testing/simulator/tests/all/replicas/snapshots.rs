@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{CONTROLLERS, Cluster};
 use flowstone_runtime::sim::DiskOperation;
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
@@ -16,9 +16,7 @@ const EIGHT_DAYS_MS: i64 = 8 * 86_400_000;
 /// Cuts the first broker off from the controllers, until they have deleted the log that it lacks.
 async fn fall_behind(cluster: &Cluster) {
     let (control, controllers) = (&cluster.control, &cluster.members[..3]);
-    for controller in controllers {
-        control.cut(cluster.members[3].machine, controller.machine);
-    }
+    cluster.set_cut(&[4], CONTROLLERS, true);
     for day_ms in [0, EIGHT_DAYS_MS] {
         for controller in controllers {
             control.set_wall_clock_skew(controller.machine, day_ms);
@@ -36,9 +34,7 @@ async fn fall_behind(cluster: &Cluster) {
 
 fn reconnect(cluster: &Cluster) {
     cluster.control.keep_trace(usize::MAX);
-    for controller in &cluster.members[..3] {
-        cluster.control.heal(cluster.members[3].machine, controller.machine);
-    }
+    cluster.set_cut(&[4], CONTROLLERS, false);
 }
 
 /// Returns when the broker has opened the arriving snapshot so many times.
@@ -46,10 +42,10 @@ async fn reconnect_until_opened(cluster: &Cluster, times: usize) {
     let (control, machine) = (&cluster.control, cluster.members[3].machine);
     let (usual, _) = control.open_handles(machine);
     reconnect(cluster);
-    let is_part = |path: &PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
+    let is_part = |path: PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
     let handles = || control.open_handles(machine).0;
     let until = now().after(Duration::from_secs(5));
-    while handles() <= usual || !control.files(machine).keys().any(is_part) {
+    while handles() <= usual || !cluster.paths(4).any(is_part) {
         assert!(now() < until, "the snapshot has not arrived");
         sleep(Duration::from_micros(20)).await;
     }
@@ -68,8 +64,7 @@ async fn reconnect_until_opened(cluster: &Cluster, times: usize) {
 async fn assert_caught_up(cluster: &Cluster, fault: &str) {
     cluster.until("it follows", async |it| it.led().await.1.len() == 3).await;
     let first = PathBuf::from("/data/__cluster_metadata-0/00000000000000000000.log");
-    let has_old_log = || cluster.control.files(cluster.members[3].machine).contains_key(&first);
-    cluster.until("it has the snapshot", async |_| !has_old_log()).await;
+    cluster.until("it has the snapshot", async |it| it.paths(4).all(|path| path != first)).await;
     assert!(cluster.control.trace().contains(fault), "no node has logged: {fault}");
     for member in &cluster.members {
         assert!(cluster.control.is_running(member.machine), "node {}", member.id);
@@ -78,7 +73,7 @@ async fn assert_caught_up(cluster: &Cluster, fault: &str) {
 
 #[test]
 fn a_failed_read_of_a_snapshot_does_not_end_the_controller() {
-    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS], async |cluster| {
         fall_behind(&cluster).await;
         for controller in &cluster.members[..3] {
             cluster.control.fail_next(controller.machine, DiskOperation::Read, ".checkpoint", 3);
@@ -88,56 +83,45 @@ fn a_failed_read_of_a_snapshot_does_not_end_the_controller() {
     });
 }
 
+/// For 5 s, the broker can open no file. Before that, it has opened the arriving snapshot so many times.
+fn run_out_of_files(opened: usize, fault: &'static str) {
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS], async move |cluster| {
+        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        fall_behind(&cluster).await;
+        if opened == 0 {
+            reconnect(&cluster);
+        } else {
+            reconnect_until_opened(&cluster, opened).await;
+        }
+        control.set_open_files_max(machine, Some(0));
+        sleep(Duration::from_secs(5)).await;
+        control.set_open_files_max(machine, None);
+        assert_caught_up(&cluster, fault).await;
+    });
+}
+
 #[test]
 fn a_snapshot_waits_while_the_broker_can_open_no_file() {
-    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
-        fall_behind(&cluster).await;
-        control.set_open_files_max(machine, Some(0));
-        reconnect(&cluster);
-        sleep(Duration::from_secs(5)).await;
-        control.set_open_files_max(machine, None);
-        assert_caught_up(&cluster, ".checkpoint.part: Too many open files").await;
-    });
+    run_out_of_files(0, ".checkpoint.part: Too many open files");
 }
 
+/// The snapshot has one piece. Its write has opened the file, and the read comes next.
 #[test]
 fn a_snapshot_that_has_arrived_waits_while_the_broker_can_open_no_file() {
-    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
-        fall_behind(&cluster).await;
-        // The snapshot has one piece. Its write has opened the file, and the read comes next.
-        reconnect_until_opened(&cluster, 1).await;
-        control.set_open_files_max(machine, Some(0));
-        sleep(Duration::from_secs(5)).await;
-        control.set_open_files_max(machine, None);
-        assert_caught_up(&cluster, "cannot read /data/__cluster_metadata-0/").await;
-    });
+    run_out_of_files(1, "cannot read /data/__cluster_metadata-0/");
 }
 
+/// The snapshot is opened for its write, for its check, and for the flush before its rename.
 #[test]
 fn a_snapshot_is_renamed_once_if_its_directory_cannot_be_opened() {
-    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
-        fall_behind(&cluster).await;
-        // The snapshot is opened for its write, for its check, and for the flush before its rename.
-        reconnect_until_opened(&cluster, 3).await;
-        control.set_open_files_max(machine, Some(0));
-        sleep(Duration::from_secs(5)).await;
-        control.set_open_files_max(machine, None);
-        assert_caught_up(&cluster, "/data/__cluster_metadata-0: Too many open files").await;
-    });
+    run_out_of_files(3, "/data/__cluster_metadata-0: Too many open files");
 }
 
 /// Its heartbeats are answered again, and it does not know of its successor yet.
 #[test]
 fn a_former_leader_refuses_records_until_it_has_the_snapshot() {
-    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS].concat(), |cluster, _| async move {
-        for brokers in [&[4][..], &[4, 5, 6]] {
-            cluster.until("it is assigned", async |it| it.assign(brokers).await).await;
-            cluster.until("it has moved", async |it| it.led().await.1.len() == brokers.len()).await;
-        }
-        assert_eq!(cluster.led().await.0, 4);
+    Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS], async |cluster| {
+        cluster.place("t", &[4, 5, 6]).await;
         fall_behind(&cluster).await;
         cluster.control.hang(cluster.members[3].machine, ".checkpoint.part");
         reconnect(&cluster);

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::producer::{Producer, Protocol, add_error};
-use super::requests::{ONE_COORDINATOR, code};
+use super::cluster::{CONTROLLERS, Cluster};
+use super::producer::{Producer, Protocol};
+use super::requests::ONE_COORDINATOR;
 use flowstone_runtime::sleep;
+use flowstone_simulator::client::add_error;
 use flowstone_simulator::scenarios::cluster::SHORT_SESSIONS;
+use flowstone_simulator::workload::code;
 use flowstone_types::TRANSACTION_STATE;
 use flowstone_wire::ErrorCode;
 
@@ -30,11 +32,10 @@ async fn replace(cluster: &Cluster, broker: i32) {
 /// With version 1, the commit of the successor's transaction has the same bytes as a retry of the last commit.
 #[test]
 fn a_replaced_coordinator_acknowledges_no_commit() {
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], async |cluster| {
         let old = cluster.transaction_coordinator().await;
         let mut client = cluster.connect(old).await;
-        let commit = begin(&cluster).await.end_request(true);
+        let commit = begin(&cluster).await.transactor().end(true);
         for attempt in ["the commit", "its retry"] {
             assert_eq!(client.ask(4, &commit).await.unwrap().error_code, 0, "{attempt}");
             sleep(PAUSE).await;
@@ -48,13 +49,12 @@ fn a_replaced_coordinator_acknowledges_no_commit() {
 /// The successor would write no marker to the partition, and may have given the producer a new epoch.
 #[test]
 fn a_replaced_coordinator_adds_no_partition_and_fences_no_producer() {
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    Cluster::with_properties(&[SHORT_SESSIONS, ONE_COORDINATOR], async |cluster| {
         let old = cluster.transaction_coordinator().await;
         let mut client = cluster.connect(old).await;
         let producer = begin(&cluster).await;
         let mut error_with = async |epoch| {
-            let add = Producer { epoch, ..producer }.add_request();
+            let add = Producer { epoch, ..producer }.transactor().add(&["t"], 0);
             add_error(&client.ask(3, &add).await.unwrap())
         };
         assert_eq!(
@@ -73,10 +73,10 @@ fn a_replaced_coordinator_adds_no_partition_and_fences_no_producer() {
 #[test]
 fn a_replaced_coordinator_verifies_no_write_after_the_marker_of_its_successor() {
     let properties = "broker.session.timeout.ms=60000\ntransaction.state.log.num.partitions=1\n";
-    Cluster::with_properties(properties, |cluster, _| async move {
+    Cluster::with_properties(&[properties], async |cluster| {
         assert_eq!(write_late(&cluster, false).await, Ok(1));
     });
-    Cluster::with_properties(properties, |cluster, _| async move {
+    Cluster::with_properties(&[properties], async |cluster| {
         assert_eq!(write_late(&cluster, true).await, Err(ErrorCode::NotEnoughReplicas));
     });
 }
@@ -88,9 +88,7 @@ async fn write_late(cluster: &Cluster, is_aborted: bool) -> Result<i64, ErrorCod
     cluster.until("it leads the topic", async |it| it.assign(&[old.id]).await).await;
     let producer = begin(cluster).await;
     sleep(Duration::from_secs(1)).await;
-    for controller in cluster.members.iter().filter(|member| !member.is_broker()) {
-        cluster.control.cut(controller.machine, old.machine);
-    }
+    cluster.set_cut(CONTROLLERS, &[old.id], true);
     if is_aborted {
         let response = cluster.ask(old.id, 1, &producer.marker(false, SUCCESSOR_EPOCH)).await;
         assert_eq!(response.markers[0].topics[0].partitions[0].error_code, 0);
@@ -102,12 +100,12 @@ async fn write_late(cluster: &Cluster, is_aborted: bool) -> Result<i64, ErrorCod
 /// A fence that is not written must not raise the epoch. One epoch is for the abort, and one for the new producer.
 #[test]
 fn retries_use_up_no_epochs_while_the_coordinator_has_too_few_replicas() {
-    let properties = [SHORT_SESSIONS, ONE_COORDINATOR].concat();
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    let properties = [SHORT_SESSIONS, ONE_COORDINATOR];
+    Cluster::with_properties(&properties, async |cluster| {
         let fenced = begin(&cluster).await;
         assert_eq!(epoch_after_retries(&cluster, fenced).await, 2);
     });
-    Cluster::with_properties(&properties, |cluster, _| async move {
+    Cluster::with_properties(&properties, async |cluster| {
         let idle = Producer::init(&cluster, Protocol::V1).await;
         assert_eq!(epoch_after_retries(&cluster, idle).await, 1);
     });

@@ -8,7 +8,6 @@ use flowstone_simulator::client::{
     Client, delete_records_request, delete_request, list_offsets_request,
 };
 use flowstone_simulator::scenarios::cluster::Member;
-use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::CreateTopicsRequest;
 use flowstone_wire::undelete::{BrokerLogs, Deleted, Undelete};
 
@@ -84,9 +83,9 @@ fn segments(cluster: &Cluster, member: &Member) -> Vec<u8> {
 }
 
 fn has_files(cluster: &Cluster) -> bool {
-    let mut files =
-        cluster.members.iter().flat_map(|it| cluster.control.files(it.machine).into_keys());
-    files.any(|path| path.to_string_lossy().starts_with("/data/t-0"))
+    (1..=6)
+        .flat_map(|id| cluster.paths(id))
+        .any(|path| path.to_string_lossy().starts_with("/data/t-0"))
 }
 
 /// Stops the brokers, so that their segments are complete.
@@ -115,11 +114,8 @@ fn records_and_offsets_come_back_through_power_failures() {
             cluster.until("all brokers serve", async |it| it.brokers().await.len() == 3).await;
         };
         prepare(&cluster).await;
-        cluster.until("it has a coordinator", async |it| it.coordinator().await.is_some()).await;
         let coordinator = async || Some(cluster.addresses[cluster.coordinator().await?]);
-        let address = coordinator().await.unwrap();
-        let commits = async |it: &Cluster| it.commit(address, 4).await == Some(ErrorCode::None);
-        cluster.until("the offset is stored", commits).await;
+        cluster.store_offset(4).await;
         delete(&cluster).await;
         restart().await;
         assert_eq!(cluster.led().await.0, -1);
@@ -136,14 +132,14 @@ fn records_and_offsets_come_back_through_power_failures() {
         cluster.until("it takes records", async |it| it.produce(10).await).await;
         assert_equal_replicas(&cluster).await;
     }
-    Cluster::with(|cluster, _| story(cluster, Duration::ZERO));
-    Cluster::with(|cluster, _| story(cluster, Duration::from_secs(1)));
+    Cluster::with(|cluster| story(cluster, Duration::ZERO));
+    Cluster::with(|cluster| story(cluster, Duration::from_secs(1)));
 }
 
 /// Broker 4 misses a record and the deletion. Broker 5 misses the undelete. A new topic has the name for a while.
 #[test]
 fn a_replica_that_lacks_records_only_follows() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, [behind, away]) = (&cluster.control, [3, 4].map(|at| &cluster.members[at]));
         prepare(&cluster).await;
         control.crash(behind.machine);
@@ -156,7 +152,7 @@ fn a_replica_that_lacks_records_only_follows() {
         cluster.until("it answers", async |it| undelete(it, &[4]).await.is_some()).await;
         let refused = undelete(&cluster, &[4]).await.unwrap();
         assert!(refused.starts_with("No running broker has all records"), "{refused}");
-        assert!(cluster.create().await);
+        assert!(cluster.create("t").await);
         cluster.until("the new topic takes a record", async |it| it.produce(10).await).await;
         assert_eq!(offsets(&cluster).await, Some((0, 1)));
         delete(&cluster).await;
@@ -173,7 +169,7 @@ fn a_replica_that_lacks_records_only_follows() {
 
 #[test]
 fn a_clock_that_jumps_ahead_removes_no_kept_topic() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         prepare(&cluster).await;
         delete(&cluster).await;
         sleep(Duration::from_secs(2)).await;
@@ -191,7 +187,7 @@ fn a_clock_that_jumps_ahead_removes_no_kept_topic() {
 /// Broker 4 is down when the time ends.
 #[test]
 fn the_files_go_when_the_time_is_over() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         prepare(&cluster).await;
         assert!(cluster.configure(4, "flowstone.undelete.ms", "5000").await);
         delete(&cluster).await;
@@ -207,7 +203,7 @@ fn the_files_go_when_the_time_is_over() {
 
 #[test]
 fn a_disk_that_fills_up_ends_the_time_on_all_brokers() {
-    Cluster::with(|cluster, _| async move {
+    Cluster::with(async |cluster| {
         let (control, machine) = (&cluster.control, cluster.members[3].machine);
         prepare(&cluster).await;
         delete(&cluster).await;

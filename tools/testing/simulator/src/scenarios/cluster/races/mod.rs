@@ -174,7 +174,7 @@ pub fn play(world: &World) -> Stats {
             workload.all_are_served().await;
             workload.stop().await;
         }
-        settle::settles(&control, &operator, cluster.witness()).await;
+        settle::settles(&control, &operator).await;
         if let Some(workload) = &workload {
             workload.final_check().await;
         }
@@ -191,11 +191,7 @@ fn workload(cluster: &Cluster) -> Rc<Workload> {
         replicas: 3,
         configs: vec![("min.insync.replicas", "2".to_owned())],
     };
-    let address = |node| cluster.member(node).address(&cluster.control);
-    let brokers: Vec<_> = cluster.brokers().into_iter().map(address).collect();
-    let workload = Workload::new(cluster.control.clone(), plan, &brokers);
-    cluster.members[0].witness().tell_epochs(&workload);
-    workload
+    super::workload(&cluster.control, &cluster.members, plan)
 }
 
 /// Waits until something holds, for at most this long. Returns whether it holds.
@@ -210,7 +206,7 @@ async fn until(ms_max: u64, holds: impl Fn() -> bool) -> bool {
     true
 }
 
-fn one_in(count: u64) -> bool {
+pub(super) fn one_in(count: u64) -> bool {
     random_u64().is_multiple_of(count)
 }
 

@@ -81,7 +81,7 @@ impl Fault {
 
     /// Begins and ends the fault. Returns the longest gap that it allows, unless producers must wait for its end.
     pub(super) async fn play(self, cluster: &Cluster) -> Option<Duration> {
-        let (control, (_, told)) = (&cluster.control, cluster.partition().expect("it was created"));
+        let (control, (_, told)) = (&cluster.control, cluster.partition());
         let (leader, controller) = (told.leader, cluster.witness().quorum_leader());
         let followers = some(told.replicas.iter().copied().filter(|it| *it != leader).collect(), 2);
         let all: Vec<_> = cluster.members.iter().map(|it| NodeId(it.id)).collect();

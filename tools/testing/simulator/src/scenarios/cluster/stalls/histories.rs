@@ -14,15 +14,13 @@ use super::faults::FETCHERS;
 use super::writer::Writer;
 use super::{Cluster, DEFAULTS, LOOK};
 use crate::client::{Client, alteration};
-use crate::scenarios::cluster::member::{Layout, Member};
-use crate::scenarios::cluster::operator::Operator;
+use crate::scenarios::cluster::members_with;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A cluster of one controller and three brokers, under load.
 struct Scene {
     cluster: Cluster,
-    operator: Rc<Operator>,
     /// The producers with `acks=all` and with `acks=1`.
     writers: [Rc<Writer>; 2],
     /// The leader, and then its followers.
@@ -39,7 +37,7 @@ impl Scene {
     }
 
     fn leader(&self) -> NodeId {
-        self.cluster.partition().expect("it was created").1.leader
+        self.cluster.partition().1.leader
     }
 
     /// Whether a replica gets no records from any leader. It still answers, and so stays in the ISR.
@@ -70,28 +68,20 @@ impl Scene {
 }
 
 fn play(world: &World, history: impl AsyncFnOnce(&Scene) + 'static) {
-    let layout = Layout { controllers: 1, combined: false, dynamic: false, has_spares: false };
     let properties =
         format!("{DEFAULTS}default.replication.factor=3\nauto.leader.rebalance.enable=false\n");
-    let members: Rc<[Member]> = layout.members(world, &properties, || 2).into();
-    let operator = Operator::new(world.control(), Rc::clone(&members), false);
-    let (cluster, desk) = (Cluster { control: world.control(), members }, world.machine("clients"));
+    let cluster = Cluster::new(world, members_with(world, 1, false, &properties, || 2).into());
     world.run(async move {
         cluster.control.set_time_limit(now().after(120 * SECOND));
-        let brokers = cluster.start(&operator).await;
-        let writers = [-1, 1].map(|acks| Rc::new(Writer::new(acks, brokers.clone())));
-        for writer in &writers {
-            cluster.control.spawn_on(desk, Rc::clone(writer).run());
-            writer.next_gap().await;
-        }
-        let replicas = cluster.partition().expect("it was created").1.replicas.to_vec();
-        let scene = Scene { cluster, operator, writers, replicas };
+        let writers = cluster.start().await;
+        let replicas = cluster.partition().1.replicas.to_vec();
+        let scene = Scene { cluster, writers, replicas };
         history(&scene).await;
         for writer in &scene.writers {
             writer.stop().await;
         }
         sleep(SECOND).await; // A record may be on its way.
-        let log = scene.cluster.settled_log(&scene.operator).await;
+        let log = scene.cluster.settled_log().await;
         for writer in &scene.writers {
             writer.check(&log);
             writer.check_no_duplicates(&log);
@@ -143,7 +133,7 @@ pub fn shut_down_before_lagging_followers(world: &World) {
         assert_eq!(scene.writers[1].take_count(), 0, "a leader that shuts down takes records");
         (1..3).for_each(|it| scene.set_lagging(it, false));
         control.ended(scene.machine(0)).await;
-        scene.operator.boot(scene.cluster.member(scene.replicas[0]));
+        scene.cluster.operator.boot(scene.cluster.member(scene.replicas[0]));
     });
 }
 
@@ -174,7 +164,7 @@ pub fn pause_all_brokers(world: &World) {
         }
         scene.set_lagging(1, false);
         sleep(18 * SECOND).await;
-        scene.operator.boot(&scene.cluster.members[0]);
+        scene.cluster.operator.boot(&scene.cluster.members[0]);
     });
 }
 
@@ -186,6 +176,6 @@ pub fn pause_follower_without_controller(world: &World) {
         sleep(10 * SECOND).await;
         control.pause(scene.machine(1), 4 * SECOND);
         sleep(5 * SECOND).await;
-        scene.operator.boot(&scene.cluster.members[0]);
+        scene.cluster.operator.boot(&scene.cluster.members[0]);
     });
 }

@@ -10,17 +10,14 @@
 
 mod faults;
 pub mod histories;
-pub mod redirects;
-mod without_acks;
 mod writer;
 
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_metadata::Partition;
-use flowstone_runtime::sim::{Control, World};
+use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{now, sleep};
 use flowstone_types::{NodeId, Offset, PartitionId};
 
@@ -33,7 +30,6 @@ use crate::workload::{TOPIC, pause};
 pub(crate) use faults::FETCHERS;
 use faults::Fault;
 pub(super) use faults::slow_down;
-use without_acks::WithoutAcks;
 use writer::Writer;
 
 /// How often the ISR is looked at.
@@ -48,26 +44,35 @@ const DEFAULTS: &str = "replica.lag.time.max.ms=30000\nreplica.socket.timeout.ms
 struct Cluster {
     control: Control,
     members: Rc<[Member]>,
+    operator: Rc<Operator>,
+    /// The machine of the clients.
+    desk: MachineId,
 }
 
 impl Cluster {
+    fn new(world: &World, members: Rc<[Member]>) -> Self {
+        let operator = Operator::new(world.control(), Rc::clone(&members), false);
+        Self { control: world.control(), members, operator, desk: world.machine("clients") }
+    }
+
     fn witness(&self) -> &Witness {
-        self.members[0].witness()
+        self.operator.witness()
     }
 
     fn member(&self, node: NodeId) -> &Member {
         self.members.iter().find(|member| member.id == node.0).expect("a node has this id")
     }
 
-    /// The only partition, once it exists.
-    fn partition(&self) -> Option<(PartitionId, Partition)> {
+    /// The only partition.
+    fn partition(&self) -> (PartitionId, Partition) {
         let (image, _) = self.witness().image();
-        let topic = image.topics.named(TOPIC)?;
-        Some((PartitionId { topic: topic.id, index: 0 }, Partition::clone(topic.partition(0)?)))
+        let topic = image.topics.named(TOPIC).expect("it was created");
+        let partition = topic.partition(0).expect("it has a partition");
+        (PartitionId { topic: topic.id, index: 0 }, Partition::clone(partition))
     }
 
     fn is_in_sync(&self, node: NodeId) -> bool {
-        self.partition().is_some_and(|(_, it)| it.isr.contains(&node))
+        self.partition().1.isr.contains(&node)
     }
 
     fn are_brokers_active(&self) -> bool {
@@ -75,24 +80,25 @@ impl Cluster {
         self.members.iter().all(|it| !it.is_broker() || image.is_active(NodeId(it.id)))
     }
 
-    /// Formats and starts all nodes. Returns the addresses of the brokers once they are active.
-    async fn start(&self, operator: &Operator) -> Vec<SocketAddr> {
-        for member in self.members.iter() {
-            member.format(&self.control).await;
-        }
-        self.members.iter().for_each(|member| operator.boot(member));
-        operator.start_spare(Member::is_broker);
+    /// Formats and starts all nodes. Returns a producer with `acks=all` and one with `acks=1`, once both are served.
+    async fn start(&self) -> [Rc<Writer>; 2] {
+        self.operator.start().await;
+        self.operator.start_spare(Member::is_broker);
         while !self.are_brokers_active() {
             sleep(LOOK).await;
         }
-        let brokers = self.members.iter().filter(|it| it.is_broker());
-        brokers.map(|it| it.address(&self.control)).collect()
+        let writers = [-1, 1].map(|acks| Writer::new(acks, &self.operator.servers));
+        for writer in &writers {
+            self.control.spawn_on(self.desk, Rc::clone(writer).run());
+            writer.next_gap().await;
+        }
+        writers
     }
 
     /// The batches of the partition, once all its replicas are equal.
-    async fn settled_log(&self, operator: &Operator) -> Vec<Bytes> {
-        settle::settles(&self.control, operator, self.witness()).await;
-        let (id, told) = self.partition().expect("it was created");
+    async fn settled_log(&self) -> Vec<Bytes> {
+        settle::settles(&self.control, &self.operator).await;
+        let (id, told) = self.partition();
         let (image, _) = self.witness().image();
         let end = self.witness().committed(id);
         settle::read(&self.control, self.member(told.leader), &image, id, Offset::ZERO, end)
@@ -104,7 +110,7 @@ impl Cluster {
     async fn keeps_floor_for(&self, length: Duration, fault: Fault) {
         let until = now().after(length);
         while now() < until {
-            let (_, Partition { isr, .. }) = self.partition().expect("it was created");
+            let (_, Partition { isr, .. }) = self.partition();
             let is_in = |room: &[i32; 3]| isr.iter().any(|node| room.contains(&node.0));
             let is_kept =
                 isr.len() >= fault.isr_len_min() && (!fault.has_rooms() || ROOMS.iter().all(is_in));
@@ -131,23 +137,18 @@ pub fn play(world: &World) -> Stats {
     let properties =
         format!("{DEFAULTS}min.insync.replicas={min_isr}\ndefault.replication.factor={replicas}\n");
     let members = layout.members(world, &properties, || 1 + draw(2)).into_iter();
-    let members: Rc<[Member]> =
-        members.map(|it| if has_rooms { at_its_site(&it) } else { it }).collect();
-    let operator = Operator::new(world.control(), Rc::clone(&members), false);
-    let (cluster, desk) = (Cluster { control, members }, world.machine("clients"));
+    let members = members.map(|it| if has_rooms { at_its_site(&it) } else { it });
+    let cluster = Cluster::new(world, members.collect());
     world.run(async move {
         let control = &cluster.control;
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
-        let brokers = cluster.start(&operator).await;
-        let writers = [-1, 1].map(|acks| Rc::new(Writer::new(acks, brokers.clone())));
-        for writer in &writers {
-            control.spawn_on(desk, Rc::clone(writer).run());
-            writer.next_gap().await;
-        }
-        let without_acks = Rc::new(WithoutAcks::default());
+        let (writers, without_acks) = (cluster.start().await, Writer::new(0, &[]));
         if fault == Fault::LeaderDiskAndAcks0 {
-            let leader = cluster.member(cluster.partition().expect("it was created").1.leader);
-            control.spawn_on(desk, Rc::clone(&without_acks).run(leader.address(control)));
+            let leader = cluster.member(cluster.partition().1.leader);
+            control.spawn_on(
+                cluster.desk,
+                Rc::clone(&without_acks).run_without_acks(leader.address(control)),
+            );
         }
         sleep(Duration::from_secs(1)).await; // The reserve files for test writes exist now.
         pause(1_000).await;
@@ -157,7 +158,7 @@ pub fn play(world: &World) -> Stats {
         );
 
         let gap_max = fault.play(&cluster).await;
-        without_acks.stop();
+        without_acks.stop().await;
         let gap = writers[0].next_gap().await;
         assert!(
             gap_max.is_none_or(|max| gap <= max),
@@ -166,7 +167,7 @@ pub fn play(world: &World) -> Stats {
         for writer in &writers {
             writer.stop().await;
         }
-        let log = cluster.settled_log(&operator).await;
+        let log = cluster.settled_log().await;
         without_acks.check(&log);
         let mut stats = Stats::default();
         for writer in &writers[..if fault.fences() { 1 } else { 2 }] {

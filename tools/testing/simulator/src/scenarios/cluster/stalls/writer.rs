@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::HEADER_LEN;
-use flowstone_runtime::{now, random_u64, sleep};
+use flowstone_runtime::{connect, now, random_u64, sleep};
 use flowstone_types::Instant;
+use flowstone_wire::client::encode;
+use flowstone_wire::messages::ProduceRequest;
 
-use crate::client::{Client, metadata_request, one_record, produce_request};
+use crate::client::{CLIENT_ID, Client, leader_in, metadata_request, one_record, produce_request};
 use crate::seeds::Stats;
 use crate::workload::TOPIC;
 
 /// `request.timeout.ms`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two records.
-pub const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(200);
 /// The pause before another broker is asked.
 const BACKOFF: Duration = Duration::from_millis(50);
 
@@ -26,7 +28,7 @@ pub struct Writer {
     acks: i16,
     brokers: Vec<SocketAddr>,
     sent: Cell<u64>,
-    /// The offset of each acknowledged batch, which has one record.
+    /// The offset of each acknowledged batch, which has one record. With `acks=0`, each batch that was sent.
     acknowledged: RefCell<Vec<(i64, Bytes)>>,
     /// The batches that got an error or no response. A producer would send them again.
     failed: RefCell<Vec<Bytes>>,
@@ -38,8 +40,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(acks: i16, brokers: Vec<SocketAddr>) -> Self {
-        Self { acks, brokers, ..Self::default() }
+    pub fn new(acks: i16, brokers: &[SocketAddr]) -> Rc<Self> {
+        Rc::new(Self { acks, brokers: brokers.to_vec(), ..Self::default() })
     }
 
     /// Writes until it is stopped. Its first request for metadata creates the topic.
@@ -49,6 +51,20 @@ impl Writer {
             let any = self.brokers[random_u64() as usize % self.brokers.len()];
             leader = self.write_to(leader.unwrap_or(any)).await;
             sleep(BACKOFF).await;
+        }
+    }
+
+    /// Writes with `acks=0`, until it is stopped or the broker closes the connection. Nothing tells it of another leader.
+    pub async fn run_without_acks(self: Rc<Self>, leader: SocketAddr) {
+        let connection = connect(leader).await.expect("no fault has begun");
+        while !self.stops.get() {
+            let (batch, request) = self.next_batch();
+            let frame = encode(&request, 9, 0, Some(CLIENT_ID)).expect("the request is valid");
+            if connection.send(vec![frame]).await.is_err() {
+                return;
+            }
+            self.acknowledged.borrow_mut().push((-1, batch));
+            sleep(PAUSE).await;
         }
     }
 
@@ -73,9 +89,11 @@ impl Writer {
         self.last_at.get().is_some_and(|at| middle.contains(&now().since(at)))
     }
 
-    /// Stops in the pause after an acknowledgement.
+    /// Stops in the pause after an acknowledgement, or at once with `acks=0`.
     pub async fn stop(&self) {
-        self.next_gap().await;
+        if self.acks != 0 {
+            self.next_gap().await;
+        }
         self.stops.set(true);
     }
 
@@ -83,12 +101,11 @@ impl Writer {
     pub fn check(&self, log: &[Bytes]) -> Stats {
         let acknowledged = self.acknowledged.borrow();
         for (offset, batch) in acknowledged.iter() {
-            let is_there =
-                log.get(*offset as usize).is_some_and(|it| it[HEADER_LEN..] == batch[HEADER_LEN..]);
+            let (acks, found) = (self.acks, offset_in(log, batch));
+            assert!(acks != 0 || found.is_some(), "a record with acks=0 is lost");
             assert!(
-                is_there,
-                "an acknowledged record is lost: offset {offset} with acks={}",
-                self.acks
+                acks == 0 || found == Some(*offset),
+                "an acknowledged record is lost: offset {offset} with acks={acks}"
             );
         }
         Stats { sent: self.sent.get(), acknowledged: acknowledged.len() as u64, ..Stats::default() }
@@ -97,7 +114,7 @@ impl Writer {
     /// Checks that the log has no batch that a producer without idempotence would have sent again.
     pub fn check_no_duplicates(&self, log: &[Bytes]) {
         for batch in self.failed.borrow().iter() {
-            let offset = log.iter().position(|it| it[HEADER_LEN..] == batch[HEADER_LEN..]);
+            let offset = offset_in(log, batch);
             assert!(
                 offset.is_none(),
                 "a retry would store a record twice: offset {offset:?} with acks={}",
@@ -113,19 +130,21 @@ impl Writer {
             sleep(PAUSE).await;
         }
         let response = client.ask(8, &metadata_request(TOPIC)).await.ok()?;
-        let id = response.topics.first()?.partitions.first()?.leader_id;
-        let leader = response.brokers.iter().find(|broker| broker.node_id == id)?;
-        Some(SocketAddr::new(leader.host.parse().ok()?, leader.port as u16))
+        leader_in(&response, 0)?.1
+    }
+
+    fn next_batch(&self) -> (Bytes, ProduceRequest) {
+        let batch = one_record(&random_u64().to_be_bytes());
+        let request = produce_request(TOPIC, 0, batch.clone()).with_acks(self.acks);
+        self.sent.update(|count| count + 1);
+        (batch, request.with_timeout_ms(TIMEOUT.as_millis() as i32))
     }
 
     /// Whether a record is acknowledged. `None` without a response.
     async fn produce(&self, client: &mut Client) -> Option<bool> {
-        let batch = one_record(&random_u64().to_be_bytes());
-        let request = produce_request(TOPIC, 0, batch.clone()).with_acks(self.acks);
-        self.sent.update(|count| count + 1);
+        let (batch, request) = self.next_batch();
         self.failed.borrow_mut().push(batch.clone());
-        let response =
-            client.ask(9, &request.with_timeout_ms(TIMEOUT.as_millis() as i32)).await.ok()?;
+        let response = client.ask(9, &request).await.ok()?;
         let answer = &response.responses[0].partition_responses[0];
         if answer.error_code == 0 {
             self.failed.borrow_mut().pop();
@@ -135,4 +154,8 @@ impl Writer {
         }
         Some(answer.error_code == 0)
     }
+}
+
+fn offset_in(log: &[Bytes], batch: &Bytes) -> Option<i64> {
+    log.iter().position(|it| it[HEADER_LEN..] == batch[HEADER_LEN..]).map(|at| at as i64)
 }

@@ -11,21 +11,15 @@ use flowstone_batch::BatchBuilder;
 use flowstone_runtime::{random_u64, wall_clock};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp};
 use flowstone_wire::client::Request;
-use flowstone_wire::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use flowstone_wire::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic,
-};
-use flowstone_wire::messages::{
-    self, AddPartitionsToTxnRequest, InitProducerIdRequest, TransactionalId, WriteTxnMarkersRequest,
-};
-use flowstone_wire::{string, topic_name};
 
 use super::answers::Expected;
 use super::twin::Retention;
 use super::{Run, TOPICS, between};
 use crate::client::{
-    Client, fetch_request, find_coordinator_request, list_offsets_request, produce_request,
+    Client, Transactor, add_error, fetch_request, find_coordinator_request, init_request,
+    list_offsets_request, produce_request, transactional_id,
 };
+use crate::scenarios::cluster::addresses;
 use crate::scenarios::cluster::races::{SAFE, one_in, one_of};
 use crate::scenarios::transactions::brokers::Brokers;
 use crate::workload::{code, pause};
@@ -52,46 +46,17 @@ pub struct Clients {
 
 impl Clients {
     pub async fn new(run: &Rc<Run>) -> Self {
-        let cluster = &run.cluster;
-        let mut brokers = Brokers::new(
-            cluster
-                .brokers()
-                .iter()
-                .map(|it| cluster.member(*it).address(&cluster.control))
-                .collect(),
-        );
+        let mut brokers = Brokers::new(addresses(&run.cluster.control, &run.cluster.members));
         let find = find_coordinator_request("short").with_key_type(1);
         brokers.ask((3, 0), &find, |it| it.error_code).await.expect("it has a coordinator");
         let mut producers = Vec::new();
         for (name, batches) in [("short", 2), ("long", 4)] {
-            let init = InitProducerIdRequest::default()
-                .with_transactional_id(Some(TransactionalId(string(name))))
-                .with_transaction_timeout_ms(900_000);
+            let init = init_request(Some(name), 900_000);
             let told = brokers.ask((2, 0), &init, |it| it.error_code).await.expect("it gets an id");
-            let topics = TOPICS.map(|it| {
-                AddPartitionsToTxnTopic::default()
-                    .with_name(topic_name(it))
-                    .with_partitions(vec![0])
-            });
-            let add = AddPartitionsToTxnRequest::default()
-                .with_v3_and_below_transactional_id(TransactionalId(string(name)))
-                .with_v3_and_below_producer_id(told.producer_id)
-                .with_v3_and_below_producer_epoch(told.producer_epoch)
-                .with_v3_and_below_topics(topics.into());
-            let added = brokers.ask((3, 0), &add, |it| {
-                it.results_by_topic_v3_and_below
-                    .iter()
-                    .map(|topic| topic.results_by_partition[0].partition_error_code)
-                    .min()
-                    .unwrap_or(0)
-            });
-            added.await.expect("the topics exist");
-            producers.push(Producer {
-                name,
-                id: ProducerId(told.producer_id.0),
-                epoch: told.producer_epoch,
-                batches,
-            });
+            let (id, epoch) = (ProducerId(told.producer_id.0), told.producer_epoch);
+            let add = Transactor(name, id.0, epoch).add(&TOPICS, 0);
+            brokers.ask((3, 0), &add, add_error).await.expect("the topics exist");
+            producers.push(Producer { name, id, epoch, batches });
         }
         Self { run: Rc::clone(run), producers, connections: BTreeMap::new() }
     }
@@ -222,7 +187,7 @@ impl Clients {
             batch.push(Timestamp(wall_clock().0 + ahead_ms), None, Some(&value), &[]);
         }
         let request = produce_request(topic, 0, batch.build())
-            .with_transactional_id(producer.map(|it| TransactionalId(string(it.name))))
+            .with_transactional_id(producer.map(|it| transactional_id(it.name)))
             .with_timeout_ms(50);
         self.run.cluster.count(|stats| stats.sent += count);
         let answer = self
@@ -238,16 +203,8 @@ impl Clients {
 
     async fn end(&mut self, topic: &str, producer: Producer) {
         let Some((node, _)) = self.run.leader(topic) else { return };
-        let marker = WritableTxnMarker::default()
-            .with_producer_id(messages::ProducerId(producer.id.0))
-            .with_producer_epoch(producer.epoch)
-            .with_transaction_result(one_in(2))
-            .with_topics(vec![
-                WritableTxnMarkerTopic::default()
-                    .with_name(topic_name(topic))
-                    .with_partition_indexes(vec![0]),
-            ]);
-        self.send(node, 1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).await;
+        let transactor = Transactor(producer.name, producer.id.0, producer.epoch);
+        self.send(node, 1, &transactor.marker(topic, 0, one_in(2))).await;
     }
 
     /// Returns the offset after the records, if there are any.

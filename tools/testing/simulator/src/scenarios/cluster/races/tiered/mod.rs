@@ -32,6 +32,7 @@ use flowstone_types::{NodeId, Offset};
 use super::admin::{self, Election};
 use super::faults::{End, Faults, Traffic, Way};
 use super::{Cluster, RISKY, SAFE, SESSION_MS, one_in, one_of, stories, until};
+use crate::scenarios::cluster::tiered_to;
 use crate::seeds::Stats;
 use crate::workload::pause;
 use clients::Clients;
@@ -153,15 +154,8 @@ impl Run {
     ) -> Rc<Self> {
         let address = SocketAddr::new(world.address(server), 9000);
         let properties = format!(
-            "remote.log.storage.system.enable=true\n\
-             rsm.config.storage.s3.endpoint.url=http://{address}\n\
-             rsm.config.storage.s3.bucket.name=bucket\n\
-             rsm.config.storage.aws.access.key.id=id\n\
-             rsm.config.storage.aws.secret.access.key=secret\n\
-             rsm.config.storage.s3.api.call.attempt.timeout=300\n\
-             transaction.state.log.num.partitions=1\n\
-             transaction.state.log.min.isr=1\n\
-             {options}"
+            "{}transaction.state.log.num.partitions=1\ntransaction.state.log.min.isr=1\n{options}",
+            tiered_to(address, 300)
         );
         let cluster = Cluster::new(world, &properties, shards);
         let twins = Rc::new(RefCell::new(Twins::new(retention)));
@@ -289,7 +283,7 @@ impl Run {
         };
         for (node, replica) in self.replicas(topic) {
             let machine = self.cluster.member(node).machine;
-            let names = self.cluster.control.files(machine).into_keys();
+            let names = self.cluster.control.image(machine).paths().into_iter();
             let logs = names.filter(|it| {
                 it.starts_with(format!("/data/{topic}-0"))
                     && it.extension().is_some_and(|it| it == "log")

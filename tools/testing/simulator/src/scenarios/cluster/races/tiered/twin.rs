@@ -10,12 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_batch::{BatchHeader, ControlType, Limits, records};
+use flowstone_batch::{BatchHeader, ControlType};
 use flowstone_broker::ReplicaState;
 use flowstone_runtime::wall_clock;
 use flowstone_segments::SegmentMetadata;
 use flowstone_store::Log;
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Timestamp};
+
+use crate::records::records_of;
 
 /// The total retention of all topics of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,9 +57,7 @@ impl Batch {
                 .concat(),
         );
         let header = BatchHeader::parse(&bytes).expect("the leader has checked it");
-        let all: Vec<_> = records(&bytes, &Limits::default())
-            .and_then(Iterator::collect)
-            .expect("and its records");
+        let all = records_of(&bytes);
         let is =
             |kind| header.attributes.is_control() && ControlType::of(&all[0]) == Ok(Some(kind));
         let (is_abort, is_promotion) = (is(ControlType::Abort), is(ControlType::Promotion));
