@@ -1,5 +1,6 @@
 """What `make test` runs, and the parts that `make test-all` adds. CONTRIBUTING.md describes them."""
 
+import math
 import os
 import random
 import re
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import rust
 import timed_seeds
-from run import BUILD, CPUS, REPO, STEP_SECONDS_MAX, Job, Run
+from run import BUILD, CPUS, REPO, STEP_SECONDS_MAX, Job, Run, in_quickest_order, last_elapsed
 from totals import of_faults, of_mutant, of_pytest, of_rust, of_simulator
 
 CLIENTS = REPO / "tools" / "testing" / "clients"
@@ -25,6 +26,8 @@ PYTEST = [str(BUILD / "clients" / "venv" / "bin" / "pytest"), "-c", str(CLIENTS 
 IS_QUICK = bool(os.environ.get("QUICK"))
 # Most tests wait for a socket or a disk for a part of their time.
 TESTS_AT_ONCE = 2 * CPUS
+# A Python file with more test functions than this runs as several jobs. Its tests share brokers, which grow slower with each test's topics.
+FUNCTIONS_OF_A_JOB = 25
 
 PYTHON_TOOLS = ("benches/compare", "tools/testing/gate", "tools/testing/simulator")
 GATE_MARKS = "not (jvm or timing or whole)"
@@ -91,14 +94,35 @@ def files_of(tests: list[str]) -> list[str]:
     return sorted({test.partition("::")[0] for test in tests})
 
 
+def functions_of(tests: list[str]) -> list[str]:
+    return list(dict.fromkeys(test.partition("[")[0] for test in tests))
+
+
+def divided(tests: list[str]) -> dict[str, list[str]]:
+    """The name of each job, and its file or functions. A function's name chooses its job, so a new test moves no other into a job that has passed."""
+    jobs: dict[str, list[str]] = {}
+    for file in files_of(tests):
+        functions = [function for function in functions_of(tests) if function.startswith(f"{file}::")]
+        count = math.ceil(len(functions) / FUNCTIONS_OF_A_JOB)
+        if count <= 1:
+            jobs[file] = [file]
+            continue
+        for function in functions:
+            jobs.setdefault(f"{file}, {zlib.crc32(function.encode()) % count + 1} of {count}", []).append(function)
+    return dict(sorted(jobs.items()))
+
+
 def by_file(marks: str, *suites: str, **env: str) -> list[Job]:
-    files = files_of(listed_tests(CLIENTS, marks, *suites))
-    return [pytest(f"Clients: {file}", CLIENTS / file, marks, FLOWSTONE_RUN=file.removesuffix(".py").replace("/test_", "-"), **env) for file in files]
+    jobs = []
+    for name, tests in divided(listed_tests(CLIENTS, marks, *suites)).items():
+        folder = re.sub(r"/test_|, | of ", "-", name.replace(".py", ""))
+        jobs.append(Job(f"Clients: {name}", [*PYTEST, "-m", marks, *(CLIENTS / test for test in tests)], of_pytest, env | {"FLOWSTONE_RUN": folder}))
+    return jobs
 
 
 def by_function(marks: str, *suites: str) -> list[Job]:
     """For long tests, of which an interruption or a failure should repeat few."""
-    functions = dict.fromkeys(test.partition("[")[0] for test in listed_tests(CLIENTS, marks, *suites))
+    functions = functions_of(listed_tests(CLIENTS, marks, *suites))
     return [pytest(f"Clients: {it}", CLIENTS / it, marks, FLOWSTONE_RUN=f"long-{zlib.crc32(it.encode()):x}") for it in functions]
 
 
@@ -146,10 +170,9 @@ def compile_and_lint(run: Run) -> None:
 
 def gate(run: Run) -> None:
     """One unoptimised build, fixed inputs, no JVM, and no upper limit on real time."""
-    run.step(FORMAT)
-    run.step(TIME_LIMITS)
     run.step(setup("kcat", "lint", "python"))
-    run.step(Job("Python's format, lints and types", [BUILD / "clients" / "lint" / "bin" / "python", CLIENTS / "lint.py"]))
+    python = Job("Python's format, lints and types", [BUILD / "clients" / "lint" / "bin" / "python", CLIENTS / "lint.py"])
+    run.steps("The format, no upper limits on real time, and Python's lints and types", [FORMAT, TIME_LIMITS, python], CPUS)
     compile_and_lint(run)
     remove_test_data()
     tests = [test for test in rust.tests() if not test.is_timing]
@@ -157,7 +180,10 @@ def gate(run: Run) -> None:
     simulators = [simulator(scenario, count) for scenario, count in SCENARIOS.items() if count]
     simulators += [test.job(FIXED_INPUTS) for test in tests if test.crate == SIMULATOR]
     tools = [pytest(f"Tests of {name}", REPO / name, GATE_MARKS, PYTHONPATH=str(REPO / name)) for name in PYTHON_TOOLS]
-    jobs = [*rust_tests, demo(DEBUG), *gate_clients(), *tools]
+    elapsed = last_elapsed()
+    # Without known times, the clients begin: they wait most, and would leave the CPUs idle at the end.
+    jobs = in_quickest_order([*gate_clients(), demo(DEBUG), *tools, *rust_tests], elapsed)
+    simulators = in_quickest_order(simulators, elapsed)
     # A simulator never waits, so it uses the CPU time that the others leave.
     run.steps("Rust tests, the demo, real clients without a JVM, and both simulators with fixed seeds", jobs, TESTS_AT_ONCE, beside=simulators)
     remove_test_data()

@@ -1,6 +1,7 @@
 """Runs commands as the steps of a test run. The output of a command goes to a file, and to the screen only if the command fails."""
 
 import contextlib
+import math
 import os
 import re
 import signal
@@ -21,9 +22,12 @@ from totals import Totals, of_check
 REPO = Path(__file__).resolve().parents[3]
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 LOGS = BUILD / "test-logs"
+SECONDS = LOGS / "seconds.txt"
 CPUS = len(os.sched_getaffinity(0))
 SKIPS_FAIL = os.environ.get("SKIPS") == "fail"
 LINES_SHOWN = 120
+# Nine of ten jobs take less time than this.
+SHORT_SECONDS = 2
 STEP_SECONDS_MAX = int(os.environ.get("STEP_MINUTES", "60")) * 60
 
 
@@ -168,7 +172,7 @@ class Run:
         """Prints the totals, alone on the last line, and exits."""
         costliest = sorted(self.seconds.items(), key=lambda item: item[1], reverse=True)
         rows = (f"{cpu:7.1f} {elapsed:7.1f} {name}\n" for name, (cpu, elapsed) in costliest)
-        (LOGS / "seconds.txt").write_text("    CPU elapsed job\n" + "".join(rows))
+        SECONDS.write_text("    CPU elapsed job\n" + "".join(rows))
         totals, minutes = self.totals, (time.monotonic() - self.began) / 60
         print(f"\n{totals.checks} builds and lints passed; the simulators played {totals.seeds:,} seeds; {minutes:.1f} minutes")
         if totals.skipped and SKIPS_FAIL:
@@ -176,6 +180,18 @@ class Run:
             totals.failed, totals.skipped = totals.failed + len(totals.skipped), []
         print(totals, flush=True)
         sys.exit(1 if totals.failed else 0)
+
+
+def last_elapsed(file: Path = SECONDS) -> dict[str, float]:
+    """The elapsed time of each job of the last run."""
+    text = file.read_text(errors="replace") if file.exists() else ""
+    return {name: float(seconds) for seconds, name in re.findall(r"^ *\d+\.\d +(\d+\.\d) (.+)$", text, re.MULTILINE)}
+
+
+def in_quickest_order(jobs: Sequence[Job], elapsed: dict[str, float]) -> list[Job]:
+    """New and short jobs come first, so most failures show early. The others follow from the longest down, so none runs alone at the end."""
+    long = {name: seconds for name, seconds in elapsed.items() if seconds >= SHORT_SECONDS}
+    return sorted(jobs, key=lambda job: -long.get(job.name, math.inf))
 
 
 def result_of(future: Future[Totals]) -> Totals:

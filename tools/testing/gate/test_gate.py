@@ -1,7 +1,8 @@
 import sys
 
 import pytest
-from run import Job, Run, StepFailed
+from parts import divided
+from run import Job, Run, StepFailed, in_quickest_order, last_elapsed
 from time_limits import upper_limits
 from totals import Totals, of_pytest, of_rust
 
@@ -52,6 +53,24 @@ def test_a_job_beside_the_others_fails_the_step():
     with pytest.raises(StepFailed):
         run.steps("two jobs", [Job("gate passes", ["true"])], beside=[Job("gate fails", ["false"])])
     assert run.totals == Totals(failed=1, checks=1)
+
+
+def test_new_and_short_jobs_begin_and_the_longest_follows(tmp_path):
+    file = tmp_path / "seconds.txt"
+    jobs = [Job(name, ["true"]) for name in ("medium", "new", "a long one", "short")]
+    assert in_quickest_order(jobs, last_elapsed(file)) == jobs
+    file.write_text("    CPU elapsed job\n    9.0     9.5 medium\n    2.0 10000.0 a long one\n    0.1     0.3 short\n    0.1     7.0 deleted\n    0.")
+    assert [job.name for job in in_quickest_order(jobs, last_elapsed(file))] == ["new", "short", "a long one", "medium"]
+
+
+def test_each_function_of_a_large_file_is_in_one_job_and_stays_there():
+    functions = [f"large.py::test_{number}" for number in range(60)]
+    tests = [f"{function}[{case}]" for function in functions for case in "ab"]
+    jobs = divided([*tests, "small.py::test_a", "broken.py"])
+    assert (jobs.pop("small.py"), jobs.pop("broken.py")) == (["small.py"], ["broken.py"])
+    assert list(jobs) == ["large.py, 1 of 3", "large.py, 2 of 3", "large.py, 3 of 3"]
+    assert sorted(function for job in jobs.values() for function in job) == sorted(functions)
+    assert all(set(jobs[name]) <= set(job) for name, job in divided(["large.py::test_new", *tests]).items())
 
 
 def test_a_job_that_hangs_fails():
