@@ -281,23 +281,16 @@ impl RemoteLog {
     pub(crate) fn with_view<T>(
         &self,
         term: Term,
+        expired_before: Option<Timestamp>,
         question: impl FnOnce(&Catalogue, LeaderView<'_>) -> T,
     ) -> Result<T, RemoteError> {
         let (start, local_start) =
             self.log_in(term).map(|it| (it.log_start(), it.local_start()))?;
         let (uploaded_end, epoch) = (local_start, term.led_epoch.unwrap_or(LeaderEpoch::NONE));
         self.ask(|it, history| {
-            question(
-                it,
-                LeaderView {
-                    start,
-                    local_start,
-                    uploaded_end,
-                    history,
-                    epoch,
-                    expired_before: None,
-                },
-            )
+            let log =
+                LeaderView { start, local_start, uploaded_end, history, epoch, expired_before };
+            question(it, log)
         })
     }
 
@@ -307,7 +300,7 @@ impl RemoteLog {
         term: Term,
         expired_before: Option<Timestamp>,
     ) -> Result<Reconciliation, RemoteError> {
-        self.with_view(term, |it, log| it.reconcile(&LeaderView { expired_before, ..log }))
+        self.with_view(term, expired_before, |it, log| it.reconcile(&log))
     }
 }
 

@@ -46,6 +46,16 @@ pub(crate) struct Offload {
     is_start_unstored: bool,
 }
 
+/// What all steps of one round go by.
+#[derive(Clone, Copy)]
+struct Round<'a> {
+    remote: &'a Rc<RemoteLog>,
+    term: Term,
+    config: &'a TopicTiering,
+    /// The end of the segments whose copies may be checked.
+    sealed_end: Offset,
+}
+
 impl Offload {
     pub async fn round(
         &mut self,
@@ -77,17 +87,14 @@ impl Offload {
         let sealed_end = local_segments(&log, |it| it.sealed_end(it.end)).filter(|_| may_check);
         let decided = until_decided(remote)?;
         drop(log);
-        Ok(self.offload(remote, term, &config, sealed_end.unwrap_or_default()).await?.min(decided))
+        let round =
+            Round { remote, term, config: &config, sealed_end: sealed_end.unwrap_or_default() };
+        Ok(self.offload(round).await?.min(decided))
     }
 
     /// Checks the copies up to `sealed_end`, and deletes the checked segments that have expired.
-    async fn offload(
-        &mut self,
-        remote: &Rc<RemoteLog>,
-        term: Term,
-        config: &TopicTiering,
-        sealed_end: Offset,
-    ) -> Result<Instant, RemoteError> {
+    async fn offload(&mut self, round: Round<'_>) -> Result<Instant, RemoteError> {
+        let Round { remote, config, sealed_end, .. } = round;
         let (checked, due) = (remote.checked_end().await?, due_end(remote, config).await?);
         if due.is_none() && sealed_end <= checked {
             return Ok(Instant::NEVER);
@@ -98,20 +105,15 @@ impl Offload {
         let since = self.waiting.take().filter(|it| it.0 == work).map_or_else(now, |it| it.1);
         let next = self.tried.after((self.tried.since(since) / 2).clamp(PAUSE_MIN, PAUSE_MAX));
         if now() >= next {
-            self.attempt(remote, term, config, sealed_end).await?;
+            self.attempt(round).await?;
         }
         self.waiting = Some((work, since));
         Ok(next)
     }
 
-    async fn attempt(
-        &mut self,
-        remote: &Rc<RemoteLog>,
-        term: Term,
-        config: &TopicTiering,
-        sealed_end: Offset,
-    ) -> Result<(), RemoteError> {
-        let result = self.check(remote, term, config, sealed_end).await;
+    async fn attempt(&mut self, round: Round<'_>) -> Result<(), RemoteError> {
+        let Round { remote, term, config, .. } = round;
+        let result = self.check(round).await;
         self.tried = now();
         // If the store answers, the segments that it has not just listed wait for the next attempt.
         let listed_end = match &result {
@@ -123,18 +125,13 @@ impl Offload {
             give_up_below(remote, term, due.min(listed_end.unwrap_or(due))).await?;
         }
         result?;
-        self.mend(remote, term, config).await
+        self.mend(round).await
     }
 
     /// Lists the copies of the segments that are due, and those that were uploaded since the last check. Returns the end of the
     /// former.
-    async fn check(
-        &mut self,
-        remote: &Rc<RemoteLog>,
-        term: Term,
-        config: &TopicTiering,
-        sealed_end: Offset,
-    ) -> Result<Offset, RemoteError> {
+    async fn check(&mut self, round: Round<'_>) -> Result<Offset, RemoteError> {
+        let Round { remote, term, config, sealed_end } = round;
         let (checked, due) = (remote.checked_end().await?, due_end(remote, config).await?);
         let (segments, local_start) =
             remote.log().map(|it| (it.local_segments(), it.local_start()))?;
@@ -167,12 +164,8 @@ impl Offload {
     }
 
     /// Acts if the store keeps lacking an upload. The leader's own task uploads again what the leader still has.
-    async fn mend(
-        &mut self,
-        remote: &Rc<RemoteLog>,
-        term: Term,
-        config: &TopicTiering,
-    ) -> Result<(), RemoteError> {
+    async fn mend(&mut self, round: Round<'_>) -> Result<(), RemoteError> {
+        let Round { remote, term, config, .. } = round;
         let at = remote.checked_end().await?;
         self.unlisted.take_if(|it| it.0 <= at);
         if self.unlisted.is_none_or(|it| now().since(it.1) < LISTED_WITHIN) || term.is_read_only {

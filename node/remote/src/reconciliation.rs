@@ -216,7 +216,7 @@ impl Leader<'_> {
         let remote = self.remote;
         // No segment differs from that history.
         remote.catalogue.borrow_mut().forget_differences();
-        remote.with_view(self.term, |catalogue, log| {
+        remote.with_view(self.term, None, |catalogue, log| {
             let start = history.epochs.first().map_or(history.end, |it| it.1).max(log_start);
             let stored = catalogue.reconcile(&LeaderView {
                 start,

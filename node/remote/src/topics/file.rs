@@ -35,14 +35,11 @@ impl KnownTopics {
             StoreUse::Unused => "store unused\n",
             StoreUse::Used => "store used\n",
         };
-        let present = self.present.iter().map(|(id, name)| format!("present {id} {name}\n"));
-        let deleted = self.deleted.iter().map(|(id, name)| format!("deleted {id} {name}\n"));
-        [store.to_owned()]
-            .into_iter()
-            .chain(present)
-            .chain(deleted)
-            .collect::<String>()
-            .into_bytes()
+        let mut text = store.to_owned();
+        for (word, topics) in [("present", &self.present), ("deleted", &self.deleted)] {
+            text.extend(topics.iter().map(|(id, name)| format!("{word} {id} {name}\n")));
+        }
+        text.into_bytes()
     }
 
     pub fn decode(bytes: &[u8]) -> Self {

@@ -258,30 +258,24 @@ impl Report {
                 stored_bytes += manifest.object_bytes().iter().map(|(_, bytes)| bytes).sum::<u64>();
                 self.count_key(manifest);
             }
-            match &segment.fault {
+            let finding = match &segment.fault {
                 Some(Fault::Incomplete(part)) => {
                     let found = format!("{} is missing", segment.id.key(prefix, *part));
                     let advice = "Unless there is a hole, this is an upload or a deletion that has not finished.";
-                    self.findings.push(Finding::new(
-                        "incomplete segment",
-                        State::Warning,
-                        found,
-                        advice,
-                    ));
+                    Some(Finding::new("incomplete segment", State::Warning, found, advice))
                 }
                 Some(Fault::Damaged(part, why)) => {
                     let found = format!("{}: {why}", segment.id.key(prefix, *part));
                     let advice = "--repair deletes it if its records are elsewhere. Otherwise restore the object from a backup of the store.";
-                    self.findings.push(Finding::new(
-                        "damaged segment",
-                        State::Wrong,
-                        found,
-                        advice,
-                    ));
+                    Some(Finding::new("damaged segment", State::Wrong, found, advice))
                 }
-                Some(Fault::Key(why)) => *locked.entry(why.to_string()).or_default() += 1,
-                Some(Fault::Store(_)) | None => {}
-            }
+                Some(Fault::Key(why)) => {
+                    *locked.entry(why.to_string()).or_default() += 1;
+                    None
+                }
+                Some(Fault::Store(_)) | None => None,
+            };
+            self.findings.extend(finding);
         }
         self.segments += count;
         let unlocked = inventory.reconcile_unlocked();

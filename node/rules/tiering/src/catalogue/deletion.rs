@@ -20,10 +20,7 @@ impl Catalogue {
 
     /// Forgets and returns the markers that say no more than `newest`.
     pub fn take_markers_before(&mut self, newest: StartMarker) -> Vec<StartMarker> {
-        let is_older = |it: &StartMarker| *it < newest && it.epoch <= newest.epoch;
-        let older = self.markers.iter().copied().filter(is_older).collect();
-        self.markers.retain(|it| !is_older(it));
-        older
+        self.markers.extract_if(..newest, |it| it.epoch <= newest.epoch).collect()
     }
 
     /// All known uploads, unless they have records of an epoch after `epoch`.

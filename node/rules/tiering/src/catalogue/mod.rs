@@ -265,7 +265,7 @@ impl Catalogue {
     /// This replica has written all objects of a segment.
     pub fn uploaded(&mut self, id: SegmentId, summary: Summary, now: Timestamp) {
         // If the store's clock is a day behind, the upload may have been taken for an abandoned one.
-        let is_condemned = self.entries.get(&id).is_some_and(|entry| entry.is_condemned);
+        let is_condemned = self.is_condemned(id);
         self.forget(&[id]);
         self.entries
             .insert(id, Entry { is_new: true, is_condemned, modified: now, ..Entry::default() });
