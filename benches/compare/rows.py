@@ -203,6 +203,14 @@ ROWS = [
         (Goal("kafka", 1, 1.4),),
     ),
     Row(
+        "fetch-large",
+        "fetch of 1 MiB of each of 8 partitions in memory, 1 connection",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        Fetch(0.4, connections=1, partitions=8),
+        (Goal("kafka", 1.3, 2),),
+    ),
+    Row(
         "fetch-disk",
         "fetch of 1.5 times Flowstone's memory, which Flowstone reads from disk and Kafka from its page cache, 1 MiB a partition, 4 connections",
         ("flowstone", "kafka"),

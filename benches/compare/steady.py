@@ -51,14 +51,14 @@ class Produce(Load):
 class Fetch(Load):
     """Reads what was written just before, again and again, so that it is warm."""
 
-    def __init__(self, gb):
-        self.bytes = int(gb * 1e9)
+    def __init__(self, gb, connections=4, partitions=Load.partitions):
+        self.bytes, self.connections, self.partitions = int(gb * 1e9), connections, partitions
 
     def prepare(self, broker, topic):
         fill(broker, topic, self.bytes, **MEGABYTES)
 
     def start(self, broker, topic):
-        return [Blast("fetch", broker, topic=topic, connections=4, partition_bytes=1 << 20)]
+        return [Blast("fetch", broker, topic=topic, connections=self.connections, partition_bytes=1 << 20)]
 
     def check(self, broker, topic, acknowledged):
         blast("fetch", broker, topic=topic, mode="verify", connections=4, seconds=1)
