@@ -108,7 +108,7 @@ fn both_flows(run: &Run) -> [Flow<Simulated>; 2] {
         run.has("own-configs").then_some(("a->b.config.properties.exclude", "retention.ms")),
     );
     let configs = flows(&run.sites[0].addresses(), &run.sites[1].addresses(), &keys);
-    configs.map(|config| Flow::new(config, Simulated, Simulated, host.clone()))
+    [0, 1].map(|at| Flow::new(configs[at].clone(), Simulated, Simulated, host.clone()))
 }
 
 pub async fn start_mirror(run: &Run) {

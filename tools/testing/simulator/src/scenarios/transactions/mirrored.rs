@@ -89,6 +89,7 @@ pub fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
     let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
     let mirrors = ["mirror 1", "mirror 2"].map(|name| world.machine(name));
     let keys = [
+        ("b->a.enabled", "false"),
         ("mode", if is_exact { "exact" } else { "copy" }),
         ("replication.factor", &to.len().to_string()),
         ("offset.storage.replication.factor", &to.len().to_string()),
@@ -96,7 +97,7 @@ pub fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
         ("refresh.topics.interval.seconds", "5"),
         ("emit.heartbeats.enabled", "false"),
     ];
-    let [config, _] = flows(&from, &to, &keys);
+    let config = flows(&from, &to, &keys).remove(0);
     control.note(format_args!("exact: {is_exact}, {kinds:?}"));
     world.run(async move {
         start_all(&control, &[&source[..], &target].concat()).await;
@@ -176,7 +177,7 @@ pub(crate) fn flows(
     plant: &[SocketAddr],
     cloud: &[SocketAddr],
     more: &[(&str, &str)],
-) -> [FlowConfig; 2] {
+) -> Vec<FlowConfig> {
     let keys = [
         ("clusters", "a,b"),
         ("a.bootstrap.servers", &list(plant)),
@@ -190,7 +191,7 @@ pub(crate) fn flows(
         ("refresh.topics.interval.seconds", "2"),
     ];
     let keys = keys.iter().chain(more).map(|it| (it.0.to_owned(), it.1.to_owned()));
-    Config::parse(keys).expect("the keys are right").flows.try_into().expect("there are two flows")
+    Config::parse(keys).expect("the keys are right").flows
 }
 
 pub(crate) fn client(addresses: &[SocketAddr]) -> Client {
