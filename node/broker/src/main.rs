@@ -180,7 +180,8 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) if is_log_written => fail(EXIT_FAILED, &why),
-        Err(_) => ExitCode::from(EXIT_FAILED), // Standard error is blocked.
+        // Printing the error would hang, because standard error is blocked.
+        Err(_) => ExitCode::from(EXIT_FAILED),
     }
 }
 
@@ -248,7 +249,8 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
         forbid_core_dumps();
     }
     let host = probe()?;
-    // Under a CPU quota, other containers use the same CPUs. They would all pin their shards to the first ones.
+    // Under a CPU quota, the shards are not pinned. Other containers use the same CPUs, and all of
+    // them would pin their shards to the first CPUs.
     let cpu_quota = host.cpu_quota.filter(|_| config.settings.cpus.is_none());
     let cpus = cpus(&config, &host.topology.cpus[..cpu_quota.unwrap_or(host.topology.cpus.len())])?;
     let used_cpus = if cpu_quota.is_some() { &host.topology.cpus } else { &cpus };
@@ -311,16 +313,18 @@ fn disk_traits(dir: &str) -> flowstone_runtime::DiskTraits {
     use flowstone_host::{drive_queue, has_ext4_journal, mount};
     let root = Root(PathBuf::from("/"));
     let dir = std::path::absolute(dir).map_or_else(|_| dir.into(), |it| it.display().to_string());
-    // Only ext4 needs this. XFS refuses a write that would block, and io_uring then gives the write
-    // to a kernel worker.
+    // Only writes on ext4 with a journal can block the shard. XFS refuses a write that would block,
+    // and io_uring then gives the write to a kernel worker.
     let first_writes_block = has_ext4_journal(&root, &dir);
     let is_lazy = mount(&root, &dir).is_ok_and(|it| it.has("lazytime"));
     let (queue, all_writes_block) = (drive_queue(&root, &dir), first_writes_block && !is_lazy);
     flowstone_runtime::DiskTraits { queue, first_writes_block, all_writes_block }
 }
 
-/// Keeps secrets out of core dumps. The kernel ignores the limit if `kernel.core_pattern` names a program; the filter then leaves
-/// all memory out. `PR_SET_DUMPABLE` would do both, but would also close `/proc/PID` to monitoring and to profilers.
+/// Turns core dumps off, because they would contain secrets. The kernel ignores the size limit of 0
+/// if `kernel.core_pattern` names a program, so `coredump_filter` also excludes all memory.
+/// `PR_SET_DUMPABLE` would do both, but would also close `/proc/PID` to monitoring and to
+/// profilers.
 fn forbid_core_dumps() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let none = Rlimit { current: Some(0), ..getrlimit(Resource::Core) };

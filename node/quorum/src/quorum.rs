@@ -1,7 +1,8 @@
 //! This node's part in the metadata quorum: its state, its start and shutdown, and the queries that
 //! the rest of the node makes.
 //!
-//! The node *follows* an image once its shards use that version of the metadata.
+//! An *image* is the cluster's metadata at one offset. The node *follows* an image once its shards
+//! use it.
 
 use crate::active::ActiveController;
 use crate::damage;
@@ -65,7 +66,8 @@ pub(crate) struct Inner {
     /// The connections that fetch committed records while this node's disk hangs (`bypass.rs`).
     /// Those fetches may wait long, so they do not share `links`.
     pub bypass_links: Links,
-    /// Committed batches from a bypass fetch that are not yet applied.
+    /// Committed batches that were fetched while this node's disk hangs (`bypass.rs`), and are not
+    /// yet applied.
     pub bypassed: RefCell<Option<Bytes>>,
     /// When the leader last answered a bypass fetch.
     pub bypass_fetched: Cell<Instant>,
@@ -89,7 +91,7 @@ pub(crate) struct Inner {
     pub wanted: Cell<Option<Wanted>>,
     /// A snapshot whose write has failed, and is to be retried.
     pub retry_snapshot: Cell<Option<SnapshotId>>,
-    /// The end offset of the image that the node follows.
+    /// The end offset of the metadata that this node's shards use.
     pub followed: Cell<Offset>,
     pub followed_changed: Notify,
     pub leader_changed: Notify,
@@ -104,7 +106,7 @@ pub(crate) struct Inner {
     /// When the leader last reported its high watermark, and that offset. This node's log may end
     /// far below it.
     pub told_committed: Cell<Option<(Instant, Offset)>>,
-    /// Everything below this offset was committed before this start.
+    /// Everything below this offset was committed before this process started.
     pub committed_before: Offset,
     /// The last batch that is known to be committed. While the disk hangs, this node's log may lack
     /// it.
@@ -228,7 +230,8 @@ impl MetadataQuorum {
         Ok(Self(inner))
     }
 
-    /// Starts to take part in the quorum. `follower` gets each image, beginning with the one on disk.
+    /// Starts to take part in the quorum. `follower` is called with each version of the metadata,
+    /// beginning with the one on disk.
     pub fn run(&self, follower: Follower) {
         spawn(self.clone().drive());
         spawn(self.clone().follow(follower));
@@ -320,7 +323,8 @@ impl MetadataQuorum {
         self.0.own_broker.set(Some(epoch));
     }
 
-    /// Sets the broker epoch of this node. It goes into each fetch, so that the active controller knows whose connection it is.
+    /// Sets the broker epoch of this node. Each metadata fetch carries it, so that the active
+    /// controller knows which broker a connection belongs to.
     pub fn set_broker_epoch(&self, epoch: i64) {
         self.0.broker_epoch.set(epoch);
     }
@@ -349,7 +353,8 @@ impl MetadataQuorum {
         now().since(self.last_fetched().min(behind_since))
     }
 
-    /// Whether this node has got metadata from the leader after `time`, and follows all that was committed then.
+    /// Whether this node has got metadata from the leader after `time`, and its shards have applied
+    /// all records that were committed then.
     pub fn has_caught_up_since(&self, time: Instant) -> bool {
         let committed = match self.leading_epoch() {
             Some(_) => self.0.raft.borrow().high_watermark().map(|end| (now(), end)),
@@ -388,15 +393,15 @@ impl MetadataQuorum {
         self.0.leader_changed.notified().await;
     }
 
-    /// Waits until the node follows an image that includes all records below `end`.
+    /// Waits until this node's shards have applied all metadata records below `end`.
     pub async fn followed(&self, end: Offset) {
         while self.0.followed.get() < end && !self.is_stopping() {
             self.0.followed_changed.notified().await;
         }
     }
 
-    /// Waits until the node follows all records that the quorum had committed at some time since
-    /// this start. The metadata on disk may be older.
+    /// Waits until this node's shards have applied all records that the quorum had committed at
+    /// some time since this process started. The metadata on disk may be older.
     pub async fn caught_up(&self) {
         while !self.is_stopping() {
             let committed = self.0.raft.borrow().current_high_watermark();

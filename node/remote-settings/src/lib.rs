@@ -1,4 +1,5 @@
-//! Turns a broker's keys of tiered storage into a store and a keyring, and reads the files that they name.
+//! Turns a broker's tiered storage configs into the location of its object store and its encryption
+//! keys. Reads the files that those configs name.
 //!
 //! Separate from node/remote because `flowstone info` and `flowstone tiered` need it too. It never calls the store: a broker
 //! must start while its store is down.
@@ -54,7 +55,7 @@ impl RemoteSettings {
                 Location::bucket(bucket(config, tiered, name)?, &|name| std::env::var(name).ok())?
             }
         };
-        // A longer time would overflow a deadline.
+        // Timeouts are limited to 24 hours, because a huge one would overflow a deadline.
         let time = |ms: i64| Duration::from_millis(ms.unsigned_abs()).min(Duration::from_hours(24));
         let limits = &mut location.limits;
         limits.object_bytes = MANIFEST_BYTES_MAX; // All larger objects are read in ranges.
@@ -73,7 +74,7 @@ impl RemoteSettings {
     }
 }
 
-/// The files with the store's credentials or with a private key whose mode lets every user read them.
+/// The world-readable files among those with the object store's credentials or with a private key.
 pub fn exposed_files(config: &Config) -> Vec<&str> {
     let Some(tiered) = &config.tiered else { return Vec::new() };
     let keys = tiered.key_pairs.iter().map(|it| &*it.private);
@@ -131,7 +132,8 @@ fn bucket(config: &Config, tiered: &Tiered, name: &str) -> Result<BucketSettings
     })
 }
 
-/// The credentials that the configuration names. `None` leaves the choice to the providers.
+/// The credentials that the configuration names. With `None`, the AWS credentials providers look
+/// for some.
 fn credentials(tiered: &Tiered) -> Option<CredentialSource> {
     let of_keys = tiered.access_key.clone().map(|key| {
         CredentialSource::Static(Credentials {
@@ -145,7 +147,8 @@ fn credentials(tiered: &Tiered) -> Option<CredentialSource> {
     })
 }
 
-/// The provider of a class. `None` stands for the default chain. A class must not contradict the `named` credentials.
+/// The credentials provider for a Java class name of the AWS SDK. `None` stands for the default
+/// chain. Fails if the class contradicts the credentials that the configuration has `named`.
 fn provider(
     class: Option<&str>,
     named: Option<&CredentialSource>,

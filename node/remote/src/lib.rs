@@ -1,4 +1,5 @@
-//! Performs what node/rules/tiering decides. Each shard has one [`Tier`], and each tiered replica a [`RemoteLog`].
+//! Tiered storage: performs the uploads, reads and deletions that node/rules/tiering decides. Each
+//! shard has one [`Tier`], and each tiered replica a [`RemoteLog`].
 //!
 //! | file | contents |
 //! |---|---|
@@ -14,7 +15,7 @@
 //! | `read/` | records, aborted transactions and searches by time, for consumers |
 //! | `topics/` | the cluster's object, the fence, the descriptions of topics, and deleted topics |
 //!
-//! Invariant: no task holds a log while it waits for the store.
+//! Invariant: no task holds a log while it waits for the object store.
 
 mod admission;
 mod checked;

@@ -97,8 +97,10 @@ pub trait Services: Any {
         batch: Bytes,
     ) -> Work<'static, Findings>;
 
-    /// Asks the transaction coordinator whether these partitions are part of the writer's transaction. A coordinator below
-    /// `epoch_min` was replaced, but may not know that. It would verify a write for a transaction that its successor has ended.
+    /// Asks the transaction coordinator whether these partitions are part of the writer's
+    /// transaction. A coordinator whose epoch is below `epoch_min` was replaced, but may not know
+    /// that. Its answer must not count: it could verify a write for a transaction that its
+    /// successor has ended.
     fn verify<'a>(
         self: Rc<Self>,
         writer: &'a Writer<'a>,

@@ -40,8 +40,8 @@ pub struct Shard {
     pub security: Security,
     /// The connections that this shard serves.
     pub connections: Connections,
-    /// Recently fenced brokers, for which transactional librdkafka producers may still wait as
-    /// their group coordinators.
+    /// Recently fenced brokers. A transactional librdkafka producer may still wait for one of them
+    /// as its group coordinator.
     pub lost_coordinators: LostCoordinators,
     /// New partitions whose logs are still being opened. Requests wait for these logs.
     pub new_logs: NewLogs,

@@ -18,9 +18,11 @@ use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How often the coordinator is asked for one request. Then the producer has to retry.
+/// The most times that the coordinator is asked for one request. After that, the producer has to
+/// retry.
 const ROUNDS_MAX: usize = 5;
-/// The pause after CONCURRENT_TRANSACTIONS. Apache Kafka's coordinator gives that answer at once, and does not wait.
+/// The pause before the coordinator is asked again after CONCURRENT_TRANSACTIONS. Apache Kafka's
+/// coordinator returns that error at once, and does not wait for the previous transaction to end.
 const BACKOFF: Duration = Duration::from_millis(20);
 /// How long a request waits for a coordinator while other requests wait for its memory. Then the producer has to retry.
 const CROWDED_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -104,7 +106,8 @@ pub async fn verify(
             if is_confirmed {
                 results[at] = Ok(());
             } else {
-                open.push(at); // A marker has arrived meanwhile.
+                // A transaction marker or a new leader epoch has voided the answer, so ask again.
+                open.push(at);
             }
         }
         if open.is_empty() {

@@ -61,9 +61,10 @@ pub struct Committer {
     /// other logs are.
     retry_at: Cell<Instant>,
     stopped: Cell<bool>,
-    /// Held by the lane that takes the next group for the journal. If writes overlap, that lane offers it to the others early.
+    /// The *turn*: only the lane that holds this permit may take the next group for the journal. If
+    /// writes overlap, that lane offers the turn to the other lanes before its write has ended.
     journal_turn: Semaphore,
-    /// When the next write to the journal may begin beside others.
+    /// The earliest time at which the next journal write may begin while others are in flight.
     journal_due: Cell<Instant>,
     /// Whether the last group for the segments began while another one was in flight.
     segments_overlapped: Cell<bool>,
@@ -77,7 +78,8 @@ struct Queue {
     /// Logs whose preparation has ended (`preparation.rs`), and that wait to join a group.
     prepared: RefCell<Vec<Member>>,
     wake: Notify,
-    /// The turn of a lane that is writing. Another lane gets it only once there is work, so a lone write wakes no second lane.
+    /// The `journal_turn` permit, if the lane that is writing has offered it to the other lanes. It
+    /// is released only when a log is queued, so a single write wakes no second lane.
     offered_turn: Cell<Option<Permit>>,
     running_groups: Cell<usize>,
     running_logs: Cell<usize>,
@@ -121,7 +123,7 @@ struct Lane {
     logs: Vec<Rc<Inner>>,
     members: Vec<Member>,
     pieces: Vec<Piece>,
-    /// Of [`Committer::journal_turn`].
+    /// The permit of [`Committer::journal_turn`], while this lane holds it.
     turn: Option<Permit>,
 }
 
@@ -146,7 +148,8 @@ pub struct CommitStats {
     pub switches: u64,
     /// Segments flushed.
     pub flushes: u64,
-    /// Nanoseconds from taking a group to its last report, summed.
+    /// The sum of the groups' durations, each from its start until its last log is reported
+    /// durable.
     pub nanos: u64,
     /// The nanoseconds of the slowest group.
     pub nanos_max: u64,
@@ -178,7 +181,8 @@ impl Committer {
             allocating: Semaphore::new(at_once),
             preparations: Preparations::new(at_once),
             routing: RefCell::new(Routing::new(config.routing)),
-            // With the page cache, the kernel may report the error of one synchronous write to another (fsyncgate).
+            // Without direct I/O, journal writes never overlap: the kernel may report the error of
+            // one synchronous write to another one (fsyncgate).
             to_journal: Queue::new(if config.direct_io { slow } else { Duration::MAX }),
             to_segments: Queue::new(slow),
             full: RefCell::default(),
@@ -242,7 +246,8 @@ impl Committer {
         *self.stats.borrow()
     }
 
-    /// When the oldest running group or preparation began. A disk that hangs never ends the group, so [`Committer::stats`] does not show it.
+    /// When the oldest running group commit or file preparation began. This shows a disk that
+    /// hangs. [`Committer::stats`] does not, because it counts only groups that have ended.
     pub fn running_since(&self) -> Option<Instant> {
         self.meter.running_since()
     }
@@ -354,8 +359,9 @@ impl Committer {
         lane.members.append(&mut queue.prepared.borrow_mut());
     }
 
-    /// Whether a group for the segments may begin. A second group costs the disk another flush. So on a fast drive it begins only
-    /// under load, and once it has as many logs as the first.
+    /// Whether a group for the segments may begin. A second group in flight costs the disk another
+    /// flush. So on a fast drive, a second group begins only under load, and only once it has as
+    /// many logs as the running one.
     fn may_write_segments(&self) -> bool {
         let queue = &self.to_segments;
         let (queued, prepared) = (queue.logs.borrow(), queue.prepared.borrow());
@@ -389,8 +395,8 @@ impl Committer {
         queue.running_groups.update(|groups| groups + 1);
         queue.running_logs.update(|running| running + logs);
         let bytes = lane.members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
-        // The metadata log's commits are not reported to the drive. They happen twice a second even
-        // on an idle node, and must not slow down consumers that read from disk.
+        // The drive's I/O scheduling is not told of the metadata log's commits. They happen twice a
+        // second even on an idle node, and must not slow down consumers that read from disk.
         let _committing = (!log.is_apart()).then(|| shard.config.dirs[at].drive().commit(bytes));
         let groups_max = if others < FAST_GROUPS { FAST_GROUPS } else { 2 * GROUPS_MAX };
         let files_at_once = shard.config.open_files_max.div_ceil(groups_max);

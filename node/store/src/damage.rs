@@ -29,7 +29,7 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The longest pause between two repairs. It is long, because a repair reads the whole segment.
 const REPAIR_PAUSE_MAX: Duration = Duration::from_mins(5);
 
-/// Records that a log has, and cannot read.
+/// Records of a log that cannot be read from disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
     /// The file of their segment.
@@ -77,7 +77,8 @@ pub(crate) struct Outcome {
 }
 
 impl ReadError {
-    /// Whether the disk has returned other bytes than it was given, or none.
+    /// Whether the error shows damage: a read has failed or returned wrong bytes, or the segment's
+    /// file is gone.
     fn is_damage(&self) -> bool {
         self.is_missing_file()
             || matches!(
@@ -227,7 +228,8 @@ impl Inner {
             state.damaged.0.remove(&base);
             state.cleaning.try_again();
         } else if let Some(offset) = outcome.unreadable {
-            // The offset that was found first may be readable by now.
+            // Keep the offset that the repair has found unreadable. The one that was found first
+            // may be readable by now.
             let check = Some(Attempts::from_now());
             let known = state.damaged.0.get(&base);
             let mut repair = known.map_or_else(Attempts::from_now, |it| it.repair);

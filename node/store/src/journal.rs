@@ -1,8 +1,11 @@
 //! The journal of one committer: one write makes small groups of many logs durable.
 //!
-//! A group of thirty small batches for sixteen logs costs sixteen writes and sixteen flushes in their segments,
-//! and one write here. The segments are written later, in large pieces. The files take turns. When half of the journal
-//! is used, it gets another file (`journal/growth.rs`), or its full files are emptied (`journal/settle.rs`).
+//! Thirty small batches for sixteen logs cost sixteen writes and sixteen flushes in their segments,
+//! but only one write here. The segments are written later, in large pieces. After a crash, a
+//! *replay* copies the journal's batches into their segments. The journal has several files, which
+//! are used in turn. When half of the journal is used, it gets another file (`journal/growth.rs`),
+//! or its full files are *emptied*: their batches are flushed in their segments
+//! (`journal/settle.rs`).
 //!
 //! Invariants:
 //! - A file is used again only when all its batches are flushed in their segments. A *frame* is the
@@ -59,7 +62,8 @@ const GROUPS_BEFORE: u32 = 8;
 const ZERO_STEP_BYTES: u64 = 256 << 10;
 /// How long until logs that could not be flushed are tried again.
 const EMPTY_RETRY: Duration = Duration::from_secs(1);
-/// How long a shutdown waits for a file to be emptied for a log that is truncated or moved.
+/// How long a truncation or a move of a log keeps waiting for the journal's files to be emptied,
+/// once a shutdown has begun.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 /// How long until the next attempt to make a file for which there was no space.
 const PREPARE_RETRY: Duration = Duration::from_mins(1);
@@ -246,8 +250,9 @@ impl Journal {
         }
     }
 
-    /// Returns once no file has records of a deleted log of this partition. A replica that moves away and comes back has the same
-    /// topic id, so a replay would write them into its new log.
+    /// Waits until no journal file has records of a deleted log of this partition. A replica that
+    /// is reassigned away and back has the same topic id, so a replay would write the old records
+    /// into its new log.
     pub async fn release_deleted(
         self: &Rc<Self>,
         id: PartitionId,
@@ -326,7 +331,8 @@ impl Journal {
         }
     }
 
-    /// Adds an empty frame to a file. Without it, damage to its last appends would look like a torn write.
+    /// Appends an empty frame to a journal file, which records that the earlier frames are durable.
+    /// Without that frame, a replay would take damage to the last appends for a torn write.
     async fn confirm(self: Rc<Self>, at: usize, generation: u64) {
         let _writing = self.lock(at).await;
         let goes_on = |file: &JournalFile| file.generation == generation && !file.emptying;
@@ -353,18 +359,19 @@ impl Journal {
         };
         if let Err(error) = file.write_at(vec![frame(stamp)], position).await {
             self.give_way(error);
-            return false; // The next frame takes its place.
+            return false; // The position stays, so the next frame overwrites this one.
         }
         if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
             file.frames += 1;
             file.settled = file.frames;
             file.position += PAGE_BYTES as u64;
         }
-        self.dir.failure().is_none() // After another write has failed, a success proves nothing.
+        // After another write in this directory has failed, the disk may have dropped this one too.
+        self.dir.failure().is_none()
     }
 
-    /// Starts a task that writes and flushes the file's batches in their segments. After that and
-    /// `pause`, the file is free.
+    /// Starts a task that *empties* a journal file: it writes and flushes the file's batches in
+    /// their segments. The file can be used again `pause` after that.
     fn empty(self: &Rc<Self>, at: usize, pause: Duration) {
         if std::mem::replace(&mut self.books.borrow_mut().files[at].emptying, true) {
             return;
@@ -377,7 +384,7 @@ impl Journal {
             loop {
                 let logs: Vec<(Rc<Inner>, Offset)> = match journal.books.borrow().files.get(at) {
                     Some(file) => file.logs.values().cloned().collect(),
-                    None => return, // Closed.
+                    None => return, // The journal is closed.
                 };
                 let left = journal.settle(logs).await;
                 if journal.books.borrow().closed {
@@ -396,16 +403,16 @@ impl Journal {
         });
     }
 
-    /// Moves the batches of logs that have gone offline from a journal file to a file for the next
-    /// start. The other logs need the journal file to become empty. Returns `false` if that is not
-    /// possible now.
+    /// Copies the batches of offline logs from a journal file to a separate file, which the next
+    /// start replays. Otherwise the journal file could never be reused for the other logs. Returns
+    /// `false` if that is not possible now.
     async fn set_aside(&self, at: usize, logs: &[Rc<Inner>]) -> bool {
         let is_offline = |log: &Rc<Inner>| matches!(log.state.borrow().health, Health::Failed(_));
         if self.dir.failure().is_some() || !logs.iter().all(is_offline) {
             return false;
         }
         let path = self.books.borrow().files.get(at).map(|file| file.path.clone());
-        let Some(path) = path else { return false }; // Closed.
+        let Some(path) = path else { return false }; // The journal is closed.
         let name = |log: &Rc<Inner>| {
             let PartitionId { topic, index } = log.partition;
             (log.topic.to_string(), index, topic)
@@ -429,11 +436,11 @@ impl Journal {
     /// if the disk had no space for that.
     async fn use_again(&self, at: usize) -> bool {
         let file = self.books.borrow().files.get(at).map(|file| file.file.clone());
-        let Some(file) = file else { return true }; // Closed.
+        let Some(file) = file else { return true }; // The journal is closed.
         let begun = async {
             self.begin_use(at, &file).await?;
-            // Clear the old frames only after the new first frame has made them invalid. Before
-            // that, a gap among them would look like damage.
+            // Erase the old frames only after the new first frame has made them invalid. Before
+            // that, a replay would take a gap among them for damage.
             self.clear(at, &file).await
         };
         match begun.await {
@@ -466,7 +473,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes the frames of earlier uses, if the file is to give its space back or to be erased.
+    /// Removes the frames of the file's earlier uses: shrinks the file if it must free its disk
+    /// space, or overwrites them with zeros if they must be erased.
     async fn clear(&self, at: usize, file: &File) -> io::Result<()> {
         let plan = |file: &JournalFile| (file.is_to_give_back, file.is_to_erase, file.used);
         let plan = self.books.borrow().files.get(at).map(plan);

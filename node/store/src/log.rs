@@ -29,7 +29,7 @@ pub trait Watcher {
     /// The disk is full. Waiting batches are written once there is space. A producer that cannot
     /// wait may be told that the outcome is unknown.
     fn stalled(&self, _error: &StorageError) {}
-    /// The log is in another log directory now: see [`Log::move_to`].
+    /// The log has moved to another log directory: see [`Log::move_to`].
     fn moved(&self) {}
     /// Retention or [`Log::advance_log_start`] has raised the log start offset.
     fn start_raised(&self) {}
@@ -112,7 +112,8 @@ impl Log {
         self.0.state.borrow_mut().core.note_refusal(header, epoch);
     }
 
-    /// Shows the simulator the batches that wait for the next group, each with its base offset and leader epoch.
+    /// Calls `look` with the base offset, leader epoch and bytes of each batch that waits for the
+    /// next group commit. The simulator uses this.
     pub fn show_waiting(&self, mut look: impl FnMut(Offset, LeaderEpoch, &[u8])) {
         for batch in self.0.state.borrow().waiting() {
             look(batch.base, batch.epoch, &batch.bytes);
@@ -167,7 +168,8 @@ impl Log {
         self.0.disk().room.has_room()
     }
 
-    /// If there is no room: since when the disk of the log's directory has stalled.
+    /// If the bytes that wait for the log's disk are at their limit: since when that disk has
+    /// stalled. Otherwise `None`.
     pub fn no_room_since(&self) -> Option<Instant> {
         self.0.disk().room.stalled_since(self.0.log_dir().progress())
     }
@@ -228,7 +230,7 @@ impl Log {
     pub fn reconfigure(&self, config: Arc<LogConfig>) {
         self.0.state.borrow_mut().core.reconfigure(config);
         self.0.follow_cleanup_policy();
-        self.0.queue(); // A stronger mode may ask for a flush.
+        self.0.queue(); // A stronger durability mode may require a flush.
     }
 
     /// The configs in force.

@@ -165,7 +165,8 @@ impl Log {
         Ok(out)
     }
 
-    /// Extends a read from disk up to `bytes_max`, by further reads from disk. An error ends it: the next read reports the error.
+    /// Extends a read from disk up to `bytes_max`, by further reads from disk. An error only ends
+    /// the extension, because the next read reports it.
     async fn read_more(&self, out: &mut ReadOut, below: Offset, bytes_max: usize) {
         while out.bytes > 0
             && out.bytes + READ_BYTES_MIN <= bytes_max
@@ -184,7 +185,8 @@ impl Log {
         }
     }
 
-    /// As `read`, for a task that already holds an activity for which a truncation waits.
+    /// As `read`, for a task that already holds an `Activity` which blocks truncations. So this
+    /// read needs no `Activity::Read` of its own.
     pub(crate) async fn read_on(&self, from: Offset, below: Offset) -> Result<ReadOut, ReadError> {
         match self.glance(from, below, READ_BYTES_MAX, true)? {
             Glance::Read(out) => Ok(out),
@@ -228,7 +230,7 @@ impl Log {
     async fn read_stored(&self, wanted: Wanted) -> Result<ReadOut, ReadError> {
         let from = wanted.from;
         let read = loop {
-            // The disk has nothing yet from `written` on.
+            // Batches from the offset `written` on are not in their segment yet.
             let written = self.0.state.borrow().ends.written();
             let stored = Wanted { below: wanted.below.min(written), ..wanted };
             match self.0.read_disk(stored).await {
@@ -250,7 +252,8 @@ impl Log {
             match self.glance(written, below, bytes_max, at_least_one) {
                 Ok(Glance::Read(out)) if out.bytes == 0 => break Ok(ReadOut { next: from, ..out }),
                 Ok(Glance::Read(out)) => break Ok(out),
-                Ok(Glance::Wanted(_)) => {} // It was written meanwhile.
+                // The batch was written to disk meanwhile, so read the disk again.
+                Ok(Glance::Wanted(_)) => {}
                 Err(error) => break Err(error),
             }
         };
@@ -361,7 +364,8 @@ impl Inner {
         let mut is_index_believed = true;
         loop {
             if place.position >= place.limit {
-                // A gap at the segment's end: what is wanted comes first in the next one.
+                // The segment ends with a gap in the offsets, so the wanted batch is the first of
+                // the next segment.
                 Box::pin(self.check_end(place.base)).await?;
                 let next = place.next.filter(|next| *next < wanted.below);
                 let Some(next) = next else { return Ok(None) };
@@ -491,7 +495,8 @@ impl Inner {
         drop(permit);
         self.log_dir().progress().count_read();
         if self.is_closed() {
-            return Err(ReadError::Closed); // Its path may be another log's by now.
+            // A new log may have the same path by now, so the bytes may not be this log's.
+            return Err(ReadError::Closed);
         }
         let read = result.map_err(StorageError::io(Action::Read, &self.log_path(base)));
         if let Err(error) = &read
@@ -517,7 +522,8 @@ impl Inner {
     }
 
     pub fn corrupt(&self, base: Offset, position: u64, offset: Offset) -> ReadError {
-        self.shard.reads.borrow_mut().forget(self.id, Some(base)); // The next read may get other bytes.
+        // Drop the segment's cached bytes, because the next read from disk may return intact ones.
+        self.shard.reads.borrow_mut().forget(self.id, Some(base));
         let path = self.log_path(base);
         if self.has_segment(base) {
             self.damage.tell(|left_out| {

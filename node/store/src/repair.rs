@@ -1,8 +1,10 @@
 //! Repairs a damaged segment with batches of other replicas: performs what `flowstone_log::repair` decides.
 //!
-//! The segment is read from front to back. Each hole whose own bytes another replica has is restored in place, so that needs no
-//! free space, and does not depend on other holes. Batches that are compacted differently need a new segment
-//! (`cleaning/substitute.rs`). So does a lost end: the rest of a file that is shortened or missing, or behind a hole too large to hold.
+//! The segment is read from front to back. A *hole* is a range of damaged bytes. If another replica
+//! has the same batches, the hole is overwritten in place, which needs no free space, and does not
+//! depend on other holes. If that replica is compacted differently, a new segment is written
+//! (`cleaning/substitute.rs`). A *lost end* needs a new segment too. It is the rest of a file that
+//! is shortened or missing, or everything from a hole that is too large for the memory.
 //!
 //! Invariants:
 //! - A restore changes no intact byte. So a crash leaves each sector as it was, or mended.
@@ -129,7 +131,8 @@ impl<S: Sources> Repair<'_, S> {
         if let Some(hole) = &mut lost_end {
             let offsets = hole.offsets.clone();
             self.note_unreadable(&offsets);
-            // Before anything is written: usually, the first step shows whether a replica can help.
+            // Fetch the first batches before anything is written. That usually shows whether any
+            // replica has the lost records.
             let first = self.step_of(hole).await?;
             mended.push((offsets, first.1));
             substitutes.push(first);
@@ -153,8 +156,9 @@ impl<S: Sources> Repair<'_, S> {
         Ok(())
     }
 
-    /// Restores the holes that need no new segment, and adds the others to `substitutes`. Returns the position and the offset at
-    /// which a lost end begins.
+    /// Overwrites the damaged ranges (*holes*) that can be repaired in place, and adds the others
+    /// to `substitutes`. If the segment's end is lost, returns the position and the offset at which
+    /// the loss begins.
     async fn mend_holes(
         &mut self,
         file: &File,
@@ -220,7 +224,8 @@ impl<S: Sources> Repair<'_, S> {
         }
     }
 
-    /// Fetches the first batches of a lost end. The hole is behind them afterwards, and has no offsets after the last step.
+    /// Fetches the next batches of a segment's lost end, and advances `hole` past them. After the
+    /// last step, `hole.offsets` is empty.
     async fn step_of(&self, hole: &mut Hole) -> Result<(Substitute, NodeId), Unrepaired> {
         let (Mend::Substitute { batches, compacted_below }, from) =
             self.find_stand_in(hole).await?
@@ -286,7 +291,8 @@ impl<S: Sources> Repair<'_, S> {
         let Some((first, last)) = pairs().position(differs).zip(pairs().rposition(differs)) else {
             return Ok(());
         };
-        // The kernel need not read a page that is written whole. So a sector that cannot be read is replaced too.
+        // Write whole pages, which the kernel need not read first. So an unreadable sector is
+        // replaced too.
         let skip = hole.position as usize % PAGE_BYTES;
         let start = ((skip + first) / PAGE_BYTES * PAGE_BYTES).saturating_sub(skip);
         let end = ((skip + last + 1).next_multiple_of(PAGE_BYTES) - skip).min(batches.len());
@@ -295,7 +301,7 @@ impl<S: Sources> Repair<'_, S> {
         let _step = self.unless_outdated(log.tasks.begin(Activity::PassStep)).await?;
         let _swap = log.tasks.begin(Activity::Swap).await;
         self.check()?;
-        // Without direct I/O, which writes only whole pages, and could lengthen the file.
+        // Direct I/O is not used here: it writes only whole pages, and so could lengthen the file.
         let (path, options) = (log.log_path(base), OpenOptions { write: true, ..<_>::default() });
         let file =
             File::open(&path, options).await.map_err(StorageError::io(Action::Open, &path))?;

@@ -1,8 +1,10 @@
-//! Sealed segments whose file was cut between two batches, emptied or removed. Only their indexes tell that from a gap which
-//! compaction has left (`flowstone_log::repair::IndexedEnd`).
+//! Detects sealed segments whose file was cut between two batches, emptied or removed. Only the
+//! segment's indexes distinguish such a loss from a gap that compaction has left
+//! (`flowstone_log::repair::IndexedEnd`).
 //!
-//! Invariant: index files that show a loss stay as they are while another replica may have the records. So a restart finds the loss
-//! again, and whoever passes a gap at a segment's end calls [`Inner::check_end`].
+//! Invariant: index files that show a loss are not rebuilt while another replica may have the
+//! records, so a restart finds the loss again. All code that skips a gap at a segment's end calls
+//! [`Inner::check_end`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +24,8 @@ use crate::log::Inner;
 use crate::scan::SegmentScan;
 
 impl Inner {
-    /// Fails if the segment at `base` has lost its end. Without another replica, the loss is accepted, as in Kafka.
+    /// Fails if the file of the segment at `base` has lost its last batches. If the partition has
+    /// no other replica, the loss is accepted, as in Kafka.
     pub async fn check_end(self: &Rc<Self>, base: Offset) -> Result<(), ReadError> {
         if !self.has_segment(base) || !self.state.borrow().is_stored(base) {
             return Ok(());
@@ -43,7 +46,8 @@ impl Inner {
     }
 }
 
-/// Reads the index files of the segment at `base`, of the partition at `path`. A file that cannot be read tells nothing.
+/// Reads where the segment at `base` should end, from its index files in the partition directory
+/// `path`. An index file that is permanently unreadable counts as empty.
 pub(crate) async fn indexed_end(path: &Path, base: Offset) -> Result<IndexedEnd, StorageError> {
     let read = async |kind| {
         let file = path.join(segment_file(base, kind));
@@ -56,9 +60,11 @@ pub(crate) async fn indexed_end(path: &Path, base: Offset) -> Result<IndexedEnd,
     Ok(IndexedEnd::decode(base, &index, &times))
 }
 
-/// Gives an empty file to each segment of which only the indexes are left, and returns those files. `start` is the local start.
+/// Creates an empty `.log` file for each segment of which only the indexes are left, and returns
+/// those files. `start` is the local log start offset.
 ///
-/// Retention and truncation leave such indexes too, but only before the first segment and behind the last one.
+/// Retention and truncation can leave such indexes too, but only before the first segment or after
+/// the last one. Those indexes are ignored.
 pub(crate) async fn create_missing(
     path: &Path,
     files: &[recovery::Found],

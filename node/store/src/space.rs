@@ -26,9 +26,10 @@ use crate::store::Shard;
 const MEASURE_PAUSE: Duration = Duration::from_millis(900);
 /// With less free space, a disk counts as full.
 const FULL_BYTES: u64 = 16 << 20;
-/// A step on a full disk keeps waiting as long as the shards give some space back within this time.
+/// A file operation on a full disk waits this long for the shards to free preallocated space. The
+/// time starts again whenever some space comes back.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often such a step checks whether space has come back.
+/// How often a file operation on a full disk checks whether space has come back.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The pause after a shard has given space back, before it checks all its logs again.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
@@ -50,7 +51,7 @@ struct Books {
     measure_at: Instant,
 }
 
-/// Which space the shards must give back.
+/// Which preallocated disk space the shards must free.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recall {
     /// The space that a log has allocated ahead beyond its fair part.
@@ -62,7 +63,9 @@ pub(crate) enum Recall {
 impl Books {
     fn recall(&self, recall: Recall) {
         for shard in &self.shards {
-            let _ = shard.send(recall); // The shard has a recall already. This one is repeated if it stays necessary.
+            // If the shard has a recall pending, this one is dropped. It is repeated if still
+            // necessary.
+            let _ = shard.send(recall);
         }
     }
 }
@@ -105,7 +108,8 @@ impl SpaceOwner {
         ledger.free = ledger.free.saturating_sub(bytes);
     }
 
-    /// Notes that the disk has refused an allocation. Nothing is granted before the next measurement.
+    /// Notes that the disk has refused an allocation. No space is preallocated until the free space
+    /// is measured again.
     pub fn refused(&self) {
         self.books().ledger.free = 0;
     }
@@ -138,13 +142,13 @@ impl LogDir {
         }
     }
 
-    /// Recalls all space. Returns whether some has come back since the counter `Books::returns` had
-    /// the value `returns`.
+    /// Asks all shards to free their preallocated space and their journals. Returns whether some
+    /// space has come back since the counter `Books::returns` had the value `returns`.
     async fn take_back(&self, returns: u64) -> bool {
         self.space().refused();
         loop {
-            // Read the journals' size before `returns`, because a journal counts its return before
-            // it reports its new size.
+            // Read the journals' size before the counter `returns`. A journal that frees space
+            // increments the counter first, so the freed space cannot be missed in both.
             let journal_bytes = self.journal_sizes().total();
             {
                 let mut books = self.space().books();
@@ -189,7 +193,9 @@ impl LogDir {
         drop(books);
         let dir = self.clone();
         spawn(async move {
-            let _ = dir.measure_space().await; // The last figure stays. Writes report a disk that fails.
+            // After an error, the last measurement stays in force. A failing disk is reported by
+            // the writes.
+            let _ = dir.measure_space().await;
             dir.space().books().measure_at = now().after(MEASURE_PAUSE);
         });
     }
@@ -227,6 +233,7 @@ async fn answer(shard: Weak<Shard>, at: usize, mut recalls: Mailbox<Recall>) {
         shard.give_back(at, recall).await;
         drop(shard);
         sleep(ROUND_PAUSE).await;
-        recalls.try_recv(); // This round has probably served a recall that came meanwhile.
+        // Drop a recall that arrived meanwhile, because this round has probably served it.
+        recalls.try_recv();
     }
 }

@@ -22,11 +22,13 @@ use flowstone_types::{Instant, LeaderEpoch, Offset};
 use crate::pages::Pages;
 use crate::read::ReadOut;
 
-/// A commit that has run for this long may hang.
+/// A commit that has run for this long may be hanging, so batches that wait behind it are copied
+/// out of their requests.
 const SLOW_COMMIT: Duration = Duration::from_millis(10);
 /// A log counts as having readers for this long after a read.
 const READ_LASTS: Duration = Duration::from_mins(1);
-/// A run up to this size is small: about half of it is padding, or repeats the run before.
+/// A run up to this size is small: about half of its memory is padding, or repeats the end of the
+/// previous run.
 const SMALL_BYTES_MAX: usize = 2 * PAGE_BYTES;
 /// The largest buffer in which a run of small batches grows.
 const GROWING_BYTES_MAX: usize = 32 << 10;
@@ -48,7 +50,8 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// The batch, as it waits behind a commit that began at `commit`. It is copied out if the wait may be long.
+    /// Prepares the batch for a wait behind the running commit, which began at `commit`. If that
+    /// commit is slow, the batch is copied, so that it does not keep its whole request in memory.
     pub fn behind(mut self, commit: Option<Instant>) -> Self {
         if commit.is_some_and(|began| began.after(SLOW_COMMIT) <= turn_began()) {
             self.copy_out();
@@ -335,7 +338,8 @@ impl Tail {
         let to = self.runs.len().min(from + WRITE_RUNS_MAX);
         let (first, last) = (self.runs.get(from)?, &self.runs[to - 1]);
         assert!((first.pages_at..first.end).contains(&position), "the run continues its segment");
-        // A run that has grown in place may begin with a page that the segment has whole.
+        // A run that has grown in place may begin with pages that are completely written. Those are
+        // skipped.
         let at = page_of(position);
         let mut taken_to = at;
         let mut parts = Vec::with_capacity(to - from);
@@ -373,7 +377,8 @@ impl Tail {
         }
     }
 
-    /// The bytes of the page that holds `position` of `segment`, up to it, if the last run has them.
+    /// The bytes of `segment` from the start of the page that holds `position`, up to `position`.
+    /// `None` unless the last run ends there.
     pub fn page_before(&self, segment: Offset, position: u64) -> Option<Bytes> {
         let last = self.runs.back()?;
         if last.segment != segment || last.end != position {
@@ -427,7 +432,8 @@ impl Tail {
             out.push(&found, run.memory(), |it| run.pages.slice(at + it.start..at + it.end));
             match found.end {
                 CutEnd::Enough => break,
-                CutEnd::Window(_) => {} // All of this run: on with the next.
+                // The read has taken all of this run, and continues with the next.
+                CutEnd::Window(_) => {}
                 CutEnd::NoBatch => {
                     unreachable!("a run holds what was checked before it was appended")
                 }

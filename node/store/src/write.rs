@@ -93,7 +93,7 @@ impl State {
         self.writer.built - self.writer.position
     }
 
-    /// Whether the first thing that waits is a batch, and not the end of a segment.
+    /// Whether the first entry of `pending` is a batch, and not the end of a segment.
     pub fn begins_with_batch(&self) -> bool {
         matches!(self.pending.front(), Some(Pending::Batch(_)))
     }
@@ -173,7 +173,8 @@ impl Inner {
             };
             let mut state = self.state.borrow_mut();
             let count = count.min(state.next_run(0).0);
-            // The segment's allocated space may have been recalled during the read (`space.rs`).
+            // During the read, a full disk may have taken the segment's preallocated space back
+            // (`space.rs`).
             if count > 0 && state.has_space_for(bytes as u64) {
                 let run = state.new_run(&before, count);
                 self.note_built(&mut state, &run, count);
@@ -185,8 +186,8 @@ impl Inner {
     /// Notes that `run` has the first `count` batches that wait.
     fn note_built(&self, state: &mut State, run: &Run, count: usize) {
         state.pending.drain(..count);
-        // Batches from before a full disk no longer count in `room_waiting`, because `trouble` has
-        // released them.
+        // Batches that were queued before the disk became full no longer count in `room_waiting`,
+        // because `trouble` has released their bytes.
         let bytes = run.len().min(state.room_waiting);
         state.room_waiting -= bytes;
         state.room_in_flight += bytes;
@@ -218,7 +219,8 @@ impl Inner {
         Ok(buffer.freeze().slice(..in_page))
     }
 
-    /// Makes the names of the log's files durable. A file's name must be there before anything is written to it.
+    /// Makes the directory entries of the log's files durable. A file's entry must be durable
+    /// before anything is written to the file.
     pub async fn keep_names(&self) -> Result<(), StorageError> {
         if self.state.borrow().is_home_durable {
             return flush_names(&self.path()).await;
@@ -269,7 +271,8 @@ impl Inner {
                 StorageError::io(Action::Write, &self.log_path(unwritten.segment))(error)
             })?;
             if reach == Reach::StableStorage {
-                // After another flush in this directory has failed, a success proves nothing.
+                // After another flush in this directory has failed, the disk may have dropped this
+                // write too.
                 self.dir_failure().map_or(Ok(()), Err)?;
             }
             let mut state = self.state.borrow_mut();
@@ -302,14 +305,15 @@ impl Inner {
     pub async fn flush(self: &Rc<Self>) -> Result<(), StorageError> {
         let _flushing = self.tasks.begin(Activity::Flush).await;
         if self.is_closed() {
-            return Ok(()); // Its path may be another log's by now.
+            return Ok(()); // A new log may have the same path by now.
         }
         let (Writer { base, created, .. }, written) = {
             let state = self.state.borrow();
             state.must_go_on()?;
             (state.writer, state.ends.written())
         };
-        // The segment may have ended while this waited. It was flushed then, and the next one has no file yet.
+        // The segment may have been sealed while this task waited. That has flushed it, and the
+        // next segment has no file yet.
         let opened =
             if created { self.shard.file(self, base, false).await.map(Some) } else { Ok(None) };
         // The file could not be opened for a temporary reason. No flush has failed, so it is tried
@@ -322,7 +326,8 @@ impl Inner {
             }
             Err(error) => Err(error),
         };
-        // After another flush in this directory has failed, a success proves nothing.
+        // After another flush in this directory has failed, the disk may have dropped these writes
+        // too.
         let result = self.dir_failure().map_or(result, Err);
         match &result {
             Ok(()) => self.flushed(written),
@@ -336,8 +341,8 @@ impl Inner {
     /// flushed. With `overlaps`, the next group's write may begin during this flush.
     pub async fn write_through(self: &Rc<Self>, overlaps: bool) -> Result<bool, StorageError> {
         let writing = self.tasks.begin(Activity::Write).await;
-        // A synchronous write saves a round trip through the shard, and the kernel needs none of
-        // its few workers for fdatasync.
+        // One synchronous write replaces a write and an fdatasync. That saves a round trip through
+        // the shard's event loop, and one of the kernel's few io_uring worker threads.
         if !overlaps
             && self.state.borrow().may_write_synchronously()
             && let Some(_flushing) = self.tasks.try_begin(Activity::Flush)
@@ -414,8 +419,8 @@ impl Inner {
     }
 
     /// Ends a segment. It is flushed first in every durability mode, so a later segment proves that
-    /// this one is complete. If a gap in the offsets follows, the file is also cut to the end of
-    /// its batches. After trailing zeros, recovery would take the missing offsets for lost records.
+    /// this one is complete. If a gap in the offsets follows, the file's trailing zeros are also
+    /// cut off. With those zeros, recovery would take the missing offsets for lost records.
     async fn end_segment(self: &Rc<Self>, sealed: &Rc<Sealed>) -> Result<(), StorageError> {
         let _allocating = self.tasks.begin(Activity::Allocate).await;
         self.write().await?;
@@ -487,7 +492,8 @@ impl Inner {
                     batch.copy_out();
                 }
             }
-            // What waits here keeps no one else from writing.
+            // Release this log's bytes from the disk's limit on waiting bytes, so that they do not
+            // block other logs.
             let waiting = state.room_waiting + state.room_in_flight;
             (state.room_waiting, state.room_in_flight) = (0, 0);
             drop(state);

@@ -173,7 +173,8 @@ impl Random<'_> {
     }
 
     fn id(&mut self) -> Uuid {
-        const DRAWS_MAX: usize = 1000; // One in 64 is refused, because its text starts with a dash.
+        // One random id in 64 is refused, because its base64 text starts with a dash.
+        const DRAWS_MAX: usize = 1000;
         let mut draw = || {
             let bits = (u128::from((self.0)()) << 64) | u128::from((self.0)());
             Uuid::from_random(bits.to_be_bytes())

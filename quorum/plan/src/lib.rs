@@ -1,5 +1,6 @@
-//! The plan of a command that replaces the state of a topic: `mirror return`, `mirror promote`, a
-//! restore or a repair.
+//! Lists what a command would change if it replaces the state of a topic: `mirror return`,
+//! `mirror promote`, a restore or a repair. That list is the command's *plan*, with one row for
+//! each difference.
 //!
 //! The command describes the topic before and after, and [`differences`] compares the two. Pure.
 //!

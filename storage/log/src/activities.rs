@@ -1,7 +1,8 @@
 //! Which tasks of one log exclude each other.
 //!
-//! A task asks for an activity, waits until it may begin, and ends it. A new kind of task needs a variant and its rows in
-//! `CONFLICTS`. A task that runs one activity inside of another adds that to the test for deadlocks.
+//! A task asks for an activity, waits until it may begin, and ends it. A new kind of task needs a
+//! variant and its rows in `CONFLICTS`. If a task runs one activity inside another, that nesting
+//! must be added to the test for deadlocks.
 
 use Activity::{
     Allocate, Close, Commit, Exclusive, Flush, Move, Pass, PassStep, Read, Repair, Retention,
@@ -38,7 +39,8 @@ pub enum Activity {
     Swap,
     /// Copies the log to another log directory.
     Move,
-    /// Holds back new work, for a truncation, the switch of a move, or closing. Earlier batches are still written.
+    /// Holds back new work during a truncation, the final switch to another log directory, or
+    /// closing. Earlier batches are still written.
     Suspend,
     /// Cuts, replaces or gives up the files of a suspended log.
     Exclusive,
@@ -48,7 +50,8 @@ pub enum Activity {
 
 const COUNT: usize = Close as usize + 1;
 
-/// The activities of a row never run at once. The right one has priority: while it waits, the left one does not begin.
+/// The two activities of a row never run at once. The right one has priority: while it waits, the
+/// left one does not begin. Each row's comment gives the reason for the conflict.
 const CONFLICTS: &[(Activity, Activity)] = &[
     (Commit, Commit),     // Batches are built and acknowledged in the order of the log.
     (Allocate, Allocate), // A late allocation would add zeros to a sealed segment.

@@ -53,8 +53,8 @@ impl Overlap {
         self.paused_writes == 0 && self.latency_nanos > self.slow_nanos
     }
 
-    /// The least time between the beginnings of overlapping writes. Writes that begin together also
-    /// end together, and a batch that arrives meanwhile would find no free lane.
+    /// The least time between the starts of overlapping writes. Writes that start together also end
+    /// together, and a batch that arrives meanwhile would have to wait for all of them.
     pub const fn spacing(&self) -> Duration {
         Duration::from_nanos(self.latency_nanos / GROUPS_MAX as u64)
     }

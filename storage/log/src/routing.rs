@@ -19,13 +19,15 @@ use flowstone_types::Instant;
 /// A *window* is one measurement. Under load, it lasts until this many times the average backlog
 /// has become durable, so that a slow disk is measured reliably too.
 const WINDOW_BACKLOGS_MIN: u128 = 2;
-/// Windows between two trials. The pause grows while the trials lose: at its longest, they take under 1 % of the time.
+/// The limits of the pause between two trials of the other route, in measurement windows. The pause
+/// grows while the trials lose. At its longest, trials take under 1 % of the time.
 const PAUSE_WINDOWS_MIN: u32 = 16;
 const PAUSE_WINDOWS_MAX: u32 = 256;
 /// How many windows a trial waits for the logs to change their route.
 const TRIAL_WINDOWS_MAX: u32 = 16;
-/// A medium write goes to its segment only if the log has at most this many times as many bytes
-/// that are only in the journal. The producer would have to wait for those bytes, too.
+/// A medium write goes to its segment only if the log's bytes that are only in the journal are at
+/// most this multiple of the write's size. Those bytes must reach the segment first, so the
+/// producer would wait for them too.
 const UNWRITTEN_FACTOR_MAX: u64 = 4;
 /// Once a log has this many bytes that are only in the journal, they are written to its segment.
 const WRITE_BACK_BYTES: u64 = 1 << 20;
@@ -82,7 +84,7 @@ pub struct DiskTotals {
     pub durable_bytes: u64,
     /// Bytes that reached their segments.
     pub written_bytes: u64,
-    /// Zeros that extended the journal.
+    /// Bytes of zeros that were written to create or extend the journal's files.
     pub zero_bytes: u64,
 }
 
@@ -143,7 +145,8 @@ impl DiskTotals {
 
     /// The work that was done: a byte counts when it is durable, and again when it is in its segment.
     ///
-    /// The journal is filled with zeros only once. They count in place of the write-back that the disk could have done meanwhile.
+    /// New journal files are filled with zeros, which is a one-time cost. So those zeros count as
+    /// progress, in place of the segment writes that the disk could have done meanwhile.
     fn progress(&self) -> u64 {
         let unwritten = self.durable_bytes.saturating_sub(self.written_bytes);
         self.durable_bytes + self.written_bytes + self.zero_bytes.min(unwritten)

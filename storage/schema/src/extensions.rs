@@ -1,6 +1,7 @@
 //! The tagged fields that Flowstone adds to Kafka's messages and metadata records (KIP-482). Apache Kafka skips them.
 //!
-//! Their numbers are far from those that Kafka gives out. A number counts only within its struct, and a released one never changes.
+//! Their tags are far above those that Kafka assigns. A tag is unique only within its struct, and
+//! never changes once it is released.
 //! docs/extensions.md is generated from this table.
 
 use alloc::string::String;

@@ -94,7 +94,8 @@ impl ProducerId {
     pub const NONE: Self = Self(-1);
 }
 
-/// Which tombstones and transaction markers a compacted log lacks. It is stored with the log.
+/// Which tombstones and transaction markers compaction has removed from a log. This state is stored
+/// with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TombstoneState {
     /// The offset after the last tombstone or marker that this log, or the log that it was copied

@@ -15,7 +15,8 @@ pub const CONTENT_BYTES_MAX: usize = 16 << 10;
 pub const RECORD_BYTES_MAX: usize = HEADER_BYTES + CONTENT_BYTES_MAX + 256;
 /// The most bytes that we add to the content of a record.
 pub const OVERHEAD_MAX: usize = HEADER_BYTES + SENT_NONCE_BYTES + TAG_LEN;
-/// With AES-GCM in TLS 1.2, each record begins with the end of its nonce.
+/// With AES-GCM in TLS 1.2, each record's payload begins with this many bytes: the explicit part of
+/// its nonce.
 const SENT_NONCE_BYTES: usize = 8;
 
 // The types of content.

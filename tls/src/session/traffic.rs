@@ -15,8 +15,8 @@ use std::ops::Range;
 /// The most consecutive records without data that a peer may send. They cost CPU time, but count
 /// against no quota.
 const RECORDS_WITHOUT_DATA_MAX: u8 = 32;
-/// A TLS 1.2 connection should close once its key may encrypt only this many more TLS records. They
-/// hold 4 GiB, for the responses that are still to be sent.
+/// A TLS 1.2 connection should close once its key may encrypt only this many more TLS records.
+/// These records hold 4 GiB, which is left for the responses that are still to be sent.
 const LAST_RECORDS: u64 = 1 << 18;
 /// The type and the length of a handshake message.
 const MESSAGE_HEADER_BYTES: usize = 4;
@@ -41,7 +41,8 @@ pub struct Traffic {
     sending: Direction,
     receiving: Direction,
     is_tls13: bool,
-    /// The most records that are sent under one key. TLS 1.2 cannot change keys, so its connection ends there.
+    /// The most records that may be sent under one key. TLS 1.2 cannot change keys, so a TLS 1.2
+    /// connection ends at this limit.
     pub records_max: u64,
     /// Whether the peer has asked for a key update. The update is sent before the next data, so
     /// that one update answers many requests.
@@ -195,7 +196,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// A record may hold several handshake messages, and parts of them. Only their headers are kept.
+    /// Handles handshake messages that arrive after the handshake. A record may hold several
+    /// messages, or parts of them. Only their headers are kept.
     fn take_messages(&mut self, mut content: &[u8]) -> Result<(), End> {
         while let Some(&first) = content.first() {
             if self.message.len() < MESSAGE_HEADER_BYTES {

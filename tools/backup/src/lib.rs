@@ -4,8 +4,9 @@
 //! a [`Host`], so they run in the command `flowstone` and in the simulator. [`Writer`] takes what was read from a cluster.
 //! [`Archive`] reads a backup, and checks every object against the [`Manifest`].
 //!
-//! Invariants: an object is stored before a manifest names it, and is deleted only after a manifest has ceased to name it.
-//! No segment, index or manifest is ever changed. So a kill at any step leaves the newest manifest whole.
+//! Invariants: an object is stored before a manifest names it, and is deleted only after a manifest
+//! has ceased to name it. No segment, index or manifest is ever changed. So if the process is
+//! killed at any step, the newest manifest still describes a complete backup.
 
 mod archive;
 mod compacted;

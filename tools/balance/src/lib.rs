@@ -23,7 +23,8 @@ pub struct Broker {
     pub id: i32,
     /// Its rack.
     pub rack: Option<String>,
-    /// The size of its disks. Brokers get bytes in proportion to it. If it is 0 for one broker, all get the same.
+    /// The size of its disks. Brokers get bytes in proportion to this size. If it is 0 for any
+    /// broker, all brokers get equal shares.
     pub disk_bytes: u64,
     /// Whether it takes part in balancing. A cordoned or fenced broker keeps its replicas and gets no others.
     pub is_active: bool,

@@ -119,7 +119,8 @@ impl Common {
         self.bootstrap_server.is_none() && self.command_config.is_none()
     }
 
-    /// Uses the node of `--node-config`, or else the packages' node if that needs credentials.
+    /// Takes the address and the credentials from the node of `--node-config`. Without that option,
+    /// takes those of the node that the deb or rpm package has installed, if it needs credentials.
     fn find_own_node(&mut self) -> anyhow::Result<()> {
         match &self.node_config {
             _ if !self.names_no_cluster() => {}
@@ -370,7 +371,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// "--help teaches by example": each command that does something has one.
+    /// Each command with positional arguments, and each benchmark, shows an example in `--help`.
     #[test]
     fn every_command_shows_an_example() {
         fn walk(command: &clap::Command, path: &str) {

@@ -24,7 +24,8 @@ pub use variables::unquoted;
 use variables::{JvmFiles, Variables};
 pub use volumes::check_directories;
 
-/// The cluster id of apache/kafka without `CLUSTER_ID`. Compose files with several nodes rely on a common default.
+/// The cluster id that the image apache/kafka uses if `CLUSTER_ID` is not set. Compose files with
+/// several nodes rely on a common default.
 const SHARED_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 
 /// The file system of the container.
@@ -97,7 +98,8 @@ pub fn plan(
     let (mut variables, mut warnings) = (Variables::new(environment), Vec::new());
     let mut settings = files::mounted(files)?;
     let is_bitnami = variables.are_bitnamis();
-    // The image itself sets this variable, for commands that format or edit that file.
+    // The image itself sets this variable, for commands that format or edit the configuration file.
+    // So it is ignored.
     variables.take("KAFKA_CONF_FILE");
     variables.take_keys(&mut settings);
     files::apply_edits(&mut settings, files)?;

@@ -19,9 +19,11 @@
 //!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
 //!
-//! `promotion.rs` and `failback.rs` change the direction of a topic. `mark.rs` has what they store in the topic's config, and `plan.rs`
-//! what the clients will find different. `return_steps.rs` decides the steps of a return, and `fork.rs` performs them.
-//! `fork.rs` copies batches with `filling.rs`, and those of a compacted topic with `refill.rs`.
+//! `promotion.rs` makes a mirror topic writable. `failback.rs` performs a *return*: the original
+//! topic becomes a mirror of the promoted one. `mark.rs` has what both store in the topic's config,
+//! and `plan.rs` what the clients will find different. `return_steps.rs` decides the steps of a
+//! return, and `fork.rs` performs them. `fork.rs` copies batches with `filling.rs`, and those of a
+//! compacted topic with `refill.rs`.
 
 mod acl_steps;
 mod acls;

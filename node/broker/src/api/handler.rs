@@ -16,7 +16,7 @@ use flowstone_wire::{ApiRequest, ReplyTo};
 use std::future::ready;
 use std::rc::Rc;
 
-/// A request's context. A handler takes `broker` only if `shard` is not enough.
+/// A request's context. A handler uses `broker` only if `shard` is not enough.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     /// The broker on the core that has received the request.
@@ -40,7 +40,7 @@ impl<'a> Call<'a> {
         call::Call { shard, client, permissions, reply_to, began }
     }
 
-    /// Throttles the client if the request has taken too much time, and encodes the response.
+    /// Charges the request's time to the client's request quota, and encodes the response.
     pub fn reply(self, response: Response) -> Pending {
         self.on_shard().reply(response)
     }
@@ -135,7 +135,8 @@ pub fn response_to<R: Handler>(response: R::Response) -> Response {
     Response::new(response, |response| without_successes(&mut R::errors(response)))
 }
 
-/// The changes for the audit log. What the client was not allowed to do is left out, because a denial has its own line.
+/// The changes for the audit log. Denied changes are left out, because each denial has its own
+/// audit line.
 pub fn changes<R: Handler>(request: &R, response: &R::Response) -> Vec<Change> {
     let Some(changes) = R::CHANGES else { return Vec::new() };
     let mut changes = changes(request, response);

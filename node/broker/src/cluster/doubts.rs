@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::warn;
 
-/// How long after `replica.fetch.wait.max.ms` the next fetch of a follower may come.
+/// A healthy follower's next fetch comes at most this much later than `replica.fetch.wait.max.ms`.
 const FOLLOWER_LATE_MAX: Duration = Duration::from_secs(1);
 /// How often the causes of doubts are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,12 +51,13 @@ impl Doubt {
     }
 }
 
-/// Checks the causes until the node stops. A controlled shutdown counts too, because the controller then moves the leaders.
+/// Checks the causes of doubts until the node stops. A controlled shutdown counts as a doubt too,
+/// because the controller then moves this broker's leaderships.
 pub async fn watch(broker: Rc<Broker>) {
     let (node, membership) = (&broker.node, broker.membership());
     let fetch_timeout = fetch_timeout(node);
-    // A network partition that has kept the controller's answers away for a whole session has
-    // stopped the followers' fetches for at least this long.
+    // If a network partition has blocked the controller's answers for a whole broker session, it
+    // has blocked the followers' fetches for at least this long.
     let of_one = session(node).saturating_sub(interval(node)).max(fetch_timeout);
     let timeouts = FetchTimeouts { of_all: fetch_timeout, of_one };
     // If several doubts apply, the first one gives the timeout and the log line.

@@ -19,7 +19,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The time from one round to the next. From 1,000 produces a second on, the rounds add at most a tenth to the followers' fetches.
+/// The time from one round to the next: at most 100 rounds a second. So from 1,000 produces a
+/// second on, the rounds add at most a tenth to the followers' fetches.
 const INTERVAL: Duration = Duration::from_millis(10);
 /// A round starts early once this many commits wait. One connection may have twice as many in
 /// flight, so the rounds do not limit its rate.
@@ -79,7 +80,7 @@ impl CommitRounds {
     fn begin_round(&self) {
         self.began.set(now());
         for (commit, asked) in self.waiting.take() {
-            // The connection may be gone. The commit is carried out all the same.
+            // The connection may have closed. The offset commit takes effect anyway.
             drop(asked.send(self.ask(commit)));
         }
     }

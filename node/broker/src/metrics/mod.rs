@@ -584,7 +584,8 @@ metrics! {
         "Transactions that this broker has aborted because of their transaction.timeout.ms." =
         |all, out| out.put(&[], all.transactions(|of| of.ended.timed_out));
 
-    // What kafka_exporter adds to Kafka's own metrics, under its names. A cluster has each series once.
+    // Metrics that kafka_exporter adds to Kafka's own, with kafka_exporter's names. Only one node
+    // of a cluster reports each series.
     Gauge "kafka_brokers" []
         "Registered brokers that are not fenced; from the active controller only." =
         |all, out| all.of_active_controller(out, all.cluster().active_brokers);
@@ -809,7 +810,7 @@ mod tests {
             assert!(counts == is_counter || KAFKAS_GAUGES.contains(&name), "{name}");
         }
     }
-    /// The alert rules and the boards that packages bring ask for nothing that is not served.
+    /// The packaged alert rules and dashboards use only metrics that exist.
     #[test]
     fn alerts_and_boards_ask_for_metrics_that_exist() {
         let texts = [

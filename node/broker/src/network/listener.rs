@@ -116,8 +116,8 @@ fn why_not_bound(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Binds, and retries while the address is in use. After a node was killed, the kernel keeps its listener for
-/// some milliseconds, because io_uring still waited on it.
+/// Binds, and retries while the address is in use. After a node was killed, the kernel keeps its
+/// listening socket for some milliseconds, because io_uring had an accept pending on that socket.
 pub async fn bind_one(address: SocketAddr, options: SocketOptions) -> std::io::Result<Listener> {
     let until = now().after(BIND_PATIENCE);
     loop {
@@ -228,8 +228,8 @@ fn for_followers(
             .filter_map(|id| Some((*id, broker_address::address(&image, *id, plan.name)?.host)))
             .collect()
     });
-    // The extra connection is the one by which a neighbouring broker detects that this broker was
-    // killed.
+    // Each other broker gets one more connection: the idle one by which it detects that this broker
+    // was killed (`cluster/neighbours.rs`).
     brokers.count(address) * (shard.node.shards_for(false).len() * CONNECTIONS_OF_A_SHARD + 1)
 }
 
@@ -246,8 +246,9 @@ async fn admit(
     let address = client.address.ip();
     let mut limit = limits.of(address);
     let here = counts.of_address(address, plan.for_controllers);
-    // The brokers' addresses are resolved in the background, so start at half of the limit, before
-    // the result is needed. A limit of 0 locks brokers out too.
+    // Brokers that replicate from this address get extra connections. Their host names are resolved
+    // in the background, so the lookup starts at half of the limit, before its result is needed. A
+    // limit of 0 locks brokers out too.
     if limit > 0 && here >= limit / 2 {
         limit += for_followers(broker, plan, brokers, address);
     }

@@ -20,13 +20,14 @@ use std::time::Duration;
 
 /// How long one batch is checked on the shard.
 const ON_SHARD_MAX: Duration = Duration::from_millis(1);
-/// How long one batch is checked on another thread. Only a schema that is made to be slow comes
-/// near this limit.
+/// The longest time that one batch is checked on another thread. Only a schema that is deliberately
+/// slow to check comes near this limit.
 const OFF_SHARD_MAX: Duration = Duration::from_secs(10);
-/// How long a batch waits for a newer table of schemas, if its topic only reports invalid records.
+/// How long a batch waits for a newer table of schemas, if its topic only reports invalid records
+/// and does not refuse them.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// After such a wait has failed, those topics use the node's current table for this long, without
-/// waiting.
+/// After a wait of `REPORT_WAIT_MAX` has failed, topics that only report invalid records use the
+/// node's current table for this long, without waiting.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks the records of a batch against the schemas of their topic.
@@ -49,7 +50,7 @@ pub async fn validate(
                     (schemas.table, schemas.is_current) = (table, true);
                     result = run(&mut check, &schemas, Place::Shard);
                 }
-                // Every producer retries after this error.
+                // NOT_ENOUGH_REPLICAS is used because every producer retries after that error.
                 Err(why) => break Some(Refusal::new(ErrorCode::NotEnoughReplicas, why)),
             },
             Err(stop @ (Stop::Large | Stop::Uncompiled)) => {
@@ -78,8 +79,9 @@ fn run(check: &mut BatchCheck, schemas: &Schemas, place: Place) -> Result<(), St
     check.run(schemas, place, || now() >= until)
 }
 
-/// A table with every schema that was registered before the batch arrived. A topic that only reports must not stop its producers,
-/// so it may get an older table, and then counts a new schema as unknown.
+/// A table with every schema that was registered before the batch arrived. A topic that only
+/// reports invalid records must not block its producers. So it may get an older table, in which a
+/// new schema counts as unknown.
 async fn newer_table(broker: &Rc<Broker>, validation: Validation) -> Result<Arc<Table>, String> {
     if validation.may_refuse() {
         let table = caught_up(broker).await;

@@ -166,7 +166,7 @@ fn each_folder_depends_only_on_the_folders_below_it() {
     assert!(checked > 100, "cargo metadata listed only {checked} dependencies");
 }
 
-/// A change of the store would otherwise rebuild the command.
+/// Otherwise each change of node/store would rebuild the command `flowstone`.
 #[test]
 fn the_command_does_not_depend_on_the_store() {
     let words = ["tree", "--offline", "--edges", "normal", "--package", "flowstone-cli"];

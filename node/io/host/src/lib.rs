@@ -1,5 +1,6 @@
-//! What the kernel's files say of a host: its mounts, and the queues and the encryption of the disks below a directory. It also
-//! reads the files that a configuration names ([`read_regular_file`]).
+//! Reads facts about the host from `/proc` and `/sys`: its mounts, and the queues and the
+//! encryption of the disks that hold a directory. It also reads the files that a configuration
+//! names ([`read_regular_file`]).
 //!
 //! The kernel's files are read below a [`Root`], so that a test can pass a directory that imitates
 //! a host.
@@ -28,7 +29,7 @@ impl Root {
         }
     }
 
-    /// Names in a folder, in order; none where it cannot be read.
+    /// The sorted names of a directory's entries. Empty if the directory cannot be read.
     pub fn names(&self, folder: &str) -> Vec<String> {
         let entries = fs::read_dir(self.at(folder)).into_iter().flatten().flatten();
         let mut names: Vec<String> =
@@ -37,7 +38,7 @@ impl Root {
         names
     }
 
-    /// The files that a path with one `*` in the name of a folder stands for.
+    /// The existing paths that match `pattern`, which may have one `*` in a directory's name.
     pub fn matching(&self, pattern: &str) -> Vec<String> {
         let Some((before, after)) = pattern.split_once('*') else {
             return vec![pattern.to_owned()];
@@ -162,7 +163,8 @@ pub fn mount(root: &Root, path: &str) -> Result<Mount, String> {
     found.map(|(_, mount)| mount).ok_or_else(|| format!("{path}: no mount has it"))
 }
 
-/// A path as the kernel lists it, which writes spaces and the like as octal numbers.
+/// Decodes a path of `/proc/self/mountinfo`, in which white space and backslashes are octal
+/// escapes.
 fn unescaped(path: &str) -> String {
     let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     escapes.iter().fold(path.to_owned(), |path, (escape, text)| path.replace(escape, text))

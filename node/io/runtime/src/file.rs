@@ -235,7 +235,8 @@ pub mod fs {
             rename(temporary, path).await
         };
         if let Err(error) = replace.await {
-            let _ = remove_file(temporary).await; // A full disk needs the space.
+            // If the disk is full, it needs the temporary file's space.
+            let _ = remove_file(temporary).await;
             return Err(error);
         }
         match path.parent() {

@@ -40,8 +40,9 @@ pub struct PartitionRead {
     pub elsewhere: Option<NodeId>,
     /// Whether a follower gets OFFSET_MOVED_TO_TIERED_STORAGE. Apache Kafka needs the log start offset with that error.
     pub is_moved: bool,
-    /// The offset after the last tombstone or marker that this log has removed. It is set for a
-    /// repair, and for a follower of a compacted partition that is behind.
+    /// The offset after the last tombstone or transaction marker that compaction has removed from
+    /// this log. It is set for a replica that repairs a segment, and for a follower of a compacted
+    /// partition that is behind.
     pub expired: Option<ExpiredBelow>,
     /// Whether the follower must get a response even without records, for example to learn a new
     /// high watermark.
@@ -237,7 +238,8 @@ async fn read_records<K>(
     }
     if !room.is_its_turn {
         let has = log.bytes_between(from, end).min(most);
-        // With a limit of 0, the partition may still give the response its first batch.
+        // The read waits for the earlier partitions unless all its records fit. That includes
+        // `has == 0`: even with a limit of 0, the partition may have the response's first batch.
         if has == 0 || has > room.bytes.min(memory.record_bytes()) {
             return Ok(Again::InTurn(has));
         }
@@ -290,7 +292,8 @@ async fn read_records<K>(
             Ok(records) => break records,
             Err(why) => return Err(why),
         }
-        // A first batch beyond the limits gets its memory before it is read. Many consumers may ask for one at once.
+        // A first batch that exceeds the limits is read only once its memory is reserved, because
+        // many consumers may ask for such a batch at once.
         if memory.bytes() < bytes_max {
             return Ok(Again::WithMemory(bytes_max));
         }
@@ -301,8 +304,8 @@ async fn read_records<K>(
     }
     read.has_more = records.next < end;
     (read.parts, read.bytes) = (records.parts, records.bytes);
-    // This may still become the response's first partition with records. Its first batch is then sent whatever
-    // its size.
+    // If the earlier partitions turn out to be empty, this one has the response's first batch,
+    // which is sent whatever its size (KIP-74). So it is read again after them.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;
     Ok(if is_passed_over { Again::InTurn(most) } else { Again::No })
 }

@@ -69,10 +69,11 @@ impl ChangeList {
     }
 }
 
-/// The interest of a connection in one partition. It ends when this is dropped.
+/// A connection's request to be told when one partition changes. It ends when this value is
+/// dropped.
 pub struct Watch(WatchRef);
 
-/// What the partition's shard gets of a [`Watch`].
+/// The handle of a [`Watch`] that the partition keeps, on its own shard.
 #[derive(Clone)]
 pub struct WatchRef(Arc<Shared>);
 
@@ -192,12 +193,12 @@ impl Watches {
     }
 }
 
-/// Removes the watches that have ended before the list grows. So clients that come and go leave nothing behind at a partition
-/// without traffic.
+/// Before a full list grows, removes its ended watches. Otherwise the watches of closed connections
+/// would pile up at a partition without traffic.
 fn make_room<T>(list: &mut Vec<T>, mut has_ended: impl FnMut(&T) -> bool) {
     if list.len() == list.capacity() {
         list.retain(|watch| !has_ended(watch));
-        list.reserve(list.len()); // Keeps these scans rare.
+        list.reserve(list.len()); // Leave spare capacity, so that these scans are rare.
     }
 }
 

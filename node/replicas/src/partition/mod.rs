@@ -45,7 +45,8 @@ pub use acks::{Acknowledged, CommitWait};
 /// Why records are not committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncommitted {
-    /// The disk is full, or the leader is cut off. The records may be committed later, but the producer should not wait for that.
+    /// The disk is full, or the leader has lost contact with the controller and its followers. The
+    /// records may be committed later, but the producer should not wait for that.
     Stalled,
     /// The log failed or was deleted, or another broker leads now. It is unknown whether the records survive.
     Lost,
@@ -56,7 +57,8 @@ pub enum Uncommitted {
 pub enum NotAppended {
     /// The replica refuses the append, for example because it is not the leader.
     Refused(Refused),
-    /// The log is not known to continue the records in tiered storage.
+    /// Tiered storage may have records beyond this log's end, so an append could reuse their
+    /// offsets.
     Tiered(Box<Refusal>),
     /// The log refuses the batch.
     Log(AppendError),
@@ -91,8 +93,8 @@ pub struct Partition {
     /// Counters for metrics.
     pub traffic: Traffic,
     shell: Rc<Shell>,
-    /// On a follower: the last leader epoch whose leader did not know yet that it leads, and when
-    /// that leader first refused a fetch.
+    /// On a follower: the last leader epoch in which the new leader refused a fetch, because it did
+    /// not know yet that it leads. The time is that of the first such refusal.
     refused: Cell<(LeaderEpoch, Instant)>,
     throttled: Cell<Throttled>,
 }
@@ -145,9 +147,10 @@ impl Partition {
         self.shell.set_alarm();
     }
 
-    /// Applies changed brokers. They decide which replicas may join the ISR.
+    /// Applies changes of the broker registrations, which decide which replicas may join the ISR.
     pub fn brokers_changed(&self, image: &Arc<Image>) {
-        self.shell.wake_remote(); // The last broker of Apache Kafka may have left.
+        // Tiered storage may be waiting for the last Apache Kafka broker to leave the cluster.
+        self.shell.wake_remote();
         // During a truncation, the metadata that makes this replica the leader may still be queued.
         if !self.is_led() && !self.is_truncating() {
             return;
@@ -216,8 +219,8 @@ impl Partition {
         acks: Option<Acks>,
     ) -> Result<Appended, NotAppended> {
         let header = batch.header;
-        // A hand-over refuses only clients that retry. A coordinator would not retry, and its
-        // records do no harm if they are stored twice.
+        // While the leader hands its leadership over, it refuses only producers that retry. A
+        // coordinator would not retry, and its records do no harm if they are stored twice.
         if origin == Origin::Client && acks.is_some() {
             let checked = self.replica().check_not_handing_over();
             checked.inspect_err(|_| self.note_refusal(&header)).map_err(NotAppended::Refused)?;
@@ -375,8 +378,8 @@ impl Partition {
         let answer = self.ask(|replica, _| {
             replica.consumer_reads(read, &EpochsOf(&self.log), self.log.first_undecided())
         });
-        // Tiered storage may have an offset beyond the local log's end, so the consumer must not
-        // reset its position.
+        // Tiered storage may have offsets beyond the local log's end. Until that is ruled out, the
+        // consumer gets the error of `admit`, so that it does not reset its position.
         if !matches!(answer, Ok(ConsumerAnswer::Next(_))) && read.offset > self.log.log_end() {
             self.admit(true)?;
         }
@@ -476,8 +479,9 @@ impl Partition {
     }
 }
 
-/// The metadata of a partition. While this broker is fenced, it leads nothing: after a restart, it may lack records that
-/// its followers have. It leads again in a new leader epoch.
+/// The metadata of a partition, as its replica needs it. A fenced broker leads no partition, even
+/// if the metadata names it: after a restart, it may lack records that its followers have. It leads
+/// again in a new leader epoch.
 fn metadata<'a>(me: NodeId, told: &'a Told, image: &Image) -> Metadata<'a> {
     let is_fenced = || image.brokers.get(&me).is_none_or(|broker| broker.fenced);
     let is_led = told.leader != NodeId::NONE && !(told.leader == me && is_fenced());

@@ -29,8 +29,8 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use tracing::{info, warn};
 
-/// A follower stops fetching while this many of its bytes are not durable. That leaves the
-/// directory's write buffer to other logs.
+/// A follower stops fetching a partition while this many of its bytes are not durable. Otherwise
+/// one partition could use up the log directory's limit on unwritten bytes.
 const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 
 pub use super::acks::Ack;
@@ -64,7 +64,8 @@ pub struct Shell {
     pub(super) watches: RefCell<Watches>,
     pub(super) replication: RefCell<Replication>,
     pub(super) remote: OnceCell<Rc<RemoteLog>>,
-    /// For the [`Effect::StartAt`] of the current input: the remote records that the new log continues.
+    /// Set if a follower skips the records in tiered storage: their description and their producer
+    /// state. The [`Effect::StartAt`] of the current input starts the new log after them.
     pub(super) skipped: Cell<Option<Box<(RemotePart, ProducerState)>>>,
     pub(super) work: Rc<Work>,
 }
@@ -162,9 +163,11 @@ impl Shell {
     fn changed(&self, changes: Changes) {
         let wake = |fetch| self.work.waiting.wake(fetch);
         if changes.has(On::LogEnd) {
-            self.hear_sessions(); // Only fetches before this append show a follower as caught up.
+            // Count the followers' fetches so far, because only those before this append show them
+            // caught up.
+            self.hear_sessions();
             self.watches.borrow_mut().log_end_changed(wake);
-            self.set_alarm(); // An idle partition had no timer to check its ISR.
+            self.set_alarm(); // An idle partition has no timer for its ISR check, so set one now.
         }
         if changes.has(On::HighWatermark) {
             self.watches.borrow_mut().high_watermark_changed(wake);
@@ -297,7 +300,8 @@ impl Shell {
             let log = log.clone();
             spawn(async move {
                 match log.advance_log_start(to).await {
-                    Ok(_) | Err(StorageError::Closed) => {} // The node stops.
+                    // `Closed`: the log was deleted, or the node is stopping.
+                    Ok(_) | Err(StorageError::Closed) => {}
                     Err(why) => {
                         warn!(log = %log.path().display(), "cannot delete records that the leader has deleted: {why}");
                     }
@@ -327,7 +331,8 @@ impl Shell {
                 });
             }
             Err(CopyError::Log(AppendError::Closed)) => {
-                self.run(|replica, _| replica.append_failed(now())); // The node stops.
+                // The log was deleted, or the node is stopping, so there is no warning.
+                self.run(|replica, _| replica.append_failed(now()));
             }
             Err(why) => {
                 self.cannot_copy(why);
@@ -489,7 +494,7 @@ impl Shell {
     /// Takes the replica offline, also during disk work. Requests that wait for it fail.
     pub fn end(&self, end: impl FnOnce(&mut Core, &mut Effects)) {
         if let Some(held) = &mut *self.held.borrow_mut() {
-            held.clear(); // They have no effect on an offline replica.
+            held.clear(); // The waiting inputs would have no effect on an offline replica.
         }
         self.run(end);
         if let Some(remote) = self.remote.get() {
@@ -549,7 +554,9 @@ impl Watcher for Shell {
     fn start_raised(&self) {
         self.wake_remote();
         if self.holds_inputs() {
-            return; // The next fetch tells the log start offset, and finds it.
+            // The replica takes no input during disk work. The next fetch looks the log start
+            // offset up.
+            return;
         }
         self.with_log(|log| {
             self.run(|replica, effects| {

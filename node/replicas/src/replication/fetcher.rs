@@ -40,7 +40,8 @@ use tracing::{info, warn};
 const COPIED_AT_ONCE: usize = 1 << 20;
 /// The high watermark in the request of a follower that does not report its own.
 const UNTOLD: Offset = Offset(i64::MAX);
-/// Replicas in other log directories wait at most this long for a directory that finishes no write.
+/// If a log directory finishes no write, a fetcher waits this long for it. Then the fetcher skips
+/// its replicas, so that replicas in other log directories continue.
 const HANGS_AFTER: Duration = Duration::from_secs(1);
 
 /// Starts a fetcher for each source, until the node stops. `links` carry the short requests besides
@@ -58,7 +59,8 @@ pub async fn run(context: Rc<Context>, links: Rc<Links>) {
             }
         }
         more.await;
-        yield_now().await; // So one request serves many replicas.
+        // Let more replicas ask for a fetch first, so that one request serves many.
+        yield_now().await;
     }
 }
 
@@ -199,7 +201,8 @@ impl Fetcher {
             .map(|since| if has_others { since.after(HANGS_AFTER) } else { Instant::NEVER })
     }
 
-    /// Waits until the log's directory takes more records, which limits the memory of unflushed ones. `false` if its disk hangs.
+    /// Waits until the log's directory takes more records. This wait limits the memory of unflushed
+    /// records. Returns `false` if the disk hangs.
     async fn room(&self, log: &Log) -> bool {
         while let Some(at) = self.hangs_at(log) {
             if at <= now() || deadline(at, log.room()).await == Some(false) {
@@ -215,7 +218,8 @@ impl Fetcher {
         let timeout = millis(settings.replica_socket_timeout_ms);
         let usual = millis(settings.replica_fetch_wait_ms_max);
         let lag = millis(settings.replica_lag_time_ms_max);
-        // With `replica.fetch.min.bytes` above 1, a longer wait would also delay records.
+        // A session with many replicas may wait longer than `replica.fetch.wait.max.ms`, up to
+        // `limit`. With `replica.fetch.min.bytes` above 1, that would also delay records.
         let limit = if settings.replica_fetch_bytes_min > 1 { usual } else { lag.min(timeout) / 2 };
         let wait = self.session.borrow().wait(usual, limit);
         let max_bytes =

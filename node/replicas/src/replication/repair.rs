@@ -1,7 +1,8 @@
 //! Fetches the batches for the repair of a damaged segment from the other in-sync replicas.
 //!
-//! The request is a consumer's Fetch with the replica id -2, as Kafka's ReplicaVerificationTool sends it. So followers answer too,
-//! only with committed records, and no leader takes the request for the progress of a follower. A shard repairs one log at a time.
+//! The request is a consumer's Fetch with the replica id -2, as Kafka's ReplicaVerificationTool
+//! sends it. With that id, followers answer too, only committed records are returned, and a leader
+//! does not count the request as a follower's progress. A shard repairs one log at a time.
 
 use super::broker_address;
 use super::context::Context;

@@ -47,15 +47,18 @@ pub struct Leader {
     pub(crate) must_report_recovery: bool,
     /// When to check next which followers must leave the ISR.
     pub(crate) next_shrink_check: Instant,
-    /// How often the followers were asked to confirm this leadership.
+    /// How many times the followers were asked to confirm that this broker still leads
+    /// (`confirm.rs`).
     pub(crate) round: u64,
     /// When this leadership began.
     began: Instant,
-    /// Set while this leader sends its clients away.
+    /// Set while this leader has lost contact with the controller and with followers, and so
+    /// refuses clients to make them look for a new leader.
     pub(crate) cut_off: Option<CutOff>,
     /// Set while this leader tries to give up the partition.
     pub(crate) step_down: Option<StepDown>,
-    /// The controller's last request to hand over in this epoch.
+    /// The controller's last request in this leader epoch to hand the leadership to another
+    /// replica.
     pub(crate) hand_over: HandOverRequest,
     /// Whether the partition has taken a record with `acks=0` since this broker became the leader.
     pub(crate) has_acks_0: bool,
@@ -166,8 +169,9 @@ impl Leader {
         };
     }
 
-    /// Applies the controller's ISR. A follower that leaves the ISR holds back the high watermark only after it has caught up
-    /// again: it may never fetch again, as after the failure of its disk.
+    /// Applies the ISR that the controller has committed. A follower that leaves the ISR no longer
+    /// counts as caught up, so it does not hold back the high watermark. It may never fetch again,
+    /// for example if its disk has failed.
     fn commit_isr(&mut self, isr: &[NodeId]) {
         for follower in &mut self.followers {
             if self.isr.committed().contains(&follower.node) && !isr.contains(&follower.node) {
@@ -262,7 +266,8 @@ impl Leader {
         self.followers.iter().filter(|follower| self.isr.committed().contains(&follower.node))
     }
 
-    /// Whether an in-sync follower has fetched within `time`. Before its first fetch, the start of this leadership counts.
+    /// Whether an in-sync follower has fetched within `time`. If it has not fetched yet, the time
+    /// is measured from the start of this leadership.
     pub(crate) fn has_heard(&self, follower: &Progress, now: Instant, time: Duration) -> bool {
         let awaited_since = follower.caught_up.map(|at| at.min(self.began));
         follower.last.map(|last| last.at).or(awaited_since).is_some_and(|at| now.since(at) <= time)
@@ -310,14 +315,17 @@ impl<A, W> Replica<A, W> {
         Ok(self.leader_epoch)
     }
 
-    /// As `may_append`, on a broker that has not heard the controller for a session. Either the
-    /// quorum is lost, and the followers go on fetching; or this broker is fenced, and they have
-    /// another leader. Records with `acks=1` would be lost then, so they are refused if no in-sync
-    /// follower has fetched within `patience`. If the ISR has other racks, only their followers
-    /// count, because a whole rack may be cut off. That rule needs `flowstone.silence.ms` or
-    /// `flowstone.two.racks`.
+    /// As `may_append`, on a broker that has had no answer from the controller for a whole broker
+    /// session. Either the metadata quorum is down, and the followers still fetch from this broker.
+    /// Or this broker is fenced, and the followers have another leader.
     ///
-    /// Records with `acks=0` are taken: this broker may still lead, and their producer would not send them again.
+    /// In the second case, records with `acks=1` would be lost. So they are refused if no in-sync
+    /// follower has fetched within `patience`. With `flowstone.silence.ms` or
+    /// `flowstone.two.racks`, only followers in other racks count if the ISR has any, because a
+    /// whole rack may be cut off.
+    ///
+    /// Records with `acks=0` are accepted: this broker may still lead, and their producer would not
+    /// send them again.
     pub fn may_append_unconfirmed(
         &self,
         acks: Option<Acks>,
@@ -424,7 +432,9 @@ impl<A, W> Replica<A, W> {
         }
         self.expand_isr(fetch.node, effects);
         if before.is_some_and(|last| fetch.durable < last.end) {
-            self.waits.ring(On::LogEnd, effects); // A delayed fetch set the position back: fetch again.
+            // A delayed fetch has set the follower's position back. Answer its waiting fetch, so
+            // that it fetches again.
+            self.waits.ring(On::LogEnd, effects);
         }
         if before.map(|last| last.end) != Some(fetch.durable) {
             self.raise_high_watermark(effects);
@@ -525,7 +535,8 @@ impl<A, W> Replica<A, W> {
         }
         match answer {
             Ok(altered) => {
-                // An answer with another leader epoch concerns another leadership. Its metadata will arrive.
+                // An answer with another leader epoch is ignored. The metadata log delivers that
+                // epoch.
                 if altered.leader_epoch == self.leader_epoch
                     && altered.partition_epoch >= self.partition_epoch
                 {
@@ -577,7 +588,9 @@ impl<A, W> Replica<A, W> {
         let leader = Leader::new(told, self.me, brokers, &self.log, &self.rules, self.now);
         self.role = Role::Leader(Leader { has_acks_0: self.must_keep_leading(), ..leader });
         effects.push(Effect::BeginEpoch(told.leader_epoch));
-        self.acknowledge_durable(effects); // It may have tried to step down in the epoch before.
+        // If this replica tried to step down in the previous epoch, `acks=1` producers may still
+        // wait.
+        self.acknowledge_durable(effects);
         self.raise_high_watermark(effects);
         self.report_recovery(effects);
     }

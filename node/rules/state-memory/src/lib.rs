@@ -162,8 +162,8 @@ impl StateMemory {
         })))
     }
 
-    /// Whether an item may go from `before` to `after` bytes. The item counts twice, so that an account's largest items are
-    /// refused first.
+    /// Whether an item may grow from `before` to `after` bytes. The item's own size counts twice
+    /// against its accounts, so that an account's largest items are refused first.
     pub fn admits(&self, owner: Owner<'_>, before: usize, after: usize) -> bool {
         let fits = self.fits(owner, before, after);
         if let Some(counters) = self.0.as_ref().filter(|_| !fits) {
@@ -201,7 +201,8 @@ impl StateMemory {
         })
     }
 
-    /// Notes that an item has `bytes` now. An item that has grown belongs to `owner` from now on.
+    /// Notes that an item has `bytes` now. An item that has grown is charged to the accounts of
+    /// `owner` from now on.
     pub fn count(&self, charge: &mut Charge, owner: Owner<'_>, bytes: usize) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let Some(counters) = self.0.as_ref().filter(|_| bytes != charge.bytes) else { return };

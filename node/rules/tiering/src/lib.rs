@@ -1,16 +1,22 @@
-//! The rules of tiered storage (KIP-405). Only the store records which segments exist, so the
-//! inputs are its listings and manifests. node/remote makes the calls.
+//! The rules of tiered storage (KIP-405). Only the object store records which segments exist, so
+//! the inputs are its listings and the segments' manifests. node/remote makes the calls.
 //!
 //! Invariants:
 //!
-//! 1. Only decided records are uploaded, so a former leader writes only harmless duplicates ([`LocalSegments::to_upload`]).
-//! 2. A segment counts where its epochs agree with those of the log, and it needs all three objects ([`History`]).
+//! 1. Only committed records whose transactions have ended are uploaded. So a former leader writes
+//!    only harmless duplicates ([`LocalSegments::to_upload`]).
+//! 2. A remote segment belongs to a log only as far as their leader epochs agree. It needs all
+//!    three objects: records, indexes and manifest ([`History`]).
 //! 3. A replica deletes a local segment only after a listing has shown its copy ([`Wanted::SeenCopy`]).
-//! 4. A start marker comes before a deletion unless the store is full, and no leader deletes a segment of a later epoch ([`reconcile`]).
-//!    A segment of the log above its start goes only after each replica has said that it has turned tiered storage off.
-//! 5. A hole is an error for its readers, and stops nothing else ([`retained_start`]).
-//! 6. A leader does not reuse the offsets of a store that answers and is ahead of its log ([`Admission`]).
-//! 7. Of the copies of a cluster, only one changes the store ([`Fence`]).
+//! 4. Before a leader deletes segments, it records that in a *start marker* object, unless the
+//!    store is full. No leader deletes a segment of a later leader epoch ([`reconcile`]). A segment
+//!    above the log start offset is deleted only after each replica has said that it has turned
+//!    tiered storage off.
+//! 5. Offsets that are missing in the store are an error for their readers. Uploads and retention
+//!    continue ([`retained_start`]).
+//! 6. If the store is reachable and ends after a leader's log, the leader does not reuse those
+//!    offsets ([`Admission`]).
+//! 7. If a cluster was cloned, only one of the clones changes the store ([`Fence`]).
 
 #![cfg_attr(not(test), no_std)]
 

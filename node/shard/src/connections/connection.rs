@@ -28,10 +28,10 @@ pub struct Moving {
     /// For a TLS connection that was just accepted: the rules that map the client's certificate to
     /// a principal.
     rules: Option<Arc<PrincipalRules>>,
-    /// Received bytes of its next requests.
+    /// Bytes of the connection's next requests that were already received.
     staged: Bytes,
     state: ConnectionState,
-    /// The shard that it comes from; none if it was just accepted.
+    /// The shard that the connection comes from. `None` if it was just accepted.
     from: Option<usize>,
 }
 
@@ -45,7 +45,8 @@ impl Moving {
         Self { socket, rules, staged: Bytes::new(), state, from: None }
     }
 
-    /// Starts the connection's task on this shard. Not inlined, so that the task is compiled in this crate.
+    /// Starts the connection's task on this shard. The function is not inlined, so that the large
+    /// task is compiled in this crate and not in the caller's.
     #[inline(never)]
     pub fn arrive(self, shard: &Rc<Shard>) {
         spawn(serve(Rc::clone(shard), self));
@@ -97,7 +98,8 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
     let ended = handle.replies.check().map_err(End::Replies).and(ended);
     shard.connections.leave(entry);
     if ended.is_ok() {
-        handle.backlog.restore(&socket); // The next shard has its own limit.
+        // Lift this shard's limit on the socket's receive buffer. The next shard sets its own.
+        handle.backlog.restore(&socket);
     }
     let is_closed_here = handle.is_closed.get();
     drop(handle);

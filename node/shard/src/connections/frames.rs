@@ -1,7 +1,9 @@
 //! Cuts frames out of what one connection receives. A frame is a length, followed by that many bytes.
 //!
-//! Small frames are cut out of one receive, several at a time. A large frame gets a buffer that grows as its
-//! bytes arrive, so a length alone allocates nothing. If it is parked (`parking.rs`), it arrives in the spill file instead.
+//! Small frames are cut out of one receive, several at a time. A large frame gets a buffer that
+//! grows as its bytes arrive, so a length prefix alone allocates nothing. If memory is short, a
+//! slowly arriving frame is *parked* (`parking.rs`): it is received into the shard's temporary
+//! *spill file* instead.
 //!
 //! Invariant: all memory that a connection holds beyond one page counts in a memory pool.
 
@@ -56,7 +58,7 @@ pub enum FrameError {
 pub struct Frames {
     /// Bytes that were received, and are not yet part of a returned frame.
     staged: Bytes,
-    /// The memory of the buffer of `staged`, beyond a page.
+    /// The pool memory that is counted for the buffer of `staged`. The first page is not counted.
     held: Held,
     limit: usize,
     /// Buffer size of the next receive if bytes are already there.
@@ -104,9 +106,9 @@ impl Frames {
         std::mem::take(&mut self.staged)
     }
 
-    /// Prepares a wait before the next frame, and returns whether the connection holds no counted
-    /// memory meanwhile. If it does, the caller must first handle the frames that have arrived.
-    /// Further receives are small, so that those frames run out.
+    /// Returns whether the connection may wait before its next frame, as for a quota. It may not
+    /// while its received bytes hold pool memory: the caller must first handle those frames. From
+    /// now on receives are small, so that the received frames run out.
     pub fn can_wait(&mut self) -> bool {
         self.size = RECEIVE_BYTES_MIN;
         let is_little = self.staged.len() <= RECEIVE_BYTES_MIN;
@@ -229,7 +231,7 @@ impl Frames {
             self.size = RECEIVE_BYTES_MIN;
         }
         let mut arriving = ArrivingFrame::new(memory, &self.arrival, wanted);
-        // A client that has sent a large frame gets a large buffer at once.
+        // If the client's previous frame was large, this frame gets a large buffer at once.
         let came = self.before_last.max(self.staged.len());
         let first = wanted.min((came * GROWTH).max(RECEIVE_BYTES_MIN));
         let mut size = arriving.grow(connection, self.staged.len(), first).await;

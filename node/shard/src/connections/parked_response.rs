@@ -1,8 +1,10 @@
 //! Sends the rest of a response that had to give up its memory (`parking.rs`).
 //!
-//! For records that a segment has, the response keeps the open file and a position. So compaction, retention and a move of the
-//! partition do not change what it sends. All other bytes go to the spill file: records from tiered storage or not yet in their
-//! segment, TLS records that were begun, and responses of other APIs. Whenever the link has room, one piece is read and sent.
+//! For records that are in a segment, the response keeps the open file and a position. So
+//! compaction, retention and a move of the partition do not change what it sends. All other bytes
+//! go to the shard's temporary *spill file*: records from tiered storage or not yet in their
+//! segment, partly sent TLS records, and responses of other APIs. Whenever the socket takes more
+//! bytes, one piece is read and sent.
 //!
 //! Invariant: the client gets the bytes of the original response, or the connection is closed. A
 //! piece is dropped from memory only if the segment's bytes have the same checksum. The checksum is
@@ -32,17 +34,18 @@ use std::time::Duration;
 
 /// The most bytes that are read and sent at a time.
 const PIECE_BYTES: usize = BLOCK_BYTES;
-/// With fewer bytes than this, a partition's records go to the spill file, because they are not
-/// worth an open segment.
+/// If a partition has fewer bytes in a parked response, its records go to the spill file. So few
+/// bytes are not worth keeping a segment open.
 pub const ORIGIN_BYTES_MIN: usize = 32 << 10;
 /// This many bytes of a parked response may stay in memory without counting in a pool. That is
 /// enough for the fields between the records.
 const OWN_BYTES_MAX: usize = 8 << 10;
-/// An open file keeps the space of a deleted segment. So a response looks for such files in this interval, which is the default
-/// of `file.delete.delay.ms`, and moves their pieces to the spill file.
+/// An open file keeps a deleted segment's disk space in use. So a parked response checks for
+/// deleted segments at this interval, and moves their pieces to the spill file. This is the default
+/// of `file.delete.delay.ms`.
 const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_mins(1);
-/// An interruption may miss a send that makes progress at that moment. So it is repeated after this
-/// time.
+/// An attempt to interrupt a send may miss it, if the send makes progress at that moment. So the
+/// attempt is repeated at this interval.
 const INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The partition and offset from which some records of a response were read.
@@ -62,7 +65,7 @@ pub type Locating = Pin<Box<dyn Future<Output = Option<(PathBuf, u64)>>>>;
 
 /// Where the parked requests and responses of one shard keep their bytes.
 pub struct Storage {
-    /// For bytes that no segment has.
+    /// The temporary file for parked bytes that are not in a segment.
     pub spill: Spill,
     /// A permit for each segment that a response keeps open. Without one, its records go to the spill file.
     open_segments: Semaphore,
@@ -77,7 +80,7 @@ impl Storage {
     }
 }
 
-/// The memory of a send, while that send waits for its link.
+/// Holds the pool memory of a send, and its start time, while the send waits for the network.
 #[derive(Default)]
 pub struct LinkWait(RefCell<Option<(Held, Instant)>>);
 
@@ -215,8 +218,8 @@ impl<'a> ParkedResponse<'a> {
         Ok(())
     }
 
-    /// The memory to read and send the first piece. A response that already holds memory does not
-    /// wait for more, because such responses could wait for each other.
+    /// Reserves the memory to read and send the first piece. A response that already holds pool
+    /// memory takes more without waiting, because such responses could otherwise deadlock.
     async fn memory_for_first(&self, budget: &Rc<Budget>) -> Held {
         let bytes = self.pieces[0].bytes;
         let bytes = (bytes + 2 * PAGE_BYTES + self.socket.memory_to_send(bytes)) as u64;

@@ -13,8 +13,9 @@ use std::time::Duration;
 /// How long a transfer may keep its memory while others wait for that memory. Parking costs disk operations, and a fast link
 /// takes a batch of 1 MiB in much less time.
 const HOLD_MAX: Duration = Duration::from_millis(100);
-/// The limit on that time while nobody waits, but less than one in [`FREE_SHARE`] bytes of the pool
-/// is free. Other clients get smaller responses then.
+/// How long a transfer may keep its memory while nobody waits for the pool, but less than one in
+/// [`FREE_SHARE`] of its bytes is free. Other clients get smaller responses while the pool is that
+/// low.
 const HOLD_WHILE_LOW_MAX: Duration = Duration::from_secs(1);
 const FREE_SHARE: u64 = 4;
 

@@ -1,7 +1,8 @@
 //! The replies of one connection, in the order of its requests.
 //!
-//! Separate from reading, so that a produce that waits for the disk does not hold up the next one. This queue
-//! keeps the order. Replies that are ready together leave in one send. Offset commits count as produces here.
+//! Sending is separate from reading, so that a produce that waits for the disk does not hold up the
+//! next request. This queue keeps the replies in order. Replies that are ready together leave in
+//! one send. All that this file says of produces also holds for offset commits.
 //!
 //! Invariant: a connection with many unanswered produces waits for its own replies, never for those of others. So a partition
 //! that waits for a follower holds up only its own producers.
@@ -84,7 +85,8 @@ pub struct Replies {
     sending: Cell<Option<Instant>>,
     /// The memory of the current send.
     pub link_wait: LinkWait,
-    /// Whether the current send was parked.
+    /// Whether the current send is *parked*: its bytes have left the memory, because the client's
+    /// link is slow (`parking.rs`).
     is_parked: Cell<bool>,
     /// Whether the connection has read its last request.
     complete: Cell<bool>,
@@ -246,8 +248,8 @@ impl Replies {
         }
     }
 
-    /// If `error` is an interruption, parks the rest of the send and completes it. Any other error
-    /// is returned.
+    /// Completes a send that was interrupted to free its memory: moves the unsent bytes out of
+    /// memory (`parking.rs`), and sends them from disk. Any other `error` is returned.
     async fn send_rest(
         &self,
         socket: &Stream,
@@ -267,8 +269,9 @@ impl Replies {
         result
     }
 
-    /// The next queued reply, or `None` at the end. It needs no waker: the task that queues replies also sends them, after it
-    /// has read. A wake-up would only poll both halves of the connection once more for each request.
+    /// The next queued reply, or `None` at the end. No waker is needed: one task first reads
+    /// requests and queues their replies, and then polls the sending. A wake-up would only cost one
+    /// more poll for each request.
     fn poll_next(&self) -> Poll<Option<Queued>> {
         match self.queue.borrow_mut().pop_front() {
             None if !self.complete.get() => Poll::Pending,

@@ -1,8 +1,9 @@
 //! The request loop of one connection. Each request is admitted, dispatched and finished.
 //!
-//! As in Kafka, the requests of a connection are handled one after the other. Only produces overlap each other, and so do
-//! offset commits: each is on its way to its log before the next is read, but the next does not wait for its outcome. A follower's
-//! next request may end the wait of its fetch.
+//! As in Kafka, the requests of a connection are handled one after the other. Only produces
+//! *overlap* each other, and so do offset commits: each is on its way to its log before the next is
+//! read, but the next does not wait for its outcome. Also, a follower may send its next fetch
+//! early, which ends the long poll of its current fetch.
 //!
 //! Invariant: a request that waits for the earlier responses of its connection holds no memory that others wait for.
 
@@ -31,7 +32,8 @@ use std::rc::Rc;
 /// How many overlapping requests of one connection are handled before other tasks run. One receive may bring thousands of small
 /// ones.
 const REQUESTS_IN_A_ROW_MAX: usize = 64;
-/// How many offset commits of one connection overlap. Their records can be much larger than their frames.
+/// The most offset commits of one connection that may be unanswered at once. They are limited by
+/// count, because the records that they write can be much larger than the requests.
 const OFFSET_COMMITS_MAX: usize = 64;
 
 /// The requests of one connection.
@@ -60,7 +62,8 @@ enum Admitted {
 /// The memory that a request holds until it is handled.
 struct RequestMemory {
     _buffer: Option<Growing>,
-    /// The memory for the partitions of a full fetch, which no fetch session counts.
+    /// The memory for the partition list of a full (not incremental) fetch. The partitions of an
+    /// incremental fetch count in its session instead.
     _partitions: Option<Held>,
 }
 
@@ -142,14 +145,15 @@ impl<'a> Requests<'a> {
             if bytes <= fetches.free() {
                 partitions = Some(fetches.hold(bytes));
             } else {
-                drop(request); // The frame alone takes much less memory while it waits.
+                // While waiting for memory, keep only the encoded frame, which is much smaller.
+                drop(request);
                 partitions = Some(Box::pin(fetches.take(bytes)).await);
                 request = Box::new(wire::decode(frame.clone())?);
             }
         }
         self.note(&request, frame.len());
-        // A request that may wait long, such as a fetch, drops its frame first. So it does not hold
-        // the frame's memory.
+        // A request that may wait long, such as a fetch, drops its frame before the wait. So the
+        // frame's memory goes back to its pool now.
         let buffer = buffer.filter(|_| request.header.api.row().wait == Wait::Short);
         Ok(Admitted::Request(request, RequestMemory { _buffer: buffer, _partitions: partitions }))
     }
@@ -222,8 +226,8 @@ impl<'a> Requests<'a> {
         let spill = &self.shard.connections.storage.spill;
         let mut frame = self.frames.rest(&self.handle.socket, memory, spill).await?;
         if share == Share::Nodes {
-            // Release the memory now, because this request may wait for others that need the same
-            // pool. Nodes have few connections, so little memory goes uncounted.
+            // Release the memory now, because this request may wait for other requests that need
+            // the same pool. Nodes have few connections, so little memory goes uncounted.
             frame.memory = None;
         }
         Ok(frame)
@@ -328,8 +332,9 @@ async fn unless_closed(handle: &Handle, answer: impl Future<Output = Pending>) -
     or(async { queue_reply(handle, answer.await, 0) }, closed).await
 }
 
-/// Answers a fetch whose wait ends with the follower's next request. Returns once that request arrives, because a receive cannot
-/// be cancelled.
+/// Answers the fetch of a follower that pipelines its fetches: the follower's next request ends the
+/// long poll of this one. Returns only once that next request begins to arrive, because a receive
+/// cannot be cancelled.
 async fn pipelined_fetch(
     handle: &Handle,
     frames: &mut Frames,
@@ -345,7 +350,8 @@ async fn pipelined_fetch(
     queued.and(begun.map_err(End::Frame))
 }
 
-/// A client with an unsupported version sees only a closed connection (KIP-896), so the operator must be able to find it.
+/// Records a request with an unsupported API version in the metrics and for `flowstone doctor`. The
+/// client sees only a closed connection (KIP-896), so the operator needs a way to find it.
 #[cold]
 fn note_refused_version(shard: &Shard, client: &mut Client, why: &DecodeError) {
     let DecodeError::UnsupportedVersion { client_id, api, version } = why else { return };

@@ -1,8 +1,8 @@
 //! Chooses the memory pool (`Share`) for a request. Its first bytes decide, before its body is
 //! received.
 //!
-//! A request holds the buffer in which it arrives until it is handled. One that fits into a receive needs no buffer of its own,
-//! and so waits for no memory.
+//! A large request holds its own receive buffer until it is handled. A small request fits into the
+//! connection's shared receive buffer, and so waits for no memory.
 //!
 //! Invariant: no request waits for a pool that is held by requests which depend on it. A produce
 //! may wait for a disk and for a transaction coordinator, and a request to a coordinator may wait

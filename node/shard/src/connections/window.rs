@@ -9,7 +9,8 @@ use std::time::Duration;
 
 /// The largest window. Five batches of Kafka's default maximum size fit.
 const BYTES_MAX: u64 = 8 << 20;
-/// The smallest window. Five batches of the Java producer's default size fit. A larger request goes alone, as in Kafka.
+/// The smallest window. Five batches of the Java producer's default size fit. After a larger
+/// request, the next one is read only once the reply is sent, as in Kafka.
 const BYTES_MIN: u64 = 128 << 10;
 /// A produce that is unanswered for this long is late.
 const LATE_AFTER: Duration = Duration::from_millis(250);

@@ -103,7 +103,8 @@ impl Division {
         self.deferred.push(partition);
     }
 
-    /// Notes that the first batch lacks memory. No later partition is read before it.
+    /// Notes that the response has too little memory for its first batch. No later partition is
+    /// read before that batch.
     pub fn lack(&mut self, shortage: Shortage) {
         self.claim_all();
         self.shortage = Some(shortage);

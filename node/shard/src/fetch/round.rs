@@ -23,7 +23,7 @@ use flowstone_wire::ErrorCode;
 use std::iter::once;
 use std::rc::Rc;
 
-/// One round over the partitions that are due.
+/// One attempt to fill a fetch response: reads the requested and the changed partitions once.
 pub struct Round<'a> {
     shard: &'a Shard,
     places: &'a Places<PartitionKey>,
@@ -95,8 +95,9 @@ impl<'a> Round<'a> {
     /// Reads the partitions that the first pass has left.
     async fn read_rest(&mut self, reader: &Reader) {
         self.read_deferred(reader).await;
-        // A response always gets its first batch, however long it waits for the memory. It drops
-        // the records of later partitions first, or fetches could wait for each other's memory.
+        // A response always gets its first batch, however long it waits for the memory. Before that
+        // wait, it drops the records that it has read, or fetches could deadlock on each other's
+        // memory.
         while let Some(Shortage { index, bytes }) = self.division.take_shortage() {
             self.leave_out(0).await;
             self.is_due = true;
@@ -160,7 +161,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Reads a partition of this shard, and leaves a watch there if the fetch may wait for it.
+    /// Reads a partition of this shard. If the fetch may wait for new records, registers a watch,
+    /// which tells it of the partition's next change.
     async fn read_here(
         &mut self,
         index: usize,
@@ -245,7 +247,8 @@ impl<'a> Round<'a> {
     }
 }
 
-/// Tells the partitions from the index `first` on that their records were not sent, for their metrics.
+/// Corrects the metrics of the partitions from the index `first` on: their records were read and
+/// counted, but are not sent.
 pub async fn take_back(
     shard: &Shard,
     places: &Places<PartitionKey>,

@@ -13,7 +13,8 @@ use std::rc::Rc;
 
 /// Handles a request. The returned future gives the reply: at once, or, for a produce, once its records are committed.
 ///
-/// It is boxed, so that an idle connection does not hold its memory, and so that each API's future has only its own size.
+/// The future is boxed, so that an idle connection does not hold its memory, and so that each API's
+/// future has only its own size.
 #[allow(clippy::async_yields_async, reason = "the queue of replies awaits the second future")]
 #[allow(clippy::boxed_local, reason = "a Produce or a Fetch is a small part of the box")]
 pub fn answer<'a>(
@@ -22,8 +23,8 @@ pub fn answer<'a>(
     waiting: &'a Rc<FetchWait>,
     request: Box<Request>,
 ) -> Answering<'a> {
-    // The header is dropped here, because it keeps the frame in memory, and a request may wait
-    // long.
+    // Only `reply_to` is kept of the header. The header would keep the whole frame in memory, and a
+    // request may wait long.
     let reply_to = request.header.reply_to();
     match request.body {
         // With an OPA policy, a produce goes to node/broker, which first asks the policy for its

@@ -121,9 +121,10 @@ pub(super) async fn answer(
     Box::pin(ready(reply))
 }
 
-/// The reads that are large enough for a parked response to send them from their segments. Each
-/// comes with the address of its longest slice, by which `origins` finds it in the encoded
-/// response. Its `start` is the position of that slice in the read.
+/// Selects the large reads. If the response must give up its memory (`parking.rs`), their records
+/// are sent from their segment files. Each comes with the address of its longest slice, by which
+/// `origins` finds it in the encoded response. Its `start` is the position of that slice in the
+/// read.
 fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*const u8, Origin)> {
     let large = places.due().zip(reads).filter_map(|(place, read)| {
         let parts = &read.as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?.parts;
@@ -201,8 +202,9 @@ fn limits(
     }
 }
 
-/// The memory that the partitions of a request must count until it is answered. It is 0 if they are
-/// few, or if a session counts them. It is also 0 for followers, which are few and must not wait.
+/// The pool memory that the partition list of a request must hold until the request is answered. It
+/// is 0 for a short list, and for an incremental fetch, whose session counts the partitions. It is
+/// also 0 for followers, which are few and must not wait for memory.
 pub fn partition_memory(request: &FetchRequest) -> u64 {
     if request.session_epoch > 0 || follower(request).is_some() {
         return 0;
@@ -220,7 +222,8 @@ pub fn follower(request: &FetchRequest) -> Option<NodeId> {
     (id >= 0).then_some(NodeId(id))
 }
 
-/// How many earlier requests had no response when this one was sent. `None` unless it is from a follower that pipelines its requests.
+/// How many of the follower's earlier fetches had no response when it sent this one. `None` unless
+/// the request is from a follower that pipelines its fetches.
 pub fn unanswered(request: &FetchRequest) -> Option<u8> {
     follower(request)?;
     Unanswered::of(&request.unknown_tags).map(|it| it.0)

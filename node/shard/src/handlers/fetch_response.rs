@@ -131,7 +131,7 @@ impl Fetched<'_> {
     }
 }
 
-/// The reply to a fetch that is refused or given up.
+/// The reply to a fetch that is refused, throttled or abandoned. It has no partitions.
 pub fn without_partitions(call: Call<'_>, is_follower: bool, response: FetchResponse) -> Pending {
     let response = response.with_throttle_time_ms(throttle(call, is_follower));
     Box::pin(ready(encode(call, is_follower, response, Vec::new())))

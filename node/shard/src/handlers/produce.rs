@@ -177,7 +177,7 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     }
     let mut begun = Begun::new(call, &request);
     begun.begin(call, request).await;
-    // As in Kafka, a client that gets no response is not held to its time.
+    // As in Kafka, a produce with `acks=0` is exempt from the request time quota.
     let kinds = if acks == 0 { &[Kind::Produce][..] } else { &[Kind::Produce, Kind::Request] };
     let throttle_ms = enforce::charge(shard, client, kinds, || client.limits.request_bytes);
     client.produced_at.set(Some(began));
@@ -222,7 +222,7 @@ async fn unverified(
     let writes: Vec<_> = entries.iter().map(|it| (it.id, it.batch.header.base_sequence)).collect();
     let refusal = |unverified| match unverified {
         Unverified::Refused(refusal) => refusal,
-        // Every producer retries after this error.
+        // NOT_ENOUGH_REPLICAS is used because every producer retries after that error.
         Unverified::Later(code) => Refusal::new(
             ErrorCode::NotEnoughReplicas,
             format!("the transaction coordinator has not verified this write: {}", code.name()),
@@ -286,7 +286,8 @@ impl Begun {
         self.submit(call, transactional_id, entries).await;
     }
 
-    /// Gives the response a line for each batch, and returns the batches that are still to be appended. `refused` is the error of all.
+    /// Adds a response entry for each partition, and checks each batch. Returns the batches that
+    /// are still to be appended. If `refused` is set, every batch gets that error.
     async fn check_all(
         &mut self,
         call: Call<'_>,
@@ -354,7 +355,8 @@ impl Begun {
         self.append_all(shard, client, entries).await;
     }
 
-    /// Appends the batches, owner by owner. Partitions may move during each wait, so their owners are looked up again after it.
+    /// Appends the batches, one owning shard after the other. A partition may move to another shard
+    /// during any wait, so the owners are looked up again after each wait.
     async fn append_all(&mut self, shard: &Rc<Shard>, client: &Client, mut entries: Vec<Entry>) {
         let mut routed_in = None;
         while !entries.is_empty() {
@@ -382,8 +384,9 @@ impl Begun {
             if !produce_room::is_at(shard, owner) {
                 let of_owner = &entries[..count];
                 let ids = of_owner.iter().map(|entry| entry.id);
-                // A producer with acks=0 would not retry, so it is not refused early to free its
-                // memory.
+                // A produce that waits for a stalled disk may be refused early, to free its memory
+                // for other requests. That excludes `acks=0`, because such a producer would not
+                // retry.
                 let share = self.acking.acks.and(Some(Share::Produce));
                 let room = Box::pin(produce_room::wait(shard, owner, ids, share)).await;
                 if let Some((id, dir)) = room.last {
@@ -503,7 +506,7 @@ fn refuse_whole(permissions: &Permissions<'_>, request: &ProduceRequest) -> Opti
     if !(-1..=1).contains(&request.acks) {
         return Some(ErrorCode::InvalidRequiredAcks.into());
     }
-    // An empty id names no transaction: Kafka takes such a request.
+    // An empty transactional id names no transaction. Kafka accepts such a request too.
     let transaction = &**request.transactional_id.as_ref().filter(|id| !id.is_empty())?;
     permissions.check(AclOperation::Write, AclResource::TransactionalId, transaction).err()
 }
@@ -560,7 +563,8 @@ fn disk_hangs() -> Refusal {
 /// The response for a topic, before the outcomes of its partitions are known.
 fn unanswered(topic: &TopicProduceData) -> TopicProduceResponse {
     let mut answer = TopicProduceResponse::default();
-    // A copy: `topic.name` is a slice of the frame and would keep all records in memory until followers have them.
+    // Copy the name. `topic.name` is a slice of the request's frame, and would keep all its records
+    // in memory until the followers have them.
     if !topic.name.is_empty() {
         answer.name = topic_name(&topic.name);
     }

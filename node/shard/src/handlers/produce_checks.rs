@@ -117,7 +117,8 @@ async fn validate(
     Err(note_refused(shard, client, topic, refusal))
 }
 
-/// Tells the operator of a batch that is invalid or too large, because its producer may drop the error.
+/// Records an invalid or oversized batch among the broker's recent problems, for the operator. The
+/// producer may ignore the error that it gets.
 #[cold]
 fn note_refused(shard: &Shard, client: &Client, topic: &str, refusal: Refusal) -> Refusal {
     note(shard, client, topic, (Kind::RefusedBatches, "refused"), &refusal);

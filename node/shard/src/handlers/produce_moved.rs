@@ -1,4 +1,5 @@
-//! The response to a produce for partitions that this broker does not lead, or hands over.
+//! Completes the response to a produce for partitions that this broker does not lead, or whose
+//! leadership it is handing over.
 
 use crate::leader_hints::LeaderHints;
 use crate::shard::Shard;
@@ -11,17 +12,19 @@ use flowstone_wire::{ErrorCode, string};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long after its request a refusal may wait for the successor. The later responses of the connection wait with it.
+/// How long a NOT_LEADER_OR_FOLLOWER response may wait for the new leader to be known, from the
+/// start of the request. The connection's later responses wait behind it.
 const HAND_OVER_WAIT_MAX: Duration = Duration::from_millis(300);
 
-/// Whether the response has such a partition.
+/// Whether a partition in the response has the error NOT_LEADER_OR_FOLLOWER.
 #[inline]
 pub fn has_moved(response: &ProduceResponse) -> bool {
     response.responses.iter().flat_map(|topic| &topic.partition_responses).any(is_not_led)
 }
 
-/// Waits until those partitions have their next leaders, or for a moment after the request `began`. An earlier response would
-/// name no other leader, and the producer would pause before its retry.
+/// Waits until the refused partitions have finished their leadership hand-overs, at most until
+/// `HAND_OVER_WAIT_MAX` after `began`. An earlier response could not name the new leader (KIP-951),
+/// and the producer would back off before its retry.
 pub async fn await_hand_overs(shard: &Rc<Shard>, response: &ProduceResponse, began: Instant) {
     let until = began.after(HAND_OVER_WAIT_MAX);
     let mut ids = Vec::new();
@@ -50,7 +53,9 @@ pub fn tell_leaders(shard: &Shard, listener: &'static str, response: &mut Produc
         for answer in topic.partition_responses.iter_mut().filter(|answer| is_not_led(answer)) {
             let Ok(id) = shard.view.resolve(&topic.name, topic_id, answer.index) else { continue };
             let (leader, epoch) = hints.leader_of(id);
-            // A leader that is cut off does not know its successor. If it names itself, librdkafka stays, and asks for no metadata.
+            // A leader that has lost contact with the controller still finds itself in its
+            // metadata. If it named itself, librdkafka would stay with it, and not refresh its
+            // metadata.
             if leader == shard.node.id {
                 continue;
             }

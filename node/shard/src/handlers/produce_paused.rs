@@ -1,4 +1,5 @@
-//! Holds a request after a pause of this process, until a follower or the controller has shown who leads.
+//! Delays a produce after this process was paused, until a follower or the controller has shown
+//! that this broker still leads.
 //!
 //! Another broker may have become the leader meanwhile. Records that were acknowledged here with `acks=1` would then be lost.
 

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest wait. A comparison takes longer only if the tiered store answers, and has very many
-/// segments.
+/// The longest wait. A comparison takes longer only if the object store is responding, and has very
+/// many segments to compare.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Whether any leader on this broker is comparing its log with tiered storage. This needs no

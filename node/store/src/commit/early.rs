@@ -4,10 +4,10 @@
 //! among the waiting batches until the preparation (`preparation.rs`) copies them into pages. After
 //! a crash, the journal's replay creates the missing files.
 //!
-//! These batches have no disk space yet. So this is done only while the volume has far more free
-//! space than all waiting batches take. If another program takes that space, the batches get the
-//! directory's reserve, because the journal cannot give its own space back before they are in their
-//! segments.
+//! These batches have no disk space in a segment yet. So they are journaled early only while the
+//! volume has far more free space than all waiting batches need. If another program takes that
+//! space, the batches may use the directory's reserve (`reserve.rs`), because the journal cannot
+//! free its own space before they are in their segments.
 
 use flowstone_log::journal::Missing;
 use flowstone_log::{Activity, space};
@@ -68,8 +68,8 @@ impl Inner {
     pub(super) fn may_journal_early(&self, state: &State) -> bool {
         let dir = self.log_dir();
         let waiting_bytes_max = (self.shard.config.waiting_bytes_max * shard_count()) as u64;
-        // A replay that creates a partition's directory restores only its records, and not the
-        // state of its tombstones.
+        // A journal replay that has to create the partition's directory restores only the records.
+        // The log's stored state of removed tombstones would be lost.
         let has_only_records =
             || !state.cleaning.tombstones.is_stored() && !self.tasks.has(Activity::Tombstones);
         state.awaits_segment()
@@ -88,7 +88,8 @@ impl Inner {
         let place = state.early_place(usize::MAX).filter(|_| self.may_journal_early(&state));
         let Place { at, segment, position } = place?;
         let (count, _) = state.next_run(at);
-        let before = &[0; PAGE_BYTES][..position as usize % PAGE_BYTES]; // A replay does not write it.
+        // Zeros fill the page before `position`, because a replay does not write those bytes.
+        let before = &[0; PAGE_BYTES][..position as usize % PAGE_BYTES];
         let batches = batches(state.pending.range(at..), count);
         let missing = if state.is_home_durable { Missing::Segment } else { Missing::Directory };
         Some((Run::build(segment, position, before, batches, &state.tail), missing))

@@ -64,8 +64,8 @@ pub(super) struct Member {
     pub run: Option<Run>,
     /// The checksum of those batches, if the group is for the journal.
     checksum: Option<u32>,
-    /// The files that do not exist yet. If any are missing, `run` is only a copy for the journal:
-    /// see `early.rs`.
+    /// The log's files that do not exist yet. If any are missing, `run` is only a copy for the
+    /// journal: see `early.rs`.
     missing: Missing,
 }
 
@@ -107,7 +107,8 @@ impl Committer {
             begin(log, route);
         }
         for log in logs.iter().chain(members.iter().map(|member| &member.log)) {
-            log.report(); // In memory mode, what was appended since the last group.
+            // With `flowstone.durability=memory`, this reports the batches since the last group.
+            log.report();
         }
         for log in logs.drain(..) {
             let may_build = {
@@ -124,7 +125,8 @@ impl Committer {
         }
     }
 
-    /// Commits a group with one write. What the journal does not take goes to the segments.
+    /// Commits a group with one write to the journal. Batches that the journal does not take are
+    /// written to their segments.
     pub(super) async fn through_journal(&self, lane: &mut Lane, files_at_once: usize) {
         let (Lane { members, pieces, turn, .. }, mut direct) = (lane, Vec::new());
         for Member { log, run, checksum, missing } in members.drain(..) {
@@ -197,7 +199,9 @@ impl Committer {
         self.end_in_segments(written);
     }
 
-    /// Makes these pieces durable by the journal, if it takes them. On a slow drive, offers `turn` once they have their place.
+    /// Writes these pieces to the journal. Returns whether that has made them durable. On a slow
+    /// drive, the next lane may begin once the pieces have their position in the file, so `turn` is
+    /// offered to it then.
     async fn journaled(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> bool {
         if !self.journal.has_room(pieces) {
             return false;
@@ -207,7 +211,7 @@ impl Committer {
             state.ends.submit(run.next);
             if !state.pending.is_empty() {
                 drop(state);
-                log.queue(); // The rest need not wait for this write.
+                log.queue(); // The log's other waiting batches need not wait for this write.
             }
         }
         let first = &pieces[0].log;
@@ -291,8 +295,8 @@ impl Committer {
         }
     }
 
-    /// Counts up to `bytes` of the log's bytes in flight as committed, which makes room for as many
-    /// new ones.
+    /// Counts up to `bytes` of the log's bytes in flight as committed. They no longer count against
+    /// the disk's limit on waiting bytes (`room.rs`).
     pub(super) fn count(&self, log: &Rc<Inner>, state: &mut State, route: Route, bytes: usize) {
         let room = bytes.min(state.room_in_flight);
         state.room_in_flight -= room;
@@ -348,8 +352,8 @@ fn begin_preparation(log: &Rc<Inner>, route: Route) -> Option<Member> {
     early.map(|(run, missing)| Member { missing, ..Member::new(log.clone(), Some(run), route) })
 }
 
-/// The bytes of a journaled run that are in the segment's pages. Early batches get there later, and
-/// count as 0.
+/// The bytes of a journaled run that are in the log's in-memory pages. Batches that were journaled
+/// before their segment exists (`early.rs`) get there later, and count as 0.
 fn built_bytes(run: &Run, missing: Missing) -> usize {
     if missing == Missing::Nothing { run.len() } else { 0 }
 }

@@ -16,7 +16,8 @@ use flowstone_runtime::{File, sleep, spawn};
 use super::frames::{frame, split};
 use super::{Books, Journal, PREPARE_RETRY, Piece, passes};
 
-/// If the last appends overlapped, an empty frame confirms them after this much idle time.
+/// If the last appends overlapped, an empty frame is written after this much idle time. That frame
+/// records that they are durable.
 const IDLE_AFTER: Duration = Duration::from_millis(20);
 
 /// Counts the appends of a journal.
@@ -25,7 +26,7 @@ pub(super) struct Appends {
     placed: u64,
     ended: u64,
     failed: u64,
-    /// The file of the last append, and its generation.
+    /// The index of the last append's file, and the `generation` of that file's current use.
     file: (usize, u64),
     /// The lock of that file, while appends are in flight.
     lock: Option<Permit>,
@@ -63,7 +64,8 @@ impl Journal {
             let Books { files, current, appends, .. } = &mut *self.books.borrow_mut();
             let file = &mut files[*current];
             file.appends += 1;
-            // This is noted for every log, because any topic can become a compacted one.
+            // The oldest segment is noted for every log, because any topic can become a compacted
+            // one.
             for Piece { log, run, missing, .. } in pieces {
                 file.oldest_segments.entry(log.id).or_insert(run.segment);
                 if *missing == Missing::Directory {
@@ -106,8 +108,8 @@ impl Journal {
         }
         let writing = self.books.borrow().files[at].writing.clone();
         let lock = writing.acquire().await;
-        // Write the waiting marks here, because on a busy shard no other task would get the file's
-        // lock.
+        // Write the pending marks of truncated or deleted logs (`marks.rs`) here, because on a busy
+        // shard no other task would get the file's lock.
         if !self.books.borrow().files[at].marks.is_empty() {
             Box::pin(self.write_marks(at)).await;
         }

@@ -1,4 +1,5 @@
-//! What all tasks of one log share, and its way through the group commits: it is queued, reported as durable, or taken offline.
+//! The state that all tasks of one log share, and the log's steps in a group commit: the log is
+//! queued, and then reported as durable or taken offline.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
@@ -78,7 +79,8 @@ impl Inner {
         self.tasks.has(Activity::Suspend)
     }
 
-    /// Starts the work that a suspension has held back.
+    /// Starts the work that was held back while a truncation, a move or closing had suspended the
+    /// log.
     pub fn resume(self: &Rc<Self>) {
         if self.is_suspended() {
             return;
@@ -159,7 +161,8 @@ impl Inner {
     /// Tells the watcher if the durable end moved.
     pub fn report(&self) {
         if let Some(error) = self.dir_failure() {
-            self.go_offline(&error); // Another shard's write failed, or another file's.
+            // A write of another log or shard has failed in this log directory.
+            self.go_offline(&error);
         }
         let mut state = self.state.borrow_mut();
         if !state.goes_on() || self.is_suspended() {
@@ -172,13 +175,15 @@ impl Inner {
         self.watcher.durable(durable);
     }
 
-    /// Takes the log offline, and its directory where a write or flush failed.
+    /// Takes the log offline. If `error` is a failed write or flush, the whole log directory goes
+    /// offline.
     pub fn fail(&self, error: &StorageError) {
         self.shard.fail_dir(self.dir(), error);
         self.go_offline(error);
     }
 
-    /// Takes the log offline: it is not known what the disk holds. Batches that were not durable are dropped.
+    /// Takes the log offline, because the content of its files is unknown after `error`. Batches
+    /// that were not durable are dropped.
     pub fn go_offline(&self, error: &StorageError) {
         let mut state = self.state.borrow_mut();
         if !state.goes_on() {
@@ -202,11 +207,12 @@ impl Inner {
         self.disk().room.give(waiting);
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.watcher.failed(error);
-        self.tasks.notify(); // A move of this log gives up.
+        self.tasks.notify(); // Wake a running move to another log directory, so that it gives up.
     }
 
-    /// Notes this log's offsets for the next checkpoint. A deleted log notes nothing, because the
-    /// next topic of its name would get the offsets.
+    /// Notes this log's offsets for the next write of the checkpoint files. A deleted log notes
+    /// nothing: those files are keyed by topic name, so a new topic of that name would get the
+    /// offsets.
     pub fn note(&self) {
         let state = self.state.borrow();
         if matches!(state.health, Health::Closed)

@@ -39,8 +39,8 @@ impl Pending {
 
 pub(crate) type Health = LogState;
 
-/// Where the next write goes. This lags behind the core's active segment while a seal waits in the
-/// queue.
+/// Where the next write goes. While the end of a segment (`Pending::Seal`) waits in the queue, this
+/// is still in that segment, although `core` already has a newer active one.
 #[derive(Clone, Copy)]
 pub(crate) struct Writer {
     /// The segment's base offset.
@@ -88,7 +88,7 @@ pub(crate) struct Unflushed {
 pub(crate) struct Portable {
     pub core: Core,
     pub writer: Writer,
-    /// The log's part of the space that the log directory allocates ahead.
+    /// The log's share of the disk space that the log directory preallocates for active segments.
     pub claim: Claim,
     /// Whether the partition's directory and its topic id are on stable storage.
     pub is_home_durable: bool,
@@ -101,7 +101,8 @@ pub(crate) struct Portable {
     /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
     pub unflushed: Unflushed,
-    /// Whether the active segment has changed since it was stored as a clean shutdown stores it.
+    /// Whether the active segment has changed since its state was last stored as for a clean
+    /// shutdown.
     pub touched: bool,
 }
 
@@ -221,7 +222,7 @@ impl State {
         bytes
     }
 
-    /// Whether the log has neither failed nor been closed. A log on a full disk goes on.
+    /// Whether the log has neither failed nor been closed. This is still true on a full disk.
     pub fn goes_on(&self) -> bool {
         matches!(self.health, Health::Online | Health::Full)
     }
@@ -249,8 +250,9 @@ impl State {
         }
     }
 
-    /// The start offset for the checkpoint. A follower that has emptied its log may start inside
-    /// its first batch, which it does not have yet.
+    /// The log start offset for the checkpoint file, limited to the durable end. After a follower
+    /// has emptied its log, its log start offset may lie inside a batch that it has not fetched
+    /// yet.
     pub fn stored_start(&self) -> Offset {
         self.core.start().min(self.ends.durable())
     }

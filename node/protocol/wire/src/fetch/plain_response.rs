@@ -129,8 +129,8 @@ impl PlainPartition<'_> {
         self.records.iter().map(Bytes::len).sum()
     }
 
-    /// Whether both partitions belong to the same topic. Empty names are not compared, because that
-    /// is slow.
+    /// Whether both partitions belong to the same topic. If both names are empty, as from Fetch
+    /// version 13 on, only the ids are compared, which is faster.
     fn is_beside(&self, other: &Self) -> bool {
         let have_no_names = self.topic.is_empty() && other.topic.is_empty();
         self.topic_id == other.topic_id && (have_no_names || self.topic == other.topic)
