@@ -28,7 +28,7 @@ macro_rules! extensions {
 
 extensions! {
     MIRROR_WRITE = 0x4653, "Produce request, partition",
-        "The partition is one of a mirror topic. The field has the source and the first offset of the batches, or asks for the promotion. The schema registry's requests to the leader of `_schemas` use it too.";
+        "For a mirror topic: the source and the first offset of the batches, or the request to make the topic writable. The schema registry's requests to the leader of `_schemas` use it too.";
     FETCH_UNANSWERED = 0x4653, "Fetch request",
         "How many earlier requests of this follower have no response yet.";
     FETCH_LOG_END = 0x4653, "Fetch request, partition",
@@ -52,11 +52,11 @@ extensions! {
     RESTORE_TOPIC = 0x4661, "CreateTopics request, topic",
         "Restores the topic from tiered storage, with the id of its objects and a later leader epoch. The request has 0 partitions, so Apache Kafka refuses it.";
     FLUSHED_BROKER_EPOCH = 10_000, "BrokerRegistration request",
-        "The broker epoch of the last run, if that run flushed each record before it counted.";
+        "The broker epoch of the last run, if that run acknowledged only flushed records.";
     UNFLUSHED_TOPICS = 10_001, "BrokerRegistration request",
         "The topics that had a weaker durability in that run.";
     UNREACHABLE_BROKERS = 10_000, "BrokerHeartbeat request",
-        "The neighbours to which the broker has no connection.";
+        "The other brokers to which the broker has no connection.";
     REACHED_VOTERS = 10_001, "BrokerHeartbeat request",
         "The voters that have just answered the broker.";
     WANTS_REACHED_VOTERS = 10_000, "BrokerHeartbeat response",

@@ -63,8 +63,8 @@ pub struct Work {
     pub lost: Cell<usize>,
     /// The controller is being told of them.
     pub is_telling: Cell<bool>,
-    /// While the controller has answered no heartbeat for a session: how long followers may be silent before a leader
-    /// takes itself for replaced.
+    /// How long followers may be silent before a leader assumes that it was replaced. It is set while the broker might
+    /// not learn of a successor, for example without answers from the controller, and during a controlled shutdown.
     pub unconfirmed: Cell<Option<Duration>>,
     /// The state for silent followers, slow disks, and a broker that is cut off.
     pub stalls: Stalls,

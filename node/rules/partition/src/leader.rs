@@ -315,8 +315,8 @@ impl<A, W> Replica<A, W> {
         Ok(self.leader_epoch)
     }
 
-    /// As `may_append`, on a broker that has had no answer from the controller for a whole broker
-    /// session. Either the metadata quorum is down, and the followers still fetch from this broker.
+    /// As `may_append`, on a broker that might not learn of a successor, as when the controller
+    /// does not answer. Either the metadata quorum is down, and the followers still fetch from here.
     /// Or this broker is fenced, and the followers have another leader.
     ///
     /// In the second case, records with `acks=1` would be lost. So they are refused if no in-sync
