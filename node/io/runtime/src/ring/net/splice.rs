@@ -64,7 +64,7 @@ pub(super) struct Splicing {
     pipe: Rc<Pipe>,
     loans: Rc<Loans>,
     /// For each of the [`stretches`] of the parts, whether to splice it.
-    are_worth_splicing: Vec<bool>,
+    are_worthwhile: Vec<bool>,
 }
 
 /// A part that is not sent yet.
@@ -88,8 +88,8 @@ impl Splicing {
             });
             return None;
         }
-        let are_worth_splicing: Vec<_> = stretches(parts).map(is_worth_splicing).collect();
-        if !are_worth_splicing.contains(&true) {
+        let are_worthwhile: Vec<_> = stretches(parts).map(is_worth_splicing).collect();
+        if !are_worthwhile.contains(&true) {
             return None;
         }
         let pipe = Pipe::of_shard(socket)?;
@@ -98,18 +98,13 @@ impl Splicing {
             rustix::io::ioctl_fionbio(&socket.fd, true).ok()?;
             Loans::new(&pipe.sockets, socket.peer, socket.local)
         });
-        Some(Self {
-            loans: loans.clone()?,
-            sending: Sending::begin(socket),
-            pipe,
-            are_worth_splicing,
-        })
+        Some(Self { loans: loans.clone()?, sending: Sending::begin(socket), pipe, are_worthwhile })
     }
 
     pub(super) async fn send(self, parts: Vec<Bytes>) -> io::Result<Sent> {
         let socket = &self.sending.0;
         let mut left = VecDeque::with_capacity(parts.len());
-        for (stretch, &is_worth_splicing) in stretches(&parts).zip(&self.are_worth_splicing) {
+        for (stretch, &is_worth_splicing) in stretches(&parts).zip(&self.are_worthwhile) {
             let some = stretch.iter().filter(|bytes| !bytes.is_empty());
             left.extend(some.map(|bytes| Part { bytes: bytes.clone(), is_worth_splicing }));
         }
