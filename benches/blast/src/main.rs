@@ -350,7 +350,7 @@ fn touch(common: &Common, batch: &BatchArgs, patience: Duration) -> Result<()> {
             Err(_) => std::thread::sleep(PAUSE),
         }
     };
-    let records = targets.len() + 1; // The first one's partition gets another.
+    let records = targets.len() + 1; // One for each partition, and the record above.
     let work = Touch::new(batch.frames(&targets)?, common.connections);
     Drive::new(common.connect()?, work, common.plan(None))?.run()?;
     let seconds = serde_json::json!({

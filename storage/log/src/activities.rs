@@ -71,7 +71,7 @@ const CONFLICTS: &[(Activity, Activity)] = &[
     (Read, Exclusive),    // A reader relies on positions in the files.
     (Read, Swap),         // A cleaned segment has other positions.
     (Retention, Swap),    // Both remove segments.
-    (Pass, Move),         // A move resumes by file name, and a pass reuses names.
+    (Pass, Move),         // A move skips files that it has copied, and compaction replaces them.
     (Close, Pass),        // The directory may belong to the next topic of this name afterwards.
     (Pass, Repair),       // Both replace segments, with the same temporary files.
     (Repair, Move),       // A copy would keep the damaged bytes.

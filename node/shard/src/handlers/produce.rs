@@ -131,7 +131,7 @@ impl Entry {
 /// list of partitions whose disks hang.
 ///
 /// All partitions are looked up before the first append. Their state is seldom in the processor's
-/// cache, and so the waits for the memory overlap.
+/// cache, and in this way the cache misses overlap.
 fn append_entries(
     owner: &Shard,
     entries: Drain<'_, Entry>,

@@ -48,7 +48,7 @@ struct Arguments {
     /// Prints the history of `swarm` for each seed, and plays none.
     #[arg(long)]
     list: bool,
-    /// Plays all seeds in this process, and prints only bare counts.
+    /// Plays all seeds in this process, and prints counts instead of the report.
     #[arg(long)]
     one_process: bool,
 }
