@@ -84,6 +84,13 @@ class Clusters:
         self.stack.callback(mirror.stop, signal.SIGKILL)
         return mirror
 
+    def mirror_with_rule(self, name: str) -> Mirror:
+        """A file that copies the topic in `mode = exact`, with one of RULES. The rule's name is the alias."""
+        keys = DATA / f"{name}.keys"
+        self.source.cli(f"mirror keygen {keys}")
+        settings = {f"r.{key}": value for key, value in (RULES[name] | {"topics": TOPIC, "format": "json"}).items()} | {"key.file": str(keys)}
+        return self.mirror(name, {"mode": "exact"} | {f"{name}->b.protect.{key}": value for key, value in settings.items()})
+
     def counter(self, alias: str) -> Callable[[], int]:
         """Returns a function that tells how many offsets the copy has. It waits until the mirror has created the copy."""
         with self.far():
@@ -155,13 +162,11 @@ def cpu(bench: Untyped, _row: Untyped, side: brokers.Side) -> Sample:
 
 def rules(_bench: Untyped, _row: Untyped, _side: brokers.Side) -> Sample:
     """The same with each of RULES, in `mode = exact`."""
-    records, keys = 500_000, DATA / "mirror.keys"
+    records = 500_000
     with clusters() as (both, sample):
         write(both.producer, records)
-        both.source.cli(f"mirror keygen {keys}")
-        for name, rule in RULES.items():
-            settings = {f"r.{key}": value for key, value in (rule | {"topics": TOPIC, "format": "json"}).items()} | {"key.file": str(keys)}
-            mirror = both.mirror(name, {"mode": "exact"} | {f"{name}->b.protect.{key}": value for key, value in settings.items()})
+        for name in RULES:
+            mirror = both.mirror_with_rule(name)
             mirror.start()
             sample[f"{name}_cpu_per_gb"], sample["mb_s"], sample["resident"] = cost(both, name, mirror, records)
     return sample

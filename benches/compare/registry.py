@@ -166,20 +166,23 @@ def user_seconds(broker: Untyped) -> float:
     return float(int(measure.fields_of(broker.process.pid)[11]) / measure.TICK)
 
 
+def send_orders(broker: Untyped, port: int, name: str, mode: str, total_bytes: float) -> float:
+    """Sends orders in the format `name` to a new topic with this mode of validation. Returns the broker's user CPU time for them."""
+    (schema, payload), topic = orders()[name], f"{name}-{mode}"
+    blast("create", broker, topic=topic, partitions=1, config=f"flowstone.value.validation={mode}")
+    value = b"\0" + call(port, f"/subjects/{topic}-value/versions", {"schemaType": name, "schema": schema})["id"].to_bytes(4) + payload
+    before = user_seconds(broker)
+    send(broker, topic, ((None, it) for it in [value] * int(total_bytes / len(payload))))
+    return user_seconds(broker) - before
+
+
 def validation(bench: Untyped, _row: object, side: Side) -> Sample:
     """The bytes of values for each second of user CPU time that `refuse` adds to the broker."""
     figures = {}
     with with_registry(side) as (broker, port):
-        for name, (schema, payload) in orders().items():
+        for name in orders():
             bench.progress(name)
-            count, seconds = int(VALIDATED_BYTES / len(payload)), {}
-            for mode in ("off", "refuse"):
-                topic = f"{name}-{mode}"
-                blast("create", broker, topic=topic, partitions=1, config=f"flowstone.value.validation={mode}")
-                value = b"\0" + call(port, f"/subjects/{topic}-value/versions", {"schemaType": name, "schema": schema})["id"].to_bytes(4) + payload
-                before = user_seconds(broker)
-                send(broker, topic, ((None, it) for it in [value] * count))
-                seconds[mode] = user_seconds(broker) - before
-            figures[f"{name.lower()}_mb_s"] = VALIDATED_BYTES / 1e6 / max(seconds["refuse"] - seconds["off"], 0.01)
+            without, validated = (send_orders(broker, port, name, mode, VALIDATED_BYTES) for mode in ("off", "refuse"))
+            figures[f"{name.lower()}_mb_s"] = VALIDATED_BYTES / 1e6 / max(validated - without, 0.01)
     sample: Sample = starts.told(figures)
     return sample

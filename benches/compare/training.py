@@ -1,7 +1,7 @@
-"""Runs short versions of the rows, so that an instrumented flowstoned counts its branches. packaging/profile_guided.py calls it.
+"""Runs short versions of the rows, so that instrumented programs count their branches. packaging/profile_guided.py calls it.
 
-The compiler optimises less where nothing was counted. So the loads cover what a broker spends its time on, not only produce and fetch.
-A node writes its counts when it exits, so each node is stopped and never killed.
+The compiler optimises less where nothing was counted. So the loads cover what a broker and the mirror spend their time on, not only produce and fetch.
+A process writes its counts when it exits, so each process is stopped and never killed.
 """
 
 import os
@@ -17,15 +17,20 @@ import places  # First: it makes tools/testing/clients/harness importable.
 import brokers
 import compacted
 import coordinated
+import mirroring
+import registry
 import secured
 import server
 import steady
 from clients import DEFAULT_BATCHES, VALUE_BYTES, blast, fill, kafka_tool, whole_run
 from confluent_kafka import Producer  # type: ignore[import-not-found]
 from harness.broker import Broker
+from harness.until import until
 
 LOAD_SECONDS = 2
 JAVA_SECONDS = 10
+VALIDATED_BYTES = 30e6
+MIRRORED_RECORDS = 100_000
 SIDE = brokers.SIDES["flowstone"]
 SETTINGS = coordinated.SHIPPED | {"flowstone.memory.bytes": str(1 << 30), "log.cleaner.backoff.ms": "200"}
 LOADS = [
@@ -120,7 +125,27 @@ def three_brokers() -> None:
             stop(node)
 
 
+def schemas() -> None:
+    with registry.with_registry(SIDE, SETTINGS) as (broker, port):
+        for name in registry.orders():
+            registry.send_orders(broker, port, name, "refuse", VALIDATED_BYTES)
+        stop(broker)
+
+
+def mirrors() -> None:
+    """The backup and `consume` share most of the mirror's code."""
+    with mirroring.clusters() as (both, _):
+        mirroring.write(both.producer, MIRRORED_RECORDS)
+        for mirror in [both.mirror(mode, {"mode": mode}) for mode in mirroring.MODES] + [both.mirror_with_rule(name) for name in mirroring.RULES]:
+            mirror.start()
+            until(mirror.has_caught_up, mirroring.PATIENCE_SECONDS, pause=0.5)
+            if mirror.stop() != 0:
+                sys.exit(f"training.py: the mirror has failed:\n{mirror.log.read_text()}")
+
+
 if __name__ == "__main__":
     places.BENCH.mkdir(parents=True, exist_ok=True)
     one_node()
     three_brokers()
+    schemas()
+    mirrors()
