@@ -142,7 +142,8 @@ impl<'a> Change<'a> {
                 self.recovering = true;
             }
         }
-        if !elr && !self.isr.is_empty() {
+        // A leader with enough in-sync replicas commits records that the others lack.
+        if !self.isr.is_empty() && (!elr || self.isr.len() >= self.rules.min_isr) {
             eligible.clear();
         }
         let told = |record: &PartitionChangeRecord| record.leader != NO_LEADER_CHANGE;

@@ -5,7 +5,9 @@ use flowstone_controller::ErrorKind::{self, *};
 use flowstone_controller::{
     ElectionType, Heartbeat, IsrAlteration, LOST_DIRECTORY, told_directory,
 };
-use flowstone_metadata::records::{ClearElrRecord, FeatureLevelRecord, RegisterBrokerRecord};
+use flowstone_metadata::records::{
+    ClearElrRecord, FeatureLevelRecord, PartitionChangeRecord, RegisterBrokerRecord,
+};
 use flowstone_metadata::{Image, MetadataVersion, Partition};
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use std::time::Duration;
@@ -136,6 +138,29 @@ fn who_leaves_a_small_isr_stays_eligible() {
     assert!(!cluster.partition(t, 0).recovering);
     cluster.expand(t, 0, &[2, 3]);
     assert_eq!(cluster.led(t, 0), (2, vec![2, 3], vec![]), "enough again");
+}
+
+/// A metadata repair makes all complete replicas eligible, also with `min.insync.replicas=1`.
+#[test]
+fn a_leader_that_commits_alone_leaves_no_replica_eligible() {
+    let (mut cluster, t) = three();
+    for broker in [3, 2, 1] {
+        cluster.fence(broker);
+    }
+    let eligible_leader_replicas = Some(vec![1, 2, 3]);
+    let repair = PartitionChangeRecord {
+        topic_id: t,
+        partition_id: 0,
+        eligible_leader_replicas,
+        ..Default::default()
+    };
+    let records = vec![repair.into()];
+    cluster.decide(|_| flowstone_controller::Decision { records, atomic: true, response: () });
+    cluster.start(3);
+    assert_eq!(cluster.led(t, 0), (3, vec![3], vec![]));
+    cluster.fence(3);
+    cluster.start(2);
+    assert_eq!(cluster.led(t, 0), (-1, vec![], vec![3]), "2 lacks the records of 3");
 }
 
 /// KIP-966's case (faults 2.2): the last replica standing loses its tail at a power cut; others that hold
