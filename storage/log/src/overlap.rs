@@ -4,6 +4,9 @@
 //! wait is short, and makes the groups larger. A drive that serves one request at a time, or is at
 //! its quota, would only queue the writes. So writes overlap while the drive is slow, and while a
 //! write beside others takes less than those two waits.
+//!
+//! A busy shard notices the end of a write late, so a fast drive can have a slow average. A slow
+//! drive has no fast writes at all. So a single fast write pauses the overlap.
 
 use core::time::Duration;
 
@@ -12,8 +15,8 @@ pub const GROUPS_MAX: usize = 4;
 /// The nanoseconds that one byte takes at 500 MB/s. This part of a write's time does not count as
 /// latency.
 const BYTE_NANOS: u64 = 2;
-/// How many writes go without overlap after overlapping was too slow. Then it is tried again. The
-/// pause grows while these trials fail.
+/// How many writes go without overlap after a fast write, or after overlapping was too slow. Then
+/// it is tried again. The pause grows while these trials fail.
 const PAUSE_WRITES_MIN: u32 = 32;
 const PAUSE_WRITES_MAX: u32 = 8_192;
 /// A trial has succeeded after this many overlapping writes.
@@ -64,6 +67,9 @@ impl Overlap {
         if self.alone_nanos == 0 {
             self.alone_nanos = nanos.max(1);
             self.latency_nanos = nanos.saturating_sub(bytes as u64 * BYTE_NANOS);
+        }
+        if nanos <= self.slow_nanos {
+            self.paused_writes = self.paused_writes.max(PAUSE_WRITES_MIN);
         }
         // One stall must not change an average much.
         let limited = nanos.min(self.alone_nanos.max(self.slow_nanos).saturating_mul(4)).max(1);
@@ -131,6 +137,18 @@ mod tests {
         assert!(overlapped(&mut overlap, 20 * MILLI, 20 * MILLI, 0) > 9_900);
         assert!(overlap.spacing() > Duration::from_millis(4));
         assert!(overlapped(&mut overlap, MILLI / 10, MILLI / 10, 0) < 100);
+    }
+
+    #[test]
+    fn a_busy_shard_does_not_take_a_fast_drive_for_a_slow_one() {
+        let mut overlap = overlap();
+        for _ in 0..10 {
+            overlap.ended(MILLI / 10, 0, true);
+            for _ in 0..20 {
+                overlap.ended(MILLI, 0, true);
+                assert!(!overlap.is_on());
+            }
+        }
     }
 
     #[test]
