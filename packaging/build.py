@@ -23,12 +23,12 @@ from pathlib import Path
 import build_version
 import notices
 import profile_guided
+from profile_guided import PROGRAMS
 
 HERE = Path(__file__).resolve().parent
 REPO = HERE.parent
 # Ansible finds the collection there.
 COLLECTION, INSTALLED_COLLECTION = HERE / "ansible", "usr/share/ansible/collections/ansible_collections/flowstone/cluster"
-PROGRAMS = ("flowstone", "flowstoned")
 REVISION = "1"
 # Of xz; tests do not wait for small packages.
 LEVEL = os.environ.get("LEVEL", "6")
@@ -98,7 +98,7 @@ def compile_programs(target: Path, is_fips: bool) -> Path:
     flags = [os.environ.get("RUSTFLAGS", ""), *(f"--remap-path-prefix={here}={there}" for here, there in maps.items())]
     c_flags = " ".join(f"-ffile-prefix-map={here}={there}" for here, there in maps.items())
     env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0", "FLOWSTONE_VERSION": version().replace("~", "-")}
-    folder = profile_guided.Build(target, env, is_fips).programs()
+    folder = profile_guided.Build(target, env, is_fips).programs(needs_training=bool(os.environ.get("TRAIN")))
     for name in PROGRAMS:
         for library, text in set(re.findall(r"\((GLIBC|GCC)_([0-9.]+)\)", output("objdump", "-T", folder / name))):
             if tuple(map(int, text.split(".")))[:2] > OLDEST[library]:

@@ -22,7 +22,8 @@ from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 
 import notices
-from build import ARCHITECTURES, EXECUTABLE, HERE, PLAIN, PROGRAMS, REPO, SUMMARY, commit_time, output
+from build import ARCHITECTURES, EXECUTABLE, HERE, PLAIN, REPO, SUMMARY, commit_time, output
+from profile_guided import PROGRAMS
 
 # The user of apache/kafka and cp-kafka, so their volumes can be written.
 USER = 1000

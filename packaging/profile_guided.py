@@ -1,23 +1,30 @@
-"""Builds the programs with the Cargo profile `dist`, and flowstoned with profile-guided optimisation: `make dist`.
+"""Builds both programs with the Cargo profile `dist`, and with profile-guided optimisation: `make dist`.
 
-An instrumented flowstoned runs the loads of benches/compare/training.py. The compiler then optimises flowstoned by what was counted.
+Instrumented programs run the loads of benches/compare/training.py. The compiler then optimises the programs by what was counted.
 Two trainings never count the same. `PROFDATA=` names the profile of an earlier build of the same commit, and gives the same bytes again.
+
+A benchmark needs the profile of the current code. The packages keep theirs until the version, a dependency or the compiler changes.
+Functions that have changed since that training are optimised without counts.
 """
 
+import hashlib
 import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from notices import FIPS_FEATURES
+import build_version
+from notices import selection
 
 REPO = Path(__file__).resolve().parent.parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 PROFILE_NAME = "flowstoned.profdata"
+PROGRAMS = ("flowstone", "flowstoned")
 
 
 def run(*command: str | Path, env: Mapping[str, str]) -> None:
@@ -41,61 +48,85 @@ def llvm_profdata() -> str:
     return found
 
 
+def basis() -> str:
+    """A digest of what the names of the compiled functions depend on. A profile finds its functions by these names."""
+    files = b"".join((REPO / name).read_bytes() for name in ("Cargo.toml", "Cargo.lock"))
+    return hashlib.sha256(files + compiler_fact("commit-hash").encode()).hexdigest()
+
+
 class Build:
     """The builds of one kind of programs."""
 
     def __init__(self, target: Path, env: Mapping[str, str], is_fips: bool) -> None:
         self.target, self.env, self.is_fips = target, dict(env), is_fips
         self.out, self.work = target / "dist", target / ("training-fips" if is_fips else "training")
+        # The result of the last training. The second file has its basis, and a line that says when it was made.
+        self.profile, self.origin = self.work / PROFILE_NAME, self.work / "origin.txt"
 
     def cargo(self, target: Path, *words: str, flags: str = "") -> None:
         env = self.env | {"RUSTFLAGS": f"{self.env.get('RUSTFLAGS', '')} {flags}".strip()}
         run("cargo", "build", "--profile", "dist", "--locked", "--target-dir", target, *words, env=env)
 
-    def daemon(self, target: Path, flags: str) -> Path:
-        """With `--target`, build scripts and macros do not get the flags."""
+    def compile(self, target: Path, flags: str) -> list[Path]:
+        """Both programs in one call, so that they share their dependencies. With `--target`, build scripts and macros do not get the flags."""
         host = compiler_fact("host")
-        self.cargo(target, "-p", "flowstone-broker", *(FIPS_FEATURES if self.is_fips else []), "--target", host, flags=flags)
-        return target / host / "dist" / "flowstoned"
+        self.cargo(target, *selection(self.is_fips), "--target", host, flags=flags)
+        return [target / host / "dist" / name for name in PROGRAMS]
 
-    def script(self, program: Path) -> Path:
-        """A script that starts the program. Only the two programs use the FIPS module: the clients need the host's OpenSSL."""
+    def script(self, program: Path) -> None:
+        """Writes a script that starts the program. Only the two programs use the FIPS module: the clients need the host's OpenSSL."""
         script, module = self.work / program.name, shlex.quote(str(BUILD / "tools" / "fips" / "openssl.cnf"))
         script.write_text(f'#!/bin/sh\n{f"OPENSSL_CONF={module} " if self.is_fips else ""}exec {shlex.quote(str(program))} "$@"\n')
         script.chmod(0o755)
-        return script
 
-    def trained(self) -> Path:
-        """The profile of the current code. It is kept until the instrumented flowstoned changes."""
-        merge, profile, counts = llvm_profdata(), self.work / PROFILE_NAME, self.work / "counts"
-        daemon = self.daemon(self.work, "-Cprofile-generate")
-        if profile.exists() and profile.stat().st_mtime > daemon.stat().st_mtime:
-            return profile
+    def train(self) -> None:
+        """Makes the profile of the current code, unless the instrumented programs are unchanged since the last training."""
+        merge, counts = llvm_profdata(), self.work / "counts"
+        instrumented = self.compile(self.work, "-Cprofile-generate")
+        if self.kept() and all(self.origin.stat().st_mtime > program.stat().st_mtime for program in instrumented):
+            return
+        self.origin.unlink(missing_ok=True)
         self.cargo(self.target, "-p", "flowstone-blast")
-        self.script(self.out / "flowstone")
+        for program in instrumented:
+            self.script(program)
         shutil.rmtree(counts, ignore_errors=True)
-        programs = {"FLOWSTONED": str(self.script(daemon)), "BLAST": str(self.out / "flowstone-blast"), "FIPS": "1" if self.is_fips else ""}
+        programs = {"FLOWSTONED": str(self.work / "flowstoned"), "BLAST": str(self.out / "flowstone-blast"), "FIPS": "1" if self.is_fips else ""}
         env = self.env | programs | {"LLVM_PROFILE_FILE": str(counts / "%m.profraw")}
-        print("Training flowstoned, for about three minutes.", flush=True)
+        print("Training the programs, for about three minutes.", flush=True)
         run(BUILD / "clients" / "venv" / "bin" / "python", REPO / "benches" / "compare" / "training.py", env=env)
-        run(merge, "merge", "--output", profile, counts, env=self.env)
-        return profile
+        run(merge, "merge", "--output", self.profile, counts, env=self.env)
+        self.origin.write_text(f"{basis()}\ntrained on {time.strftime('%Y-%m-%d')} with Flowstone {build_version.of_programs()}\n")
 
-    def programs(self) -> Path:
+    def kept(self) -> str | None:
+        """When the kept profile was made. None if there is none with the current basis."""
+        digest, _, words = (self.origin.read_text() if self.origin.exists() and self.profile.exists() else "").partition("\n")
+        return words.strip() if digest == basis() else None
+
+    def chosen_profile(self, needs_training: bool) -> Path:
+        """Prints which profile the build uses."""
+        if given := self.env.get("PROFDATA"):
+            if not Path(given).is_file():
+                sys.exit(f"profile_guided.py: PROFDATA={given} is no file")
+            print(f"Using the profile {given}, without a training.", flush=True)
+            return Path(given)
+        if needs_training or not self.kept():
+            self.train()
+        hint = "" if needs_training else " TRAIN=1 trains with the current code."
+        print(f"Using the profile {self.profile}, {self.kept()}.{hint}", flush=True)
+        return self.profile
+
+    def programs(self, needs_training: bool) -> Path:
         """Builds both programs. Returns their folder, which also has the profile."""
-        given, used = os.environ.get("PROFDATA"), self.out / PROFILE_NAME
-        if given and not Path(given).is_file():
-            sys.exit(f"profile_guided.py: PROFDATA={given} is no file")
-        self.cargo(self.target, "-p", "flowstone-cli", *(FIPS_FEATURES if self.is_fips else []))
-        profile = Path(given or self.trained()).read_bytes()
+        profile, used = self.chosen_profile(needs_training).read_bytes(), self.out / PROFILE_NAME
+        self.out.mkdir(parents=True, exist_ok=True)
         if not used.exists() or used.read_bytes() != profile:
             used.write_bytes(profile)
         # LLVM would optimise for size what the training has not run.
-        daemon = self.daemon(self.target, f"-Cprofile-use={used} -Cllvm-args=-pgso=false")
-        (self.out / daemon.name).unlink(missing_ok=True)
-        shutil.copy2(daemon, self.out)
+        for program in self.compile(self.target, f"-Cprofile-use={used} -Cllvm-args=-pgso=false"):
+            (self.out / program.name).unlink(missing_ok=True)
+            shutil.copy2(program, self.out)
         return self.out
 
 
 if __name__ == "__main__":
-    Build(BUILD, os.environ, is_fips=False).programs()
+    Build(BUILD, os.environ, is_fips=False).programs(needs_training=True)
