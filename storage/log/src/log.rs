@@ -332,14 +332,10 @@ impl Log {
 
     /// Whether the batch with this header, whose offsets are final, must go to a new segment.
     fn must_roll(&self, header: &BatchHeader, now: Timestamp) -> bool {
-        self.active.must_roll(
-            &self.config,
-            self.jitter_ms(),
-            now,
-            header.total_len(),
-            header.last_offset(),
-            header.max_timestamp,
-        ) || self.ends_early(self.active.bytes + header.total_len() as u64)
+        let bytes = header.total_len();
+        self.active.lacks_room(&self.config, bytes, header.last_offset())
+            || self.active.age_ms(now, header.max_timestamp).is_some_and(|age| self.is_old(age))
+            || self.ends_early(self.active.bytes + bytes as u64)
     }
 
     /// Ends the active segment and begins one at the log's end.
@@ -358,12 +354,14 @@ impl Log {
         Sealed { segment, index, times, aborted, next, snapshot, epochs }
     }
 
-    /// How much earlier than `segment.ms` this segment ends: its share of `segment.jitter.ms`, or of the least jitter.
-    fn jitter_ms(&self) -> i64 {
+    /// Whether a segment of this age ends. The segment ends before `segment.ms` by its share of
+    /// `segment.jitter.ms`, or of the least jitter.
+    fn is_old(&self, age_ms: i64) -> bool {
         let LogConfig { segment_ms, segment_jitter_ms, .. } = *self.config;
         let least_ms = (segment_ms / 1_000_000).min(JITTER_SECONDS_MAX) * 1_000;
-        let range = segment_jitter_ms.max(least_ms).min(segment_ms).max(0) as u64;
-        (self.jitter() % (range + 1)) as i64
+        let range = segment_jitter_ms.max(least_ms).min(segment_ms).max(0);
+        age_ms > segment_ms - range
+            && age_ms > segment_ms - (self.jitter() % (range as u64 + 1)) as i64
     }
 
     /// Whether this segment ends before it has `bytes`, although `segment.bytes` may allow them.

@@ -73,7 +73,8 @@ impl Pacer {
         let usual = self.is_usual_known.then_some(self.usual);
         self.reads.committed(commit, usual, self.paced_commits == 0);
         if is_alone {
-            self.usual = (self.usual * 15 + took.min(delayed)) / 16;
+            let sum = self.usual.as_nanos() * 15 + took.min(delayed).as_nanos();
+            self.usual = Duration::from_nanos((sum / 16) as u64);
         } else if took >= delayed && !is_limit_suspect {
             // A long commit has delayed many requests.
             let times = (took.as_nanos() / delayed.as_nanos()) as u64;

@@ -154,27 +154,22 @@ impl Active {
         (0..=i64::from(i32::MAX)).contains(&(last.0 - self.base.0))
     }
 
-    /// Whether a batch of `bytes`, `last` and `max_timestamp` must go to a new segment.
-    /// `jitter_ms` is this segment's share of `segment.jitter.ms`.
-    pub fn must_roll(
-        &self,
-        config: &LogConfig,
-        jitter_ms: i64,
-        now: Timestamp,
-        bytes: usize,
-        last: Offset,
-        max_timestamp: Timestamp,
-    ) -> bool {
+    /// The age that counts for `segment.ms` when a batch with `max_timestamp` arrives. An empty
+    /// segment has no age.
+    pub fn age_ms(&self, now: Timestamp, max_timestamp: Timestamp) -> Option<i64> {
+        (self.bytes > 0).then(|| match self.first_timestamp {
+            Some(first) if first >= Timestamp(0) => max_timestamp.0.saturating_sub(first.0),
+            _ => now.0.saturating_sub(self.created.0),
+        })
+    }
+
+    /// Whether the segment or one of its indexes is too full for a batch of `bytes` that ends with `last`.
+    pub fn lacks_room(&self, config: &LogConfig, bytes: usize, last: Offset) -> bool {
         if self.bytes == 0 {
             return !self.fits(last);
         }
-        let waited = match self.first_timestamp {
-            Some(first) if first >= Timestamp(0) => max_timestamp.0.saturating_sub(first.0),
-            _ => now.0.saturating_sub(self.created.0),
-        };
         let index_bytes_max = config.segment_index_bytes as usize;
         self.bytes + bytes as u64 > u64::from(config.segment_bytes)
-            || waited > config.segment_ms - jitter_ms
             || self.index.len() >= index_bytes_max / OffsetIndex::ENTRY_BYTES
             // One entry of the time index is kept for the seal.
             || self.times.len() + 1 >= index_bytes_max / TimeIndex::ENTRY_BYTES
