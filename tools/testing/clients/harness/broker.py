@@ -101,13 +101,9 @@ class Broker:
         self.process.wait()
 
     def pause(self):
-        """SIGSTOP: the process stands still, and its connections stay open."""
+        """SIGSTOP: the process stands still, and its connections stay open. Returns only once no thread can change a file."""
         self.process.send_signal(signal.SIGSTOP)
-
-    def pause_all_threads(self):
-        """The same, but returns only once no thread can rename or remove a file. A thread on a hung disk would never stop."""
-        self.pause()
-        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def go_on(self):
         """SIGCONT: the end of a pause."""

@@ -26,7 +26,7 @@ def store(tmp_path):
 
 
 def snapshot(broker, target):
-    broker.pause_all_threads()
+    broker.pause()
     copy = copy_of(broker.data, target)
     broker.go_on()
     return copy

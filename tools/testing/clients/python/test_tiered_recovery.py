@@ -169,7 +169,7 @@ def test_a_clone_neither_deletes_nor_adds_an_object(new_broker, store, tmp_path,
     topic.write(original, 4)
     topic.until_offloaded(original)
     before = objects(topic)
-    original.stop() if is_stopped else original.pause_all_threads()
+    original.stop() if is_stopped else original.pause()
     clone = new_broker(settings=store.settings, data=copy_of(original.data, tmp_path / "copy"))
     if is_stopped:
         claim = (store.root / "flowstone-brokers/fence").read_text()
