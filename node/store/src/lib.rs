@@ -41,7 +41,6 @@ mod lru;
 mod mirrored;
 mod moving;
 mod opening;
-mod pages;
 mod producers;
 mod progress;
 mod read;

@@ -4,7 +4,7 @@
 //! batches into such pages. The first page repeats the end of the previous run, because direct I/O
 //! writes whole pages. A run is replaced by the next if that repeats all of it.
 //!
-//! Batches are appended to the last run in place, if its buffer has room, and no reader and no write has its pages.
+//! Batches are appended to the last run in place, if its buffer has room, and no write has its last page.
 //! A log whose small batches fill their buffers quickly gets larger ones, so that few bytes are copied twice.
 //!
 //! A batch is copied into its run, and not received there. The copy leaves it in the processor's cache. Without the copy, the
@@ -16,10 +16,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut, point_from_end};
-use flowstone_runtime::{Buffer, PAGE_BYTES, now, turn_began};
+use flowstone_runtime::{Buffer, PAGE_BYTES, SharedBuffer, now, turn_began};
 use flowstone_types::{Instant, LeaderEpoch, Offset};
 
-use crate::pages::Pages;
 use crate::read::ReadOut;
 
 /// A commit that has run for this long may be hanging, so batches that wait behind it are copied
@@ -81,7 +80,7 @@ pub struct Run {
     /// Position of the first byte of `pages`: the page with `start`, or an earlier one if the run was built in place.
     pub pages_at: u64,
     /// Whole pages: the segment's bytes before `start`, then the batches, then zeros.
-    pub pages: Pages,
+    pub pages: SharedBuffer,
     /// When it was built.
     pub built: Instant,
     /// When its buffer was allocated.
@@ -105,12 +104,13 @@ impl Run {
         let room = tail.room_to_grow(new_bytes, turn_began());
         let mut pages = tail.buffer(bytes.max(GROWING_BYTES_MAX.min(before.len() + room)));
         pages.extend_from_slice(before);
-        let next = append_stamped(&mut pages, batches);
+        pages.set_len(bytes);
+        let next = copy_stamped(&mut pages[before.len()..], batches);
         pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
         let pages_at = start - before.len() as u64;
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let (end, built) = (pages_at + bytes as u64, turn_began());
-        let pages = Pages::new(pages);
+        let pages = SharedBuffer::new(pages);
         Self { segment, first, next, start, end, pages_at, pages, built, allocated: built }
     }
 
@@ -154,13 +154,13 @@ fn bytes_of<'a>(batches: impl Iterator<Item = &'a Waiting>) -> usize {
     batches.map(|batch| batch.bytes.len()).sum()
 }
 
-/// Appends batches with their offsets and epochs. Returns the offset after the last.
-fn append_stamped<'a>(pages: &mut Buffer, batches: impl Iterator<Item = &'a Waiting>) -> Offset {
+/// Copies batches to the start of `room`, with their offsets and epochs. Returns the offset after the last.
+fn copy_stamped<'a>(mut room: &mut [u8], batches: impl Iterator<Item = &'a Waiting>) -> Offset {
     let mut next = None;
     for batch in batches {
-        let at = pages.len();
-        pages.extend_from_slice(&batch.bytes);
-        flowstone_batch::stamp(&mut pages[at..], batch.base, batch.epoch);
+        let copy = room.split_off_mut(..batch.bytes.len()).expect("the batches fit");
+        copy.copy_from_slice(&batch.bytes);
+        flowstone_batch::stamp(copy, batch.base, batch.epoch);
         next = Some(batch.last.plus(1));
     }
     next.expect("a write has something to write")
@@ -223,7 +223,7 @@ impl Tail {
     }
 
     /// How many bytes of batches are likely to be appended soon to a new run that begins with
-    /// `bytes`. The last buffer need not be full: a reader may have held it during an append.
+    /// `bytes`. The last buffer need not be full: a write may have held it during an append.
     fn room_to_grow(&self, bytes: usize, now: Instant) -> usize {
         let is_busy =
             |last: &&Run| bytes < SMALL_BYTES_MAX && now < last.allocated.after(QUICK_FILL);
@@ -231,7 +231,7 @@ impl Tail {
     }
 
     /// As [`Run::build`], but in the buffer of the last run, if the batches fit, and
-    /// no reader or write holds that buffer. [`Tail::push`] must follow.
+    /// no write has that buffer's last page. [`Tail::push`] must follow.
     pub fn build_in_place<'a>(
         &mut self,
         segment: Offset,
@@ -244,13 +244,11 @@ impl Tail {
         if !last.has_room(bytes) {
             return None;
         }
-        let used = last.range().end;
-        let buffer = last.pages.unshared()?;
-        let zeros_end = buffer.len();
-        buffer.truncate(used);
-        let next = append_stamped(buffer, batches);
-        buffer.set_len(buffer.len().max(zeros_end));
-        buffer.extend_with_zeros(buffer.len().next_multiple_of(PAGE_BYTES));
+        let (used, zeros_end) = (last.range().end, last.pages.len());
+        let len = (used + bytes).next_multiple_of(PAGE_BYTES).max(zeros_end);
+        let room = last.pages.rewrite(used..len)?;
+        let next = copy_stamped(room, batches);
+        room[bytes.max(zeros_end - used)..].fill(0);
         let (end, pages) = (start + bytes as u64, last.pages.clone());
         Some(Run { first, next, start, end, pages, built: turn_began(), ..*last })
     }
@@ -279,7 +277,7 @@ impl Tail {
             }
             pages.extend_with_zeros(pages.capacity());
             self.memory += pages.len();
-            let pages = Pages::new(pages);
+            let pages = SharedBuffer::new(pages);
             self.runs.insert(at, Run { next: *next, end: *end, pages, built: now(), ..*first });
         }
     }
@@ -295,7 +293,7 @@ impl Tail {
             let mut pages = copy.buffer(run.pages.len());
             pages.extend_from_slice(&run.pages);
             copy.memory += pages.capacity();
-            copy.runs.push_front(Run { pages: Pages::new(pages), built: now(), ..*run });
+            copy.runs.push_front(Run { pages: SharedBuffer::new(pages), built: now(), ..*run });
         }
         copy
     }
@@ -525,16 +523,20 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_log_keeps_large_buffers_after_a_reader_has_held_one() {
+    fn a_busy_log_fills_its_buffer_beside_readers_and_gets_a_large_one_beside_a_write() {
         block_on(async {
             let mut writer = Writer::default();
-            for _ in 0..40 {
+            for _ in 0..38 {
                 writer.append(1024);
             }
-            let _held = writer.tail.runs.back().unwrap().pages.slice(0..1);
+            let last = writer.tail.runs.back().unwrap();
+            let (read, before) = (last.slice(last.start, last.end), last.batches().to_vec());
+            assert!(writer.append(1024));
+            assert_eq!(read, before);
+            let _in_flight = writer.write(0, 0);
             assert!(!writer.append(1024));
             let kib: Vec<_> = writer.tail.runs.iter().map(|run| run.memory() >> 10).collect();
-            assert_eq!(kib, [4, 8, 16, 32, 24]);
+            assert_eq!(kib, [4, 8, 16, 32, 28]);
         });
     }
 

@@ -5,11 +5,10 @@ use flowstone_log::journal::{
     Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, MARK_BYTES, Mark, Place, Stamp, seal_frame,
     seal_marked_frame,
 };
-use flowstone_runtime::{Buffer, PAGE_BYTES};
+use flowstone_runtime::{Buffer, PAGE_BYTES, SharedBuffer};
 use flowstone_types::PartitionId;
 
 use super::Piece;
-use crate::pages::Pages;
 
 const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
 
@@ -74,7 +73,7 @@ impl Layout {
 /// The memory of one small frame after the other. Such a frame is mostly padding, and finds the zeros of the one before.
 #[derive(Default)]
 pub(super) struct FrameBuffer {
-    pages: Option<Pages>,
+    pages: Option<SharedBuffer>,
     /// From here to the end of its capacity, the buffer has only zeros.
     zeros_from: usize,
 }
@@ -85,14 +84,17 @@ impl FrameBuffer {
         if padded <= KEPT_BYTES {
             let pages = self.pages.get_or_insert_with(|| {
                 self.zeros_from = KEPT_BYTES;
-                Pages::new(Buffer::with_capacity(KEPT_BYTES))
+                SharedBuffer::new(Buffer::with_capacity(KEPT_BYTES))
             });
-            if let Some(buffer) = pages.unshared() {
+            let written = pages.change(|buffer| {
                 buffer.clear();
                 write(buffer);
                 let len = buffer.len();
                 buffer.extend_with_zeros(self.zeros_from);
                 buffer.set_len(padded);
+                len
+            });
+            if let Some(len) = written {
                 self.zeros_from = len;
                 return pages.slice(0..padded);
             }

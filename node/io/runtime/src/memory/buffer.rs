@@ -121,6 +121,12 @@ impl Buffer {
         self.start.as_ptr()
     }
 
+    /// The address of the first byte. Unlike a dereference, this borrows none of the bytes.
+    #[inline]
+    pub(super) fn address(&self) -> *mut u8 {
+        self.start.as_ptr()
+    }
+
     #[cfg(test)]
     pub(super) fn is_at_home(&self) -> bool {
         self.home.is_some()

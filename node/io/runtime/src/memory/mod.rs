@@ -22,6 +22,7 @@ mod numa;
 mod pages;
 mod readers;
 mod region;
+mod shared;
 
 use std::cell::RefCell;
 use std::io;
@@ -41,6 +42,7 @@ use crate::local::Notify;
 
 pub use self::buffer::Buffer;
 pub(crate) use self::cache::{Lent, Loan};
+pub use self::shared::SharedBuffer;
 
 /// Alignment and granularity of all buffers: a page, which is also the largest block size that O_DIRECT
 /// requires.
