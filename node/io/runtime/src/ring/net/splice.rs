@@ -37,8 +37,9 @@ const PARTS_MAX: usize = 256;
 /// Smaller parts are copied: they are the fields between the records of two partitions.
 const RECORDS_BYTES_MIN: usize = 1 << 10;
 
-/// Fewer bytes of one partition are a small response, as at the end of a log. With the default
-/// `max.partition.fetch.bytes`, a consumer that is behind gets more.
+/// A response with fewer bytes is small, as at the end of the logs. Its copy in the socket stays in
+/// the processor's cache. With the default `max.partition.fetch.bytes`, a consumer that is behind
+/// gets more.
 const BACKLOG_BYTES_MIN: usize = 512 << 10;
 
 static REFUSED: Once = Once::new();
@@ -88,7 +89,10 @@ impl Splicing {
             });
             return None;
         }
-        let are_worthwhile: Vec<_> = stretches(parts).map(is_worth_splicing).collect();
+        let is_small = bytes_of(parts) < BACKLOG_BYTES_MIN;
+        let are_worthwhile: Vec<_> = stretches(parts)
+            .map(|stretch| are_large(stretch) && (!is_small || is_worth_lending(stretch)))
+            .collect();
         if !are_worthwhile.contains(&true) {
             return None;
         }
@@ -186,10 +190,14 @@ fn stretches(parts: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     parts.chunk_by(|one, next| one.len().min(next.len()) >= RECORDS_BYTES_MIN)
 }
 
-fn is_worth_splicing(stretch: &[Bytes]) -> bool {
-    let bytes = stretch.iter().map(Bytes::len).sum();
-    let longest = || stretch.iter().max_by_key(|part| part.len()).expect("a stretch has a part");
-    are_large(stretch) && (bytes >= BACKLOG_BYTES_MIN || Lent::is_worthwhile(longest(), bytes))
+fn bytes_of(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
+}
+
+/// Whether to splice a stretch of a small response.
+fn is_worth_lending(stretch: &[Bytes]) -> bool {
+    let longest = stretch.iter().max_by_key(|part| part.len()).expect("a stretch has a part");
+    Lent::is_worthwhile(longest, bytes_of(stretch))
 }
 
 /// Copies the first part, and those behind it that are not worth splicing.
