@@ -31,8 +31,8 @@ const READ_LASTS: Duration = Duration::from_mins(1);
 const SMALL_BYTES_MAX: usize = 2 * PAGE_BYTES;
 /// The largest buffer in which a run of small batches grows.
 const GROWING_BYTES_MAX: usize = 32 << 10;
-/// If a buffer is younger than this, the next one has room for twice its batches. So the unused
-/// room in all buffers is at most about twice what arrives in this time.
+/// If small batches have filled a buffer within this time, the next one is twice as large. So the
+/// unused room in all buffers is at most about twice what arrives in this time.
 const QUICK_FILL: Duration = Duration::from_secs(1);
 /// How many consecutive small runs are merged into one.
 const MERGED_RUNS: usize = 16;
@@ -101,8 +101,7 @@ impl Run {
         let first = batches.clone().next().expect("a write has something to write").begins;
         let new_bytes = bytes_of(batches.clone());
         let bytes = before.len() + new_bytes;
-        let room = tail.room_to_grow(new_bytes, turn_began());
-        let mut pages = tail.buffer(bytes.max(GROWING_BYTES_MAX.min(before.len() + room)));
+        let mut pages = tail.buffer(bytes.max(tail.room_to_grow(new_bytes, turn_began())));
         pages.extend_from_slice(before);
         pages.set_len(bytes);
         let next = copy_stamped(&mut pages[before.len()..], batches);
@@ -222,12 +221,13 @@ impl Tail {
         }
     }
 
-    /// How many bytes of batches are likely to be appended soon to a new run that begins with
-    /// `bytes`. The last buffer need not be full: a write may have held it during an append.
+    /// The size of the buffer for a new run with `bytes` of batches, if further batches are likely
+    /// to be appended to that run soon. Otherwise 0.
     fn room_to_grow(&self, bytes: usize, now: Instant) -> usize {
-        let is_busy =
-            |last: &&Run| bytes < SMALL_BYTES_MAX && now < last.allocated.after(QUICK_FILL);
-        self.runs.back().filter(is_busy).map_or(0, |last| 2 * last.len())
+        let is_filled_quickly =
+            |last: &&Run| !last.has_room(bytes) && now < last.allocated.after(QUICK_FILL);
+        let last = self.runs.back().filter(|_| bytes < SMALL_BYTES_MAX).filter(is_filled_quickly);
+        last.map_or(0, |last| (2 * last.memory()).min(GROWING_BYTES_MAX))
     }
 
     /// As [`Run::build`], but in the buffer of the last run, if the batches fit, and
@@ -516,27 +516,22 @@ mod tests {
             let (tail, now) = (&writer.tail, turn_began());
             let kib: Vec<_> = tail.runs.iter().map(|run| run.memory() >> 10).collect();
             assert_eq!((kib, tail.memory()), (vec![4, 8, 16, 32, 32, 32], 124 << 10));
-            assert_eq!(tail.room_to_grow(1024, now), 2 * GROWING_BYTES_MAX);
+            assert_eq!(tail.room_to_grow(1024, now), GROWING_BYTES_MAX);
             assert_eq!(tail.room_to_grow(1024, now.after(QUICK_FILL)), 0);
             assert_eq!(tail.room_to_grow(SMALL_BYTES_MAX, now), 0);
         });
     }
 
     #[test]
-    fn a_busy_log_fills_its_buffer_beside_readers_and_gets_a_large_one_beside_a_write() {
+    fn a_run_grows_in_place_while_a_reader_has_its_batches() {
         block_on(async {
             let mut writer = Writer::default();
-            for _ in 0..38 {
-                writer.append(1024);
-            }
+            writer.append(1024);
             let last = writer.tail.runs.back().unwrap();
             let (read, before) = (last.slice(last.start, last.end), last.batches().to_vec());
             assert!(writer.append(1024));
             assert_eq!(read, before);
-            let _in_flight = writer.write(0, 0);
-            assert!(!writer.append(1024));
-            let kib: Vec<_> = writer.tail.runs.iter().map(|run| run.memory() >> 10).collect();
-            assert_eq!(kib, [4, 8, 16, 32, 28]);
+            writer.write(0, 0);
         });
     }
 
