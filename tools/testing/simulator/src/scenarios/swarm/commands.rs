@@ -218,11 +218,13 @@ pub async fn assign(run: &Run, (topic, index): (&str, i32), replicas: Vec<i32>) 
 /// Deletes the older half of the records of a partition.
 pub async fn trim(run: &Run, step: Step) -> Option<()> {
     let topic = Some(step.topic).filter(|it| *it != "compacted" && !copies::may_stop(run))?;
-    let partition = step.partition();
+    // A request that has timed out may still take effect, so no later attempt may ask for less.
+    let (partition, asked) = (step.partition(), std::cell::OnceCell::new());
     copies::catch_up(run).await;
     let scope = run.insist("DeleteRecords", async |client| {
         let start = client.offsets(topic, &[0], EARLIEST).await?[&0];
-        let offset = start.midpoint(client.offsets(topic, &[0], -1).await?[&0]);
+        let end = client.offsets(topic, &[0], -1).await?[&0];
+        let offset = end.min(*asked.get_or_init(|| start.midpoint(end)));
         let scope = Excuse { offsets: 0..offset, ..Excuse::of(partition, "a trim") };
         run.excuse(scope.clone());
         let request = delete_records_request(topic, 0, offset).with_timeout_ms(TIMEOUT_MS);

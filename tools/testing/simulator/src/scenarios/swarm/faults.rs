@@ -225,7 +225,7 @@ impl Faults {
             control.reset_connections(one, other);
         }
         self.cuts.take();
-        run.kafka.borrow_mut().lose_controller();
+        run.kafka.borrow_mut().restart_failover();
     }
 
     /// Notes a fault, unless the node has it already.
@@ -246,8 +246,8 @@ impl Faults {
         run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
         self.all.borrow_mut().push(Fault { harm, node, is_brief, until: now().after(step.length) });
         let starts_election = harm.is_silence() && step.length > run.history.quorum_fetch_timeout();
-        if node.is_some() && node == run.site().controller() && (!is_brief || starts_election) {
-            run.kafka.borrow_mut().lose_controller();
+        if node.is_some() && (!is_brief || starts_election && node == run.site().controller()) {
+            run.kafka.borrow_mut().restart_failover();
         }
         if node.is_some() && !is_brief {
             let excuse = Excuse::all("acks=1 to a broker that fails");

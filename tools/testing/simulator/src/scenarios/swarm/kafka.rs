@@ -31,8 +31,8 @@ pub struct Kafka {
     connected: (Instant, Option<i32>),
     /// When the witness last had a fault, even a brief one.
     witness_harmed_at: Option<Instant>,
-    /// When the active controller last got a fault that Kafka notices.
-    controller_lost_at: Option<Instant>,
+    /// When a node last got a fault that Kafka notices.
+    failover_began_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -104,9 +104,9 @@ impl Kafka {
         self.partitions.entry(partition).or_default().leader = None;
     }
 
-    /// The active controller gets a fault that Kafka notices. Its successor gives each broker a new session, so a failover begins again.
-    pub fn lose_controller(&mut self) {
-        self.controller_lost_at = Some(now());
+    /// A node gets a fault that Kafka notices. Kafka waits for that broker's session, or a new controller gives each broker a new one.
+    pub fn restart_failover(&mut self) {
+        self.failover_began_at = Some(now());
     }
 
     /// Whether it would acknowledge a record now, or after a failover.
@@ -115,7 +115,7 @@ impl Kafka {
         if acks < Acks::All && it.leader.is_some_and(|id| run.faults.spare(id)) {
             return true;
         }
-        if self.controller_lost_at.is_some_and(|at| now().since(at) < 2 * TICK)
+        if self.failover_began_at.is_some_and(|at| now().since(at) < 2 * TICK)
             || run.faults.has(Harm::SlowFollowers)
         {
             return false;

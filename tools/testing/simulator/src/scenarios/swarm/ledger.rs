@@ -151,8 +151,8 @@ pub enum Service {
     Read(TopicPartition, &'static str),
     /// A change of the metadata.
     Change,
-    /// Free space on the full disk of this node, which has segments that it may delete.
-    Space(i32),
+    /// Free space on a full disk, by the deletion of the local segment at this offset.
+    Space(TopicPartition, i64),
     /// A further copy of a partition: the replica on this broker is in the ISR.
     InSync(TopicPartition, i32),
     /// The part that this node has in the cluster.

@@ -61,7 +61,7 @@ pub async fn watch(run: Rc<Run>) {
         }
         run.judge_kill();
         run.kafka.borrow_mut().follow(&run);
-        let (expected, bound) = (expected(&run), run.history.session() + FAILOVER);
+        let (expected, bound) = (expected(&run, &has_clients), run.history.session() + FAILOVER);
         run.judge(|ledger| ledger.expect(&expected, now(), run.clients.claims.get().until, bound));
     }
 }
@@ -151,25 +151,23 @@ fn note_deletions(run: &Run) {
     }
 }
 
-/// Whether a node leads a partition with local retention, and the store has a copy of its first local segment.
-fn may_delete(run: &Run, partition: TopicPartition, node: i32) -> bool {
+/// The deletion of the first local segment, if a node leads a partition with local retention, and the store has a copy.
+fn deletion(run: &Run, partition: TopicPartition, node: i32) -> Option<Service> {
     let (site, topic) = (run.site(), partition.topic);
-    let Some(state) = site.replica(partition, node).filter(|it| it.leads_in.is_some()) else {
-        return false;
-    };
+    let state = site.replica(partition, node).filter(|it| it.leads_in.is_some())?;
     let first = format!("{}{:020}-", names::partition_prefix(topic, state.id), state.local_start.0);
     let is_manifest =
         |key: &String| key.starts_with(&first) && key.ends_with(Part::Manifest.suffix());
     // A node whose metadata log is full does not learn of its successor.
-    site.leader(partition) == Some(node)
-        && site.is_tiered(topic)
-        && run.bucket.objects.borrow().keys().any(is_manifest)
+    let is_leader = site.leader(partition) == Some(node) && site.is_tiered(topic);
+    let is_due = is_leader && run.bucket.objects.borrow().keys().any(is_manifest);
+    is_due.then_some(Service::Space(partition, state.local_start.0))
 }
 
 /// The services for which a client waits, and which it must get.
-fn expected(run: &Run) -> Vec<(Service, Expected)> {
-    let mut all = Vec::new();
-    let (claims, partitions) = (run.clients.claims.get(), run.partitions());
+fn expected(run: &Run, has_clients: &BTreeSet<TopicPartition>) -> Vec<(Service, Expected)> {
+    let (mut all, claims, mut partitions) = (vec![], run.clients.claims.get(), run.partitions());
+    partitions.retain(|it| has_clients.contains(it));
     // Nobody can tell what Apache Kafka would serve on a network that fails at random.
     if run.clients.is_held() || run.faults.has(Harm::Flaky) {
         return all;
@@ -191,8 +189,8 @@ fn expected(run: &Run) -> Vec<(Service, Expected)> {
         }
     }
     if let [Fault { harm: Harm::FullDisk, node: Some(node), .. }] = run.faults.all()[..] {
-        let is_due = run.partitions_of("tiered").any(|it| may_delete(run, it, node));
-        all.extend(is_due.then_some((Service::Space(node), Expected::Live)));
+        let due = run.partitions_of("tiered").filter_map(|it| deletion(run, it, node));
+        all.extend(due.map(|service| (service, Expected::Live)));
     }
     let store_fails = run.faults.has(Harm::FailingStore);
     for &partition in &partitions {
