@@ -116,14 +116,9 @@ impl Buffer {
         Bytes::from_owner(self)
     }
 
-    /// The address at which the kernel may write `capacity` bytes.
-    pub(crate) fn start(&mut self) -> *mut u8 {
-        self.start.as_ptr()
-    }
-
-    /// The address of the first byte. Unlike a dereference, this borrows none of the bytes.
+    /// The address of the first of `capacity` bytes. Unlike a dereference, this borrows none of the bytes.
     #[inline]
-    pub(super) fn address(&self) -> *mut u8 {
+    pub(crate) fn start(&self) -> *mut u8 {
         self.start.as_ptr()
     }
 

@@ -87,7 +87,7 @@ impl SharedBuffer {
         *len = range.end;
         // SAFETY: the range is within the initialised memory. No slice reaches into it, no clone
         // exists, and `self` stays borrowed. So this is the only reference to these bytes.
-        Some(unsafe { slice::from_raw_parts_mut(memory.address().add(range.start), range.len()) })
+        Some(unsafe { slice::from_raw_parts_mut(memory.start().add(range.start), range.len()) })
     }
 }
 
@@ -98,7 +98,7 @@ impl Deref for SharedBuffer {
     fn deref(&self) -> &[u8] {
         // SAFETY: `len` is within the initialised memory. Bytes change only through `&mut self` of
         // the last clone.
-        unsafe { slice::from_raw_parts(self.0.memory.address(), self.0.len) }
+        unsafe { slice::from_raw_parts(self.0.memory.start(), self.0.len) }
     }
 }
 
@@ -107,7 +107,7 @@ impl AsRef<[u8]> for Slice {
         let Self { memory, range } = self;
         // SAFETY: the range is within the initialised memory, and ends at or before `sliced_to`.
         // Those bytes do not change while a slice shares `memory`.
-        unsafe { slice::from_raw_parts(memory.address().add(range.start), range.len()) }
+        unsafe { slice::from_raw_parts(memory.start().add(range.start), range.len()) }
     }
 }
 

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_mins(1);
 
 impl Connection {
     pub(crate) async fn send_records(&self, parts: Vec<Bytes>) -> io::Result<Sent> {
-        let bytes = parts.iter().map(Bytes::len).sum();
+        let bytes = bytes_of(&parts);
         if bytes >= STRETCH_BYTES_MIN && is_zero_copy() && !self.0.is_shut.get() {
             if is_on_this_host(self.0.peer, self.0.local) {
                 if let Some(splicing) = splice::Splicing::begin(&self.0, &parts) {
@@ -41,9 +41,13 @@ impl Connection {
     }
 }
 
+pub(super) fn bytes_of(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
+}
+
 /// Whether these parts are large enough that sending them without a copy is cheaper.
 pub(super) fn are_large(parts: &[Bytes]) -> bool {
-    let bytes: usize = parts.iter().map(Bytes::len).sum();
+    let bytes = bytes_of(parts);
     bytes >= STRETCH_BYTES_MIN && bytes / parts.len() >= PART_BYTES_MIN
 }
 

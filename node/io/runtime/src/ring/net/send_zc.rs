@@ -13,7 +13,7 @@ use std::sync::Once;
 
 use bytes::Bytes;
 
-use super::records::{Pause, are_large, tell_refusal};
+use super::records::{Pause, are_large, bytes_of, tell_refusal};
 use super::{Send, Sending, Socket, shut_down};
 use crate::memory::shard_share;
 use crate::net::Sent;
@@ -93,7 +93,7 @@ fn is_possible(socket: &Socket) -> bool {
 /// Sends all parts in order. Bytes count as copied until the kernel has reported otherwise for the connection.
 pub(super) async fn send(socket: &Rc<Socket>, parts: Vec<Bytes>) -> io::Result<Sent> {
     let mut sending = Sending::begin(socket);
-    socket.sent.set(socket.sent.get() + len(&parts) as u64);
+    socket.sent.set(socket.sent.get() + bytes_of(&parts) as u64);
     let mut left: VecDeque<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let mut sent = Sent::default();
     while !left.is_empty() {
@@ -101,7 +101,7 @@ pub(super) async fn send(socket: &Rc<Socket>, parts: Vec<Bytes>) -> io::Result<S
             return Err(shut_down());
         }
         let step = next_step(&mut left);
-        let bytes = len(&step);
+        let bytes = bytes_of(&step);
         let in_kernel = is_worthwhile(socket, &step)
             .then(|| InKernel::new(step.clone(), bytes, &socket.reports));
         let mut is_zero_copy = in_kernel.is_some();
@@ -145,10 +145,6 @@ fn next_step(left: &mut VecDeque<Bytes>) -> Vec<Bytes> {
     }
     step.extend(left.front_mut().map(|part| part.split_to(room)));
     step
-}
-
-fn len(parts: &[Bytes]) -> usize {
-    parts.iter().map(Bytes::len).sum()
 }
 
 #[cfg(test)]
@@ -207,7 +203,7 @@ mod tests {
             });
             let error = send(&connection.0, vec![records.clone()]).await.unwrap_err();
             let Unsent(mut rest) = error.downcast().unwrap();
-            assert!((1..records.len()).contains(&len(&rest)));
+            assert!((1..records.len()).contains(&bytes_of(&rest)));
             let mut received = vec![0; records.len()];
             let reader =
                 std::thread::spawn(move || client.read_exact(&mut received).map(|()| received));

@@ -19,7 +19,7 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, getpeername, sendmsg};
 use tracing::info;
 
 use super::loans::Loans;
-use super::records::{Pause, are_large, tell_refusal};
+use super::records::{Pause, are_large, bytes_of, tell_refusal};
 use super::socket_table::SocketTable;
 use super::{SEND_BYTES_MAX, Sending, Socket, shut_down};
 use crate::memory::{Lent, has_cache};
@@ -188,10 +188,6 @@ impl Splicing {
 /// Groups the parts: those with records that follow each other, and each other part alone.
 fn stretches(parts: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
     parts.chunk_by(|one, next| one.len().min(next.len()) >= RECORDS_BYTES_MIN)
-}
-
-fn bytes_of(parts: &[Bytes]) -> usize {
-    parts.iter().map(Bytes::len).sum()
 }
 
 /// Whether to splice a stretch of a small response.
