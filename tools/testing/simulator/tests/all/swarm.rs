@@ -274,6 +274,8 @@ histories! {
         "one-controller short-timeouts min-isr-1 plain acks-1; +0 cut-power leader plain 1940; +300 cut-power controller plain 881; +1457 cut-power controller plain 881; +3340 cut-power leader plain 14778",
     two_partitions_outlive_a_roll_a_reset_of_offsets_and_an_undelete:
         "one-node short-timeouts slow-drives soft-deletes plain idempotent transactions pipelining groups; +0 add-partition leader plain 1; +0 roll leader plain 1; +0 reset-offsets leader plain 1; +0 undelete leader plain 1",
+    a_partition_that_is_added_during_a_fault_is_judged_once_it_has_clients:
+        "three-nodes short-timeouts plain acks-1; +0 pause follower plain 20000; +4000 add-partition leader plain 1",
     a_site_of_one_node_cannot_be_isolated:
         "three-nodes short-timeouts second-site plain acks-all monitoring; +0 fail-over leader plain 1; +0 isolate leader plain 15000",
     followers_that_start_without_the_quorum_are_not_heard:

@@ -8,7 +8,7 @@ use std::time::Duration;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
 use flowstone_runtime::{now, random_u64};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, NodeId};
 
 use super::clients;
 use super::history::Step;
@@ -225,7 +225,7 @@ impl Faults {
             control.reset_connections(one, other);
         }
         self.cuts.take();
-        run.kafka.borrow_mut().restart_failover();
+        run.partitions().into_iter().for_each(|it| run.kafka.borrow_mut().restart_failover(it));
     }
 
     /// Notes a fault, unless the node has it already.
@@ -246,17 +246,22 @@ impl Faults {
         run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
         self.all.borrow_mut().push(Fault { harm, node, is_brief, until: now().after(step.length) });
         let starts_election = harm.is_silence() && step.length > run.history.quorum_fetch_timeout();
-        if node.is_some() && (!is_brief || starts_election && node == run.site().controller()) {
-            run.kafka.borrow_mut().restart_failover();
+        let failed = node.filter(|_| !is_brief);
+        let elects = failed.or(node.filter(|_| starts_election));
+        for partition in run.partitions() {
+            let (site, mut kafka) = (run.site(), run.kafka.borrow_mut());
+            let is_replica =
+                |id| site.partition(partition).is_some_and(|it| it.replicas.contains(&NodeId(id)));
+            if failed.is_some_and(is_replica) || elects.is_some() && elects == site.controller() {
+                kafka.restart_failover(partition);
+            }
+            if failed.is_some() && failed == site.leader(partition) {
+                kafka.lose_leader(partition);
+            }
         }
-        if node.is_some() && !is_brief {
+        if failed.is_some() {
             let excuse = Excuse::all("acks=1 to a broker that fails");
             run.excuse_recent(Excuse { broker: node, acks: Acks::One, ..excuse });
-            for partition in
-                run.partitions().into_iter().filter(|it| run.site().leader(*it) == node)
-            {
-                run.kafka.borrow_mut().lose_leader(partition);
-            }
         }
         self.advance(run);
         Some(())

@@ -1,6 +1,7 @@
 //! Groups that commit offsets: without members, with members, and a share group, whose start offset counts as its commit.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 use std::time::Duration;
 
 use flowstone_client::{Committed, Error, check, is_retriable};
@@ -207,11 +208,11 @@ impl<'a> Member<'a> {
         all.filter(|(_, id)| self.assigned.contains(id)).collect()
     }
 
-    fn assign<'b>(&mut self, topics: impl Iterator<Item = (Uuid, &'b [i32])>) {
-        let of_topic = |(topic, all): (Uuid, &'b [i32])| {
-            all.iter().map(move |&index| PartitionId { topic, index })
-        };
-        self.assigned = topics.flat_map(of_topic).collect();
+    fn assign<T>(&mut self, epoch: i32, topics: Option<Vec<T>>, split: fn(T) -> (Uuid, Vec<i32>)) {
+        self.epoch = epoch;
+        let Some(topics) = topics else { return };
+        let pairs = topics.into_iter().map(split).flat_map(|(topic, all)| repeat(topic).zip(all));
+        self.assigned = pairs.map(|(topic, index)| PartitionId { topic, index }).collect();
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
@@ -229,12 +230,8 @@ impl<'a> Member<'a> {
             .with_topic_partitions(Some(self.assigned.iter().map(owned).collect()));
         let response = client.call_in(coordinator, 1, &request).await?;
         check(|| "heartbeat".to_owned(), response.error_code, None)?;
-        self.epoch = response.member_epoch;
-        if let Some(assignment) = response.assignment {
-            self.assign(
-                assignment.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions[..])),
-            );
-        }
+        let topics = response.assignment.map(|it| it.topic_partitions);
+        self.assign(response.member_epoch, topics, |it| (it.topic_id, it.partitions));
         for (partition, _) in self.partitions() {
             let Some(offset) = run.ledger.borrow().last_offset(partition) else { continue };
             let request = commit_request(CONSUMER_GROUP, partition.topic, partition.index, offset)
@@ -261,12 +258,8 @@ impl<'a> Member<'a> {
         let request = Sharer(SHARE_GROUP, self.id).heartbeat(self.epoch, &run.topics);
         let response = client.call_in(coordinator, 1, &request).await?;
         check(|| "heartbeat".to_owned(), response.error_code, None)?;
-        self.epoch = response.member_epoch;
-        if let Some(assignment) = response.assignment {
-            self.assign(
-                assignment.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions[..])),
-            );
-        }
+        let topics = response.assignment.map(|it| it.topic_partitions);
+        self.assign(response.member_epoch, topics, |it| (it.topic_id, it.partitions));
         for (partition, id) in self.partitions() {
             let Some(leader) = run.site().leader(partition) else { continue };
             self.share_session(&mut client, leader, id).await?;

@@ -31,8 +31,6 @@ pub struct Kafka {
     connected: (Instant, Option<i32>),
     /// When the witness last had a fault, even a brief one.
     witness_harmed_at: Option<Instant>,
-    /// When a node last got a fault that Kafka notices.
-    failover_began_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -45,6 +43,8 @@ struct Partition {
     unnoticed: BTreeSet<i32>,
     /// Those of them that have had the time to catch up.
     caught_up: BTreeSet<i32>,
+    /// When a replica or the active controller last got a fault that Kafka notices.
+    failover_began_at: Option<Instant>,
 }
 
 impl Kafka {
@@ -104,9 +104,9 @@ impl Kafka {
         self.partitions.entry(partition).or_default().leader = None;
     }
 
-    /// A node gets a fault that Kafka notices. Kafka waits for that broker's session, or a new controller gives each broker a new one.
-    pub fn restart_failover(&mut self) {
-        self.failover_began_at = Some(now());
+    /// Kafka waits for the session of a replica that fails, and a new controller gives each broker a new session.
+    pub fn restart_failover(&mut self, partition: TopicPartition) {
+        self.partitions.entry(partition).or_default().failover_began_at = Some(now());
     }
 
     /// Whether it would acknowledge a record now, or after a failover.
@@ -115,7 +115,7 @@ impl Kafka {
         if acks < Acks::All && it.leader.is_some_and(|id| run.faults.spare(id)) {
             return true;
         }
-        if self.failover_began_at.is_some_and(|at| now().since(at) < 2 * TICK)
+        if it.failover_began_at.is_some_and(|at| now().since(at) < 2 * TICK)
             || run.faults.has(Harm::SlowFollowers)
         {
             return false;
