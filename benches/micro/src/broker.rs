@@ -11,7 +11,7 @@ use flowstone_wire::messages::create_topics_request::{CreatableReplicaAssignment
 use flowstone_wire::messages::{
     BrokerId, CreateTopicsRequest, FindCoordinatorRequest, ProduceRequest,
 };
-use flowstone_wire::{Uuid, string, topic_name};
+use flowstone_wire::{ErrorCode, Uuid, string, topic_name};
 
 /// The versions that Kafka 4.3's own clients send.
 const CREATE_TOPICS_VERSION: i16 = 7;
@@ -78,7 +78,13 @@ impl Broker {
                 .with_assignments((0..partitions).map(assigned).collect());
             let request = CreateTopicsRequest::default().with_topics(vec![topic]);
             let topics = self.ask(&request, CREATE_TOPICS_VERSION)?.topics;
-            Ok(topics.iter().find(|topic| topic.error_code == 0).map(|topic| topic.topic_id))
+            let topic = topics.first().context("the response has no topic")?;
+            let code = ErrorCode::from_number(topic.error_code).context("an unknown error code")?;
+            // An assignment is invalid until its brokers have registered.
+            let may_pass = code.is_retriable() || code == ErrorCode::InvalidReplicaAssignment;
+            let is_created = code == ErrorCode::None;
+            ensure!(is_created || may_pass, "the topic is refused: {:?}", topic.error_message);
+            Ok(is_created.then_some(topic.topic_id))
         })
     }
 

@@ -7,8 +7,8 @@ use anyhow::Result;
 use crate::daemon::{Daemon, Events};
 use crate::load::{COUNTED_REQUESTS, Load, Shape};
 
-/// The number of partitions in the lines `keyed-wide`.
-pub const WIDE_PARTITIONS: usize = 10_000;
+/// The number of partitions in the lines `keyed-wide`. One request may make 10,000 metadata records, and one of them is the topic's.
+pub const WIDE_PARTITIONS: usize = 9_999;
 /// The records of one measurement of time.
 const TIMED_RECORDS: usize = 30_000;
 
