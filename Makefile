@@ -10,7 +10,7 @@ PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/testing/clients/pytest.ini
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
-DIST_TIME := with link-time and profile-guided optimisation. With a training, that takes about 40 minutes on two cores.
+DIST_TIME := with link-time and profile-guided optimisation. On two cores, that takes about 30 minutes, or 55 with a training.
 TRAINING := $(if $(PROFDATA),,jars python profdata)
 
 .PHONY: dist help build image packages packages-fips repository packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo

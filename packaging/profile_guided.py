@@ -63,14 +63,14 @@ class Build:
         # The result of the last training. The second file has its basis, and a line that says when it was made.
         self.profile, self.origin = self.work / PROFILE_NAME, self.work / "origin.txt"
 
-    def cargo(self, target: Path, *words: str, flags: str = "") -> None:
-        env = self.env | {"RUSTFLAGS": f"{self.env.get('RUSTFLAGS', '')} {flags}".strip()}
+    def cargo(self, target: Path, *words: str, flags: str = "", **variables: str) -> None:
+        env = self.env | variables | {"RUSTFLAGS": f"{self.env.get('RUSTFLAGS', '')} {flags}".strip()}
         run("cargo", "build", "--profile", "dist", "--locked", "--target-dir", target, *words, env=env)
 
-    def compile(self, target: Path, flags: str) -> list[Path]:
+    def compile(self, target: Path, flags: str, **variables: str) -> list[Path]:
         """Both programs in one call, so that they share their dependencies. With `--target`, build scripts and macros do not get the flags."""
         host = compiler_fact("host")
-        self.cargo(target, *selection(self.is_fips), "--target", host, flags=flags)
+        self.cargo(target, *selection(self.is_fips), "--target", host, flags=flags, **variables)
         return [target / host / "dist" / name for name in PROGRAMS]
 
     def script(self, program: Path) -> None:
@@ -82,7 +82,7 @@ class Build:
     def train(self) -> None:
         """Makes the profile of the current code, unless the instrumented programs are unchanged since the last training."""
         merge, counts = llvm_profdata(), self.work / "counts"
-        instrumented = self.compile(self.work, "-Cprofile-generate")
+        instrumented = self.compile(self.work, "-Cprofile-generate", RUSTC_WRAPPER=str(REPO / "packaging" / "quick_link.sh"))
         if self.kept() and all(self.origin.stat().st_mtime > program.stat().st_mtime for program in instrumented):
             return
         self.origin.unlink(missing_ok=True)
@@ -121,8 +121,9 @@ class Build:
         self.out.mkdir(parents=True, exist_ok=True)
         if not used.exists() or used.read_bytes() != profile:
             used.write_bytes(profile)
-        # LLVM would optimise for size what the training has not run.
-        for program in self.compile(self.target, f"-Cprofile-use={used} -Cllvm-args=-pgso=false"):
+        # LLVM would optimise for size what the training has not run. It would also warn of each function whose counts do not fit:
+        # those of the programs' own crates (quick_link.sh), and those that have changed since the training.
+        for program in self.compile(self.target, f"-Cprofile-use={used} -Cllvm-args=-pgso=false -Cllvm-args=-no-pgo-warn-mismatch"):
             (self.out / program.name).unlink(missing_ok=True)
             shutil.copy2(program, self.out)
         return self.out

@@ -18,7 +18,7 @@ def build(tmp_path, monkeypatch):
             made.trainings += 1
             made.profile.write_text("counts")
 
-    monkeypatch.setattr(made, "compile", lambda *_: program.touch() or [program])
+    monkeypatch.setattr(made, "compile", lambda *_, **__: program.touch() or [program])
     monkeypatch.setattr(profile_guided, "run", run)
     monkeypatch.setattr(profile_guided, "llvm_profdata", lambda: "llvm-profdata")
     return made
