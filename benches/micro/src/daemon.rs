@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use flowstone_launcher::Process;
@@ -162,18 +163,9 @@ impl Daemon {
         self.dump()
     }
 
-    /// The CPU time of the nodes' threads so far.
-    pub fn cpu_nanos(&self) -> Result<u64> {
-        let mut sum = 0;
-        for pid in &self.nodes {
-            for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
-                // A kernel worker may have ended meanwhile.
-                let times =
-                    fs::read_to_string(thread?.path().join("schedstat")).unwrap_or_default();
-                sum += times.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0);
-            }
-        }
-        Ok(sum)
+    /// The CPU time of a single node so far.
+    pub fn cpu(&self) -> Result<Duration> {
+        flowstone_launcher::cpu(self.process.pid())
     }
 
     /// The allocations of all nodes during the last count.

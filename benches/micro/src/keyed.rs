@@ -37,7 +37,8 @@ pub fn nanos(daemon: &mut Daemon, shape: Shape) -> Result<u64> {
     let mut load = Load::new(daemon, shape)?;
     let requests = TIMED_RECORDS / shape.records;
     load.repeat(requests / 4)?;
-    let before = daemon.cpu_nanos()?;
+    let before = daemon.cpu()?;
     load.repeat(requests)?;
-    Ok((daemon.cpu_nanos()? - before) / (requests * shape.records) as u64)
+    let used = daemon.cpu()?.saturating_sub(before);
+    Ok(used.as_nanos() as u64 / (requests * shape.records) as u64)
 }

@@ -80,17 +80,6 @@ pub fn metric(address: SocketAddr, name: &str) -> anyhow::Result<f64> {
     values.reduce(|sum, value| sum + value).with_context(|| format!("{address} has no {name}"))
 }
 
-/// CPU time that it used so far.
-pub fn cpu(pid: Pid) -> anyhow::Result<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
-    // Behind the name, which may hold anything but the last parenthesis.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: Vec<u64> = fields.skip(11).take(2).filter_map(|word| word.parse().ok()).collect();
-    ensure!(ticks.len() == 2, "no CPU time of the daemon: {stat}");
-    let per_second = rustix::param::clock_ticks_per_second();
-    Ok(Duration::from_millis((ticks[0] + ticks[1]) * 1000 / per_second))
-}
-
 /// The most memory it held while this was watched.
 pub struct Watch {
     over: Arc<AtomicBool>,

@@ -180,3 +180,14 @@ impl Ready {
         self.0["metrics"].as_str()?.split_once("://")?.1.strip_suffix("/metrics")?.parse().ok()
     }
 }
+
+/// The CPU time that a process has used so far, with that of its threads that have ended.
+pub fn cpu(pid: Pid) -> Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
+    // Behind the name, which may hold anything but the last parenthesis.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: Vec<u64> = fields.skip(11).take(2).filter_map(|word| word.parse().ok()).collect();
+    ensure!(ticks.len() == 2, "no CPU time of the daemon: {stat}");
+    let per_second = rustix::param::clock_ticks_per_second();
+    Ok(Duration::from_millis((ticks[0] + ticks[1]) * 1000 / per_second))
+}

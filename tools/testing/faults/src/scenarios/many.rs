@@ -4,11 +4,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use flowstone_launcher::cpu;
 use flowstone_wire::ErrorCode;
 
 use crate::client::{Client, MUCH_WITHIN, create_topic};
 use crate::load::{Load, Plan};
-use crate::probe::{MIB, cpu, held};
+use crate::probe::{MIB, held};
 use crate::stage::Stage;
 
 const PARTITIONS: i32 = 10_000;

@@ -7,13 +7,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use flowstone_launcher::cpu;
 use flowstone_wire::ErrorCode;
 
 use super::{LEDGER, LEDGER_PARTITIONS, admin, ending, goes_on, load, plan, start, without};
 use crate::client::cluster::{Partitions, live_brokers, not_served, partitions};
 use crate::client::{Client, Placement, create_topic, plain_batch, produce};
 use crate::load::Load;
-use crate::probe::{MIB, cpu, held, mappings};
+use crate::probe::{MIB, held, mappings};
 use crate::scenarios::many::{FILES_PER_PARTITION, IDLE_FOR, IDLE_SHARE_MAX, READY_WITHIN};
 use crate::stage::{Cluster, Layout, PATIENCE, Stage};
 
