@@ -218,14 +218,6 @@ impl Committer {
         self.to_journal.wake_lanes();
     }
 
-    /// The bytes of the batches that wait for free disk space. They do not count towards the limit of unwritten bytes.
-    pub fn bytes_without_space(&self) -> usize {
-        let of_log = |log: &Rc<Inner>| -> usize {
-            log.state.borrow().waiting().map(|batch| batch.bytes.len()).sum()
-        };
-        self.full.borrow().iter().map(of_log).sum()
-    }
-
     /// Takes `log` out of its queues.
     pub fn forget(&self, log: &Inner) {
         for queue in [&self.to_journal.logs, &self.to_segments.logs, &self.full] {

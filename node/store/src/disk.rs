@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use flowstone_runtime::local::Semaphore;
 use flowstone_types::Instant;
 
+use crate::backlog::Backlog;
 use crate::room::Room;
 use crate::write_back::WriteBack;
 
@@ -16,11 +17,15 @@ pub const AT_ONCE: usize = 32;
 const NEW_AT_ONCE: usize = 4;
 /// Reads of one kind that a shard has in flight or in the scheduler. So a shard with many readers leaves turns to the others.
 const READS_AT_ONCE: usize = 16;
+/// The limit of the backlog, in multiples of the room. One log can fill the room, and should not stop the others by itself.
+const BACKLOG_ROOMS: usize = 2;
 
 /// One shard's part of a log directory.
 pub struct Disk {
     /// Bytes of batches that are not durable yet.
     pub room: Room,
+    /// Batches that wait for free space. They do not count in `room`, so they hold up no request for another log.
+    pub backlog: Backlog,
     pub opening: Semaphore,
     /// The same for logs that a write waits for.
     pub opening_first: Semaphore,
@@ -62,6 +67,7 @@ impl Disk {
     pub fn new(waiting_bytes_max: usize) -> Self {
         Self {
             room: Room::new(waiting_bytes_max),
+            backlog: Backlog::new(BACKLOG_ROOMS * waiting_bytes_max),
             opening: Semaphore::new(AT_ONCE),
             opening_first: Semaphore::new(AT_ONCE),
             creating: Semaphore::new(NEW_AT_ONCE),

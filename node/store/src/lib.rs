@@ -11,6 +11,7 @@
 
 mod ahead;
 mod allocation;
+mod backlog;
 mod by_time;
 mod caches;
 mod changed;

@@ -29,6 +29,9 @@ pub trait Watcher {
     /// The disk is full. Waiting batches are written once there is space. A producer that cannot
     /// wait may be told that the outcome is unknown.
     fn stalled(&self, _error: &StorageError) {}
+    /// The log refuses a batch, because too many batches of other logs wait for space on its disk.
+    /// This is called during the append.
+    fn refused_for_space(&self) {}
     /// The log has moved to another log directory: see [`Log::move_to`].
     fn moved(&self) {}
     /// Retention or [`Log::advance_log_start`] has raised the log start offset.
@@ -142,6 +145,22 @@ impl Log {
 
     /// Whether the log's disk would accept a batch now. The error says why not.
     pub fn takes(&self) -> Result<(), AppendError> {
+        self.can_write()?;
+        if self.is_behind_backlog() {
+            self.0.watcher.refused_for_space();
+            return Err(AppendError::DiskFull);
+        }
+        Ok(())
+    }
+
+    /// Whether too many batches wait for space on the log's disk. The metadata log has space of its
+    /// own, because it must record the deletions that free the disk.
+    fn is_behind_backlog(&self) -> bool {
+        self.0.disk().backlog.is_at_limit() && !self.0.is_apart()
+    }
+
+    /// Whether the log's own writes succeed. The error says why not.
+    pub(crate) fn can_write(&self) -> Result<(), AppendError> {
         if self.0.shard.closed.get() {
             return Err(AppendError::Closed); // Logs are being closed.
         }
@@ -202,7 +221,10 @@ impl Log {
 
     /// Whether it takes writes.
     pub fn state(&self) -> LogState {
-        self.0.state.borrow().health.clone()
+        match &self.0.state.borrow().health {
+            Health::Online if self.is_behind_backlog() => Health::Full,
+            health => health.clone(),
+        }
     }
 
     /// Kafka's `endOffsetFor`: the largest epoch not above `epoch` and where it ended.

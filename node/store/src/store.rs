@@ -161,10 +161,8 @@ impl Store {
     /// Has the cache leave `bytes` of the shard's memory to others, in addition to all buffers of the shard.
     pub fn leave_memory(&self, bytes: usize) {
         // Batches that wait for a slow or a full disk were copied out of their buffers.
-        let waiting: usize = self.0.disks.iter().map(|disk| disk.room.used()).sum();
-        let without_space: usize =
-            self.0.committers.iter().map(|it| it.bytes_without_space()).sum();
-        self.0.foreign_bytes.set(bytes + waiting + without_space);
+        let waiting = self.0.disks.iter().map(|disk| disk.room.used() + disk.backlog.bytes());
+        self.0.foreign_bytes.set(bytes + waiting.sum::<usize>());
         self.0.shrink_cache();
     }
 

@@ -53,14 +53,9 @@ impl Waiting {
     /// commit is slow, the batch is copied, so that it does not keep its whole request in memory.
     pub fn behind(mut self, commit: Option<Instant>) -> Self {
         if commit.is_some_and(|began| began.after(SLOW_COMMIT) <= turn_began()) {
-            self.copy_out();
+            self.bytes = Bytes::copy_from_slice(&self.bytes);
         }
         self
-    }
-
-    /// Gives the batch memory of its own. As a slice, it keeps its whole request or fetch response in memory.
-    pub fn copy_out(&mut self) {
-        self.bytes = Bytes::copy_from_slice(&self.bytes);
     }
 }
 

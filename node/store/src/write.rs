@@ -489,7 +489,7 @@ impl Inner {
             state.health = Health::Full;
             for pending in &mut state.pending {
                 if let Pending::Batch(batch) = pending {
-                    batch.copy_out();
+                    batch.bytes = self.disk().backlog.keep(&batch.bytes);
                 }
             }
             // Release this log's bytes from the disk's limit on waiting bytes, so that they do not

@@ -21,7 +21,7 @@ use flowstone_partition::{
 };
 use flowstone_remote::RemoteLog;
 use flowstone_runtime::{now, spawn, wall_clock};
-use flowstone_store::{AppendError, CopyError, Log, StorageError, Watcher};
+use flowstone_store::{AppendError, CopyError, Log, LogState, StorageError, Watcher};
 use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::fmt::Display;
@@ -409,6 +409,11 @@ impl Shell {
     /// Tells the replica that time has passed, so that it checks its deadlines.
     pub fn tick(&self) {
         self.alarm.set(Instant::NEVER); // The alarm has just fired.
+        let is_full = self.log().is_some_and(|log| matches!(log.state(), LogState::Full));
+        if is_full && matches!(self.replica().role(), Role::Follower(_)) {
+            self.work.place(self.id);
+            self.tell(|replica, _| replica.await_space(now()));
+        }
         self.tell(|replica, effects| replica.tick(now(), effects));
         self.set_alarm();
     }
@@ -545,6 +550,10 @@ impl Watcher for Shell {
         self.work.place(self.id);
         self.tell(Replica::stalled);
         self.tell_fetcher();
+    }
+
+    fn refused_for_space(&self) {
+        self.work.place(self.id);
     }
 
     fn segment_stored(&self) {

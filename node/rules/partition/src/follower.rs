@@ -58,6 +58,13 @@ pub enum Fetching {
     Fenced,
 }
 
+impl Fetching {
+    /// The states in which a follower can wait for disk space: with batches that it has appended, or after it has refused some.
+    const fn is_paused(self) -> bool {
+        matches!(self, Self::Flushing | Self::BackingOff { .. })
+    }
+}
+
 /// The fields of a Fetch request to the leader. The response must be given back together with them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchPosition {
@@ -348,6 +355,15 @@ impl<A, W> Replica<A, W> {
         self.back_off();
     }
 
+    /// The disk is still full. A follower that has refused records prolongs its pause, or it would fetch them again and again.
+    pub fn await_space(&mut self, now: Instant) {
+        let Role::Follower(follower) = &self.role else { return };
+        // Without a response in this epoch, only a fetch can find where the logs diverge.
+        if matches!(follower.fetching, Fetching::BackingOff { .. }) && follower.lag.is_some() {
+            self.append_failed(now);
+        }
+    }
+
     /// A Fetch, or the request for the leader's range, failed.
     pub fn fetch_failed(
         &mut self,
@@ -404,7 +420,7 @@ impl<A, W> Replica<A, W> {
         let is_deleted = range.start >= self.log.durable && range.start > self.high_watermark;
         match follower.fetching {
             _ if epoch != self.leader_epoch => return,
-            Fetching::Flushing if is_deleted && !self.rules.is_rewritten => {
+            state if state.is_paused() && is_deleted && !self.rules.is_rewritten => {
                 return self.skip_to(range.start, effects);
             }
             Fetching::Flushing if follower.lag.is_none() => {
@@ -478,7 +494,7 @@ impl<A, W> Replica<A, W> {
     ) {
         let Role::Follower(follower) = &mut self.role else { return };
         let has_fetched = epoch == self.leader_epoch && follower.lag.is_some();
-        if has_fetched && follower.fetching == Fetching::Flushing {
+        if has_fetched && follower.fetching.is_paused() {
             follower.leader_high_watermark = follower.leader_high_watermark.max(high_watermark);
             self.follow_watermarks(effects);
         }

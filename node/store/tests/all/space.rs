@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::*;
 use flowstone_runtime::sim::{Control, DiskOperation, MachineId};
 use flowstone_runtime::{fs, sleep, wall_clock};
-use flowstone_store::{Log, LogConfig, Store, StoreConfig};
+use flowstone_store::{Log, LogConfig, LogState, Store, StoreConfig};
 
 const DATA: &str = "/data";
 const MIB: u64 = 1 << 20;
@@ -93,6 +93,29 @@ fn a_batch_that_waits_for_space_does_not_keep_its_request() {
         tick(&store, 2).await;
         ear.until_durable(1).await;
         assert_eq!(numbers(&read_all(log, 1 << 20).await), [0]);
+    });
+}
+
+#[test]
+fn a_full_disk_keeps_only_a_few_batches_in_memory_however_many_logs_it_has() {
+    live_in(1, |control, machine| async move {
+        let (dir, _) = store_in(Path::new(DATA)).await;
+        let config = StoreConfig { waiting_bytes_max: 150_000, ..StoreConfig::new(vec![dir]) };
+        let store = Store::new(config);
+        let logs = open_all(&[&store], 10).await;
+        fill(&control, machine);
+        for (log, ear) in &logs {
+            if log.takes().is_ok() {
+                append(log, batch(0, 100_000));
+                ear.until(|ear| ear.stalled.get()).await;
+            }
+            assert!(matches!(log.state(), LogState::Full));
+        }
+        assert_eq!(logs.iter().filter(|(log, _)| log.size() > 0).count(), 3);
+        control.set_capacity(machine, None);
+        tick(&store, 2).await;
+        assert!(logs[..3].iter().all(|(_, ear)| ear.durable.get() == 1));
+        assert!(write_all(&logs[3..], 100_000).await);
     });
 }
 

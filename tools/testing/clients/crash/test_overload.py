@@ -16,6 +16,8 @@ import pytest
 from confluent_kafka import Producer
 from harness.cgroups import MemoryCgroup, has_memory_cgroups
 from harness.cluster import Cluster
+from harness.disks import mounted
+from harness.until import HANG_SECONDS, until
 
 pytestmark = [
     pytest.mark.timing,
@@ -111,23 +113,35 @@ def offer(cluster, cgroups, count, seconds):
     return SimpleNamespace(rate=carried / seconds, gap=gap, gap_of_other=gap_of_other, peak=max(map(sum, used)), sockets=sockets)
 
 
+def limit_of(mib):
+    return (mib + 64) * MIB
+
+
+def start(stack, folder, mib, settings, disk_bytes=None):
+    """Returns a cluster with both topics, and the cgroups of its brokers."""
+    cgroups = [stack.enter_context(closing(MemoryCgroup(str(number), limit_of(mib)))) for number in range(3)]
+    # The logs stay. The records of one run would leave no space for the next.
+    stack.callback(lambda: [shutil.rmtree(data) for data in folder.glob("*/data")])
+    cluster = Cluster(folder, settings=settings | {"flowstone.memory.bytes": str(mib * MIB)})
+    for broker, cgroup in zip(cluster.brokers, cgroups, strict=True):
+        broker.command = cgroup.inside(broker.command()).copy
+        if disk_bytes:
+            stack.enter_context(mounted(broker.data, disk_bytes))
+    stack.enter_context(closing(cluster)).start()
+    cluster.create_topic("wide", PARTITIONS)
+    cluster.create_topic("other", 1)
+    cluster.wait_until_whole()
+    return cluster, cgroups
+
+
 @pytest.mark.parametrize(("mib", "busy"), [(256, 0), (2048, 0), (256, 2)], ids=["256_mib", "2_gib", "beside_busy_processes"])
 def test_overload_slows_producers_down_and_stops_nothing(run_folder, name, mib, busy):
     """SATURATED=1 says that other programs keep the machine busy already."""
     # The disk could not hold all records.
     retention = {"log.segment.bytes": str(4 * MIB), "log.retention.bytes": "1", "log.retention.check.interval.ms": "5000", "log.segment.delete.delay.ms": "0"}
-    limit = (mib + 64) * MIB
+    limit = limit_of(mib)
     with ExitStack() as stack:
-        cgroups = [stack.enter_context(closing(MemoryCgroup(str(number), limit))) for number in range(3)]
-        # The logs stay. The records of one run would leave no space for the next.
-        stack.callback(lambda: [shutil.rmtree(data) for data in (run_folder / name).glob("*/data")])
-        cluster = stack.enter_context(closing(Cluster(run_folder / name, settings=retention | {"flowstone.memory.bytes": str(mib * MIB)})))
-        for broker, cgroup in zip(cluster.brokers, cgroups, strict=True):
-            broker.command = cgroup.inside(broker.command()).copy
-        cluster.start()
-        cluster.create_topic("wide", PARTITIONS)
-        cluster.create_topic("other", 1)
-        cluster.wait_until_whole()
+        cluster, cgroups = start(stack, run_folder / name, mib, retention)
         for _ in range(0 if os.environ.get("SATURATED") else busy):
             process = stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
             stack.callback(process.kill)
@@ -143,3 +157,37 @@ def test_overload_slows_producers_down_and_stops_nothing(run_folder, name, mib, 
     assert it.rate >= 0.8 * best
     assert max(it.gap, it.gap_of_other) <= GAP_MAX
     assert it.peak <= limit
+
+
+def test_overload_on_full_disks_stays_within_the_memory_and_a_deletion_frees_them(run_folder, name):
+    def produce_and_measure():
+        for producer in producers:
+            producer.poll(0)
+            for _ in range(min(QUEUE_RECORDS - len(producer), 4)):
+                producer.produce("wide", LARGE, key=next(keys))
+        used.extend(sum(cgroup.used()) for cgroup in cgroups)
+        assert all(broker.alive() for broker in cluster.brokers), "a broker was killed"
+        return min(free_bytes())
+
+    def free_bytes():
+        return [shutil.disk_usage(broker.data).free for broker in cluster.brokers]
+
+    keys, used = map(str, itertools.count()), []
+    with ExitStack() as stack:
+        cluster, cgroups = start(stack, run_folder / name, 256, {"auto.create.topics.enable": "false"}, disk_bytes=1024 * MIB)
+        producers = [Producer(cluster.client) for _ in range(64)]
+        until(lambda: produce_and_measure() < MIB, what="a full disk")
+        end = time.monotonic() + SECONDS / 5
+        while time.monotonic() < end:
+            produce_and_measure()
+            time.sleep(0.05)
+        print(f"\n{max(used) // MIB} of {limit_of(256) // MIB} MiB")
+        assert max(used) <= limit_of(256)
+
+        cluster.admin.delete_topics(["wide"])["wide"].result()
+        until(lambda: min(free_bytes()) > 512 * MIB, what="free space on all disks")
+        producer, acks = Producer(cluster.client), Acks()
+        producer.produce("other", LARGE, on_delivery=acks.delivered)
+        assert producer.flush(HANG_SECONDS) == 0
+        assert acks.bytes == len(LARGE), acks.errors
+        cluster.wait_until_whole()

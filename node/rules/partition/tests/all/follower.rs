@@ -112,6 +112,19 @@ fn a_follower_that_waits_for_space_adopts_the_high_watermark_of_a_leader_that_it
 }
 
 #[test]
+fn a_follower_that_refuses_records_for_lack_of_space_fetches_only_once_it_has_space() {
+    let (mut sut, mut effects) = (Sut::following(), Vec::new());
+    let pause = Duration::from_secs(1);
+    sut.fetched(&sut.position(), &batches(10, 15, 7));
+    sut.replica.append_failed(sut.now);
+    sut.replica.await_space(sut.now.after(pause));
+    assert_eq!(sut.tick(pause), []);
+    sut.replica.leader_committed(LeaderEpoch(5), Offset(9), &mut effects);
+    assert_eq!(sut.high_watermark(), 9, "retention may delete these records");
+    assert_eq!(sut.tick(pause), [Effect::Fetch]);
+}
+
+#[test]
 fn a_former_leader_that_waits_for_space_drops_the_batches_that_wait() {
     let (mut sut, mut effects) = (Sut::leading(&[1, 2, 3]), Vec::new());
     sut.append_undurably(12);

@@ -367,6 +367,34 @@ fn retention_frees_full_disks_under_other_load_with_the_default_timeouts() {
     });
 }
 
+/// The batches of another topic take all the memory that may wait for space. So the replica of `t` refuses records, and keeps none.
+#[test]
+fn a_replica_that_refuses_records_for_a_full_disk_leaves_the_isr_and_retention_brings_it_back() {
+    for is_leader in [true, false] {
+        Cluster::with(async move |cluster| {
+            assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
+            for _ in 0..10 {
+                assert!(cluster.produce(900_000).await);
+            }
+            let (leader, in_sync) = cluster.led().await;
+            let full = in_sync.into_iter().find(|id| (*id == leader) == is_leader).unwrap();
+            let mut client = create(&cluster, "wide", 30, &[full]).await;
+            let (control, machine) = (&cluster.control, cluster.broker(full).unwrap().0.machine);
+            control.set_capacity(machine, Some(control.disk_used(machine)));
+            for index in 0..30 {
+                error_of_produce(&mut client, "wide", index, &vec![0; 900_000]).await;
+            }
+            cluster.until("the others take records", async |it| it.produce(10).await).await;
+            sleep(Duration::from_secs(5)).await;
+            assert!(!cluster.led().await.1.contains(&full));
+            // That frees 9 MB, which would not be enough for a batch of each partition.
+            assert!(cluster.configure(2, "retention.ms", "1000").await);
+            cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+            assert_eq!(error_of_produce(&mut client, "wide", 29, b"value").await, 0);
+        });
+    }
+}
+
 #[test]
 fn the_reserve_lets_a_broker_replay_its_journal_on_a_full_disk() {
     Cluster::with(async |cluster| {
