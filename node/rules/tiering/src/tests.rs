@@ -310,6 +310,21 @@ fn the_cache_file_saves_calls_for_reads_but_proves_no_copy() {
     );
 }
 
+/// A follower asks for all segments at each retention check, as long as a hole hides the largest timestamp.
+#[test]
+fn a_lost_manifest_at_the_log_start_does_not_keep_a_follower_listing() {
+    let mut sut = Sut::with([(10, 20), (20, 30)]);
+    sut.put(&[(0, 0)], 10, &[Part::Log, Part::Indexes]);
+    sut.reconcile(5);
+    let calls = [5, 5, 5, 20, 20].map(|start| {
+        sut.calls = 0;
+        sut.catalogue.forget_below(Offset(start));
+        sut.reconcile(start);
+        sut.calls
+    });
+    assert_eq!(calls, [1, 0, 0, 2, 0]);
+}
+
 #[test]
 fn the_memory_follows_the_segments_and_their_epochs() {
     let mut sut = Sut::with((0..100).map(|at| (at, at + 1)));

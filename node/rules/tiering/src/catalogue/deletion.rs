@@ -58,7 +58,9 @@ impl Catalogue {
         let gone =
             below.filter(|(_, entry)| entry.summary.as_ref().is_none_or(|it| it.end <= start));
         let gone: Vec<_> = gone.map(|(id, _)| *id).collect();
-        if !gone.is_empty() {
+        // Only once for each start: the next listing may show these objects again, and must not cause another one.
+        if !gone.is_empty() && self.forgotten_below != start {
+            self.forgotten_below = start;
             self.forget(&gone);
             self.markers.retain(|marker| marker.offset >= start);
             self.outdate();

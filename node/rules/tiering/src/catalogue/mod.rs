@@ -42,6 +42,8 @@ pub struct Catalogue {
     round: u64,
     /// The round in which all listings were last outdated.
     whole_round: u64,
+    /// The log start at which segments were last forgotten.
+    forgotten_below: Offset,
     /// Summaries that the cache file lacks.
     unsaved: usize,
     /// The memory of the epochs of all summaries.
