@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_runtime::{now, spawn};
 use flowstone_s3::{
-    Action, Credentials, Exchange, Framing, Next, ObjectError, Outcome, Parts, Retries,
+    Action, Credentials, Exchange, Framing, Next, ObjectError, Outcome, Retries, list_of_parts,
+    part_bytes,
 };
 use flowstone_types::Instant;
 use tracing::warn;
@@ -142,20 +143,20 @@ impl<P: Clone, E: From<ObjectError>, F: AsyncFnMut(&mut P) -> Result<Bytes, E>> 
         upload: &str,
         length: u64,
     ) -> Result<Result<(), ObjectError>, E> {
-        let size = Parts::size(length, self.bucket.limits.part_bytes);
-        let mut parts = Parts::default();
-        for at in (0..length).step_by(size as usize) {
+        let size = part_bytes(length, self.bucket.limits.part_bytes);
+        let mut parts = Vec::new();
+        for (at, number) in (0..length).step_by(size as usize).zip(1..) {
             let bytes = size.min(length - at);
             let framed = self.has_trailers.then_some(bytes);
-            let action = Action::Part { upload, number: parts.next_number(), framed };
+            let action = Action::Part { upload, number, framed };
             match self.send(action, PART_ATTEMPTS, bytes).await? {
-                Ok((Outcome::Part(etag), checksum)) => parts.push(&etag, checksum.as_deref()),
+                Ok((Outcome::Part(etag), checksum)) => parts.push((etag, checksum)),
                 Ok(_) => unreachable!("a part ends with its ETag"),
                 Err(why) => return Ok(Err(why)),
             }
         }
         assert!(self.cursor.rest.is_empty(), "the pieces have the announced length");
-        Ok(self.bucket.complete(self.key, upload, parts.into_body().into(), length).await)
+        Ok(self.bucket.complete(self.key, upload, list_of_parts(&parts).into(), length).await)
     }
 
     /// Sends the next `length` bytes, and also returns their checksum. The outer error is the source's, and the inner one is the

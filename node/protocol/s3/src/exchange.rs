@@ -12,7 +12,6 @@ use flowstone_types::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 
 use crate::framing::TRAILER;
-use crate::retries::Failure;
 use crate::signature::{Request, sign};
 use crate::{Bucket, Credentials, Lifecycle, ObjectError, Page, Retries, error_code, listing, xml};
 
@@ -61,7 +60,7 @@ pub enum Action<'a> {
         /// The length of the part, if it is in a [`crate::Framing`].
         framed: Option<u64>,
     },
-    /// Makes the object of an upload. The body with the [`crate::Parts`] has this SHA-256.
+    /// Makes the object of an upload. The [`crate::list_of_parts`] has this SHA-256.
     CompleteUpload(&'a str, [u8; 32]),
     /// Deletes the parts of an upload.
     AbortUpload(&'a str),
@@ -156,16 +155,13 @@ impl<'a> Exchange<'a> {
         key: &'a str,
         action: Action<'a>,
     ) -> Self {
-        let (method, is_conditional) = match action {
-            Action::Create(_) if !learned.lacks_conditions.get() => ("PUT", true),
-            Action::Get(_) | Action::List { .. } | Action::Lifecycle | Action::Create(_) => {
-                ("GET", false)
-            }
-            Action::Put(_) | Action::Stream | Action::Framed(_) | Action::Part { .. } => {
-                ("PUT", false)
-            }
-            Action::BeginUpload { .. } | Action::CompleteUpload(..) => ("POST", false),
-            Action::Delete | Action::AbortUpload(_) => ("DELETE", false),
+        let is_conditional = matches!(action, Action::Create(_)) && !learned.lacks_conditions.get();
+        let method = match action {
+            Action::Create(_) if is_conditional => "PUT",
+            Action::Get(_) | Action::List { .. } | Action::Lifecycle | Action::Create(_) => "GET",
+            Action::Put(_) | Action::Stream | Action::Framed(_) | Action::Part { .. } => "PUT",
+            Action::BeginUpload { .. } | Action::CompleteUpload(..) => "POST",
+            Action::Delete | Action::AbortUpload(_) => "DELETE",
         };
         let has_checksum =
             matches!(action, Action::Put(_) | Action::Create(_)) && !learned.lacks_checksums.get();
@@ -284,7 +280,7 @@ impl<'a> Exchange<'a> {
 
     /// Takes the reason why there is no response.
     pub fn lost(&mut self, why: &str) -> Next {
-        self.failed(why, Failure::Transient)
+        self.failed(why, self.retries.first_pause)
     }
 
     /// Takes a response, with as much of its body as was [`Self::wanted`].
@@ -393,8 +389,8 @@ impl<'a> Exchange<'a> {
     fn refused(&mut self, head: &Head, code: &str, now: Timestamp) -> Next {
         let status = head.status;
         let why = format!("HTTP status {status} {code}{}", self.bucket.names.advice(status, code));
-        if let Some(failure) = Failure::of(status, code) {
-            return self.failed(&why, failure);
+        if let Some(first_pause) = self.retries.first_pause_after(status, code) {
+            return self.failed(&why, first_pause);
         }
         let error = ObjectError::Refused(self.describe(&why));
         if !matches!(
@@ -416,9 +412,9 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    fn failed(&mut self, why: &str, failure: Failure) -> Next {
+    fn failed(&mut self, why: &str, first_pause: Duration) -> Next {
         self.failures += 1;
-        match self.retries.pause(self.failures, failure) {
+        match self.retries.pause(self.failures, first_pause) {
             Some(pause) => Next::Request(pause),
             None => Next::End(Err(ObjectError::Unavailable(self.describe(why)))),
         }

@@ -22,7 +22,7 @@ pub use credentials::{Credentials, Lease};
 pub use exchange::{Action, Exchange, Learned, Next, Outcome, Signed, Wanted};
 pub use framing::Framing;
 pub use lifecycle::Lifecycle;
-pub use multipart::Parts;
+pub use multipart::{list_of_parts, part_bytes};
 pub use profile::{Profile, ProfileFile};
 pub use retries::Retries;
 pub use source::{CredentialSource, Environment, ProfileFiles, Provider, ReadFile};

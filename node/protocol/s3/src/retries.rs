@@ -18,33 +18,21 @@ pub struct Retries {
 }
 
 impl Retries {
-    /// The longest pause before the attempt that follows so many `failures`, if there is one.
-    pub(crate) fn pause(self, failures: u32, last: Failure) -> Option<Duration> {
-        let first_pause = match last {
-            Failure::Transient => self.first_pause,
-            Failure::Throttled => THROTTLED_PAUSE,
-        };
-        let pause = first_pause * 2_u32.saturating_pow(failures - 1);
-        (failures < self.attempts).then_some(pause.min(PAUSE_MAX))
-    }
-}
-
-/// A failure that may pass.
-#[derive(Clone, Copy)]
-pub(crate) enum Failure {
-    Transient,
-    Throttled,
-}
-
-impl Failure {
-    pub fn of(status: u16, code: &str) -> Option<Self> {
+    /// The first pause after this response. `None` if a further attempt would end alike.
+    pub(crate) fn first_pause_after(self, status: u16, code: &str) -> Option<Duration> {
         match (status, code) {
             (429, _) | (_, "SlowDown" | "Throttling" | "RequestLimitExceeded") => {
-                Some(Self::Throttled)
+                Some(THROTTLED_PAUSE)
             }
             (408 | 409 | 500 | 502..=504, _)
-            | (_, "RequestTimeout" | "IncompleteBody" | "BadDigest") => Some(Self::Transient),
+            | (_, "RequestTimeout" | "IncompleteBody" | "BadDigest") => Some(self.first_pause),
             _ => None,
         }
+    }
+
+    /// The longest pause before the attempt that follows so many `failures`, if there is one.
+    pub(crate) fn pause(self, failures: u32, first_pause: Duration) -> Option<Duration> {
+        let pause = first_pause * 2_u32.saturating_pow(failures - 1);
+        (failures < self.attempts).then_some(pause.min(PAUSE_MAX))
     }
 }

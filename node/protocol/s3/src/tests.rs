@@ -305,3 +305,13 @@ fn a_credentials_file_may_have_quotes_and_comments() {
         assert_eq!(parse(file.as_bytes(), "default").unwrap().secret, secret);
     }
 }
+
+#[test]
+fn the_list_of_parts_counts_from_one_and_escapes_the_etags() {
+    assert_eq!(
+        list_of_parts(&[("a&<".to_owned(), Some("c".to_owned())), ("b".to_owned(), None)]),
+        "<CompleteMultipartUpload xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+         <Part><ETag>a&amp;&lt;</ETag><ChecksumCRC32C>c</ChecksumCRC32C><PartNumber>1</PartNumber></Part>\
+         <Part><ETag>b</ETag><PartNumber>2</PartNumber></Part></CompleteMultipartUpload>"
+    );
+}
