@@ -23,19 +23,11 @@ pub enum RemoteError {
     )]
     Hole(Offset),
     /// An object cannot be decoded.
-    #[error("the object {key} cannot be read: {what}")]
-    Damaged {
-        /// Its name.
-        key: String,
-        /// What is wrong.
-        what: String,
-    },
-    /// No key pair of this broker decrypts a segment.
     #[error("{0}")]
-    Locked(String),
-    /// The object with this name has other batches than the log.
-    #[error("the object {0} has other records than the log has at the same offsets")]
-    Different(String),
+    Damaged(String),
+    /// No key pair of this broker decrypts a segment, or the segment has other batches than the log.
+    #[error("{0}")]
+    Unusable(String),
     /// The store lacks the object that names this cluster.
     #[error("{0}")]
     Unmarked(String),
@@ -49,12 +41,12 @@ pub enum RemoteError {
 
 impl RemoteError {
     pub(crate) fn damaged(key: &str, what: impl Display) -> Self {
-        Self::Damaged { key: key.to_owned(), what: what.to_string() }
+        Self::Damaged(format!("the object {key} cannot be read: {what}"))
     }
 
     /// Whether it is about the content of a segment, so that another attempt would end alike.
     pub(crate) const fn is_verdict(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::Locked(_) | Self::Different(_))
+        matches!(self, Self::Damaged(_) | Self::Unusable(_))
     }
 }
 
@@ -62,14 +54,13 @@ impl RemoteError {
 impl From<RemoteError> for Refusal {
     fn from(error: RemoteError) -> Self {
         let code = match error {
-            RemoteError::Damaged { .. } | RemoteError::Store(ObjectError::Damaged(_)) => {
+            RemoteError::Damaged(_) | RemoteError::Store(ObjectError::Damaged(_)) => {
                 ErrorCode::CorruptMessage
             }
             RemoteError::Store(_)
             | RemoteError::Full(_)
             | RemoteError::Hole(_)
-            | RemoteError::Locked(_)
-            | RemoteError::Different(_)
+            | RemoteError::Unusable(_)
             | RemoteError::Unmarked(_)
             | RemoteError::Local(_) => ErrorCode::KafkaStorageError,
             RemoteError::Closed => return ErrorCode::NotLeaderOrFollower.into(),

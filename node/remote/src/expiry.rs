@@ -10,7 +10,7 @@ use flowstone_base::remote_counters::RemoteWork;
 use flowstone_runtime::{guarded_clock, now, random_u64};
 use flowstone_segments::{Part, SegmentId, StartMarker};
 use flowstone_store::gather;
-use flowstone_tiering::{Admission, Catalogue, Reconciliation, retained_start};
+use flowstone_tiering::{Admission, Catalogue, LeaderView, Reconciliation, retained_start};
 use flowstone_types::{Instant, Offset, Timestamp};
 use std::rc::Rc;
 use std::time::Duration;
@@ -65,7 +65,9 @@ impl Expiry {
             remote.hole.take();
             if term.led_epoch.is_none() {
                 remote.catalogue.borrow_mut().forget_below(start);
-                learn_largest_timestamp(remote, term, is_check).await?;
+                if is_check {
+                    learn_largest_timestamp(remote, term).await?;
+                }
             }
             return Ok(Instant::NEVER);
         };
@@ -88,8 +90,10 @@ impl Expiry {
             return Ok(now().after(MARKER_PAUSE));
         }
         remote.read_all(term, Offset::ZERO).await?;
-        learn_largest_timestamp(remote, term, true).await?;
-        let found = remote.reconcile(term, leader.foreign_expired_before())?;
+        learn_largest_timestamp(remote, term).await?;
+        let expired_before = leader.foreign_expired_before();
+        let found = remote
+            .with_view(term, |it, log| it.reconcile(&LeaderView { expired_before, ..log }))?;
         if found.is_contested() && term.is_tiered {
             remote.change(Admission::suspect);
             return Ok(Instant::NEVER);
@@ -141,14 +145,10 @@ impl Expiry {
 }
 
 /// A replica that has skipped the remote records reads their manifests once, so that a search for a newer record needs no store.
-async fn learn_largest_timestamp(
-    remote: &RemoteLog,
-    term: Term,
-    is_check: bool,
-) -> Result<(), RemoteError> {
-    if is_check && term.is_tiered && remote.remote_time_bound().await.is_none() {
+async fn learn_largest_timestamp(remote: &RemoteLog, term: Term) -> Result<(), RemoteError> {
+    if term.is_tiered && remote.remote_time_bound().await.is_none() {
         remote.read_all(term, Offset::ZERO).await?;
-        let (found, local_start) = (remote.reconcile(term, None)?, remote.log()?.local_start());
+        let (found, local_start) = (remote.reconcile(term)?, remote.log()?.local_start());
         let below = found.counted.iter().filter(|it| it.base < local_start);
         if found.hole_in(&(Offset::ZERO..local_start)).is_none()
             && let Some(largest) = below.map(|it| it.largest_timestamp).max()

@@ -37,5 +37,5 @@ mod upload;
 pub use error::RemoteError;
 pub use log::{Leadership, RemoteLog};
 pub use peers::{Answers, Peers, Question};
-pub use read::{Aborts, ConsumerId, Reads, RemoteFetch, RemoteRecords};
+pub use read::{Aborts, ConsumerId, Reads, RemoteFetch};
 pub use tier::Tier;

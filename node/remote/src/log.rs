@@ -16,7 +16,7 @@ use flowstone_tiering::{
     Admission, Catalogue, Conflict, History, LeaderView, LocalSegments, Reconciliation,
     RemoteSegment, Stage, Undated, Verdict,
 };
-use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp};
+use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::tiered::TieredPartition;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -281,12 +281,12 @@ impl RemoteLog {
     pub(crate) fn with_view<T>(
         &self,
         term: Term,
-        expired_before: Option<Timestamp>,
         question: impl FnOnce(&Catalogue, LeaderView<'_>) -> T,
     ) -> Result<T, RemoteError> {
         let (start, local_start) =
             self.log_in(term).map(|it| (it.log_start(), it.local_start()))?;
         let (uploaded_end, epoch) = (local_start, term.led_epoch.unwrap_or(LeaderEpoch::NONE));
+        let expired_before = None;
         self.ask(|it, history| {
             let log =
                 LeaderView { start, local_start, uploaded_end, history, epoch, expired_before };
@@ -295,12 +295,8 @@ impl RemoteLog {
     }
 
     /// Compares the known segments with the log.
-    pub(crate) fn reconcile(
-        &self,
-        term: Term,
-        expired_before: Option<Timestamp>,
-    ) -> Result<Reconciliation, RemoteError> {
-        self.with_view(term, expired_before, |it, log| it.reconcile(&log))
+    pub(crate) fn reconcile(&self, term: Term) -> Result<Reconciliation, RemoteError> {
+        self.with_view(term, |it, log| it.reconcile(&log))
     }
 }
 

@@ -44,7 +44,7 @@ impl RemoteLog {
             read_manifest(Rc::clone(&self.tier), self.id, segment.segment_id(), key).await;
         match manifest {
             Err(RemoteError::Store(ObjectError::NotFound(_))) => self.list_again(segment),
-            Err(RemoteError::Damaged { .. }) => self.distrust(segment.segment_id()),
+            Err(RemoteError::Damaged(_)) => self.distrust(segment.segment_id()),
             Ok(_) | Err(_) => {}
         }
         manifest
@@ -61,7 +61,7 @@ impl RemoteLog {
             if self.tier.settings.keyring.active().is_some() {
                 self.distrust(manifest.metadata.segment);
             }
-            RemoteError::Locked(format!("{key}: {why}"))
+            RemoteError::Unusable(format!("{key}: {why}"))
         })
     }
 
@@ -256,8 +256,7 @@ impl RemoteLog {
                 Ok(manifest) => Some(Summary::of(&manifest)),
                 Err(RemoteError::Store(ObjectError::NotFound(_))) => None,
                 Err(
-                    error @ (RemoteError::Damaged { .. }
-                    | RemoteError::Store(ObjectError::Damaged(_))),
+                    error @ (RemoteError::Damaged(_) | RemoteError::Store(ObjectError::Damaged(_))),
                 ) => {
                     self.tier
                         .lines

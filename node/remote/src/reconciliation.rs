@@ -97,12 +97,12 @@ impl Leader<'_> {
         drop(permit);
         remote.read_all(self.term, end).await?;
         remote.observe()?;
-        Ok(is_enough() && remote.reconcile(self.term, None)?.is_agreed())
+        Ok(is_enough() && remote.reconcile(self.term)?.is_agreed())
     }
 
     /// Acts on a whole listing.
     async fn judge(self, compared: &mut BTreeSet<SegmentId>) -> Result<(), RemoteError> {
-        let (remote, found) = (self.remote, self.remote.reconcile(self.term, None)?);
+        let (remote, found) = (self.remote, self.remote.reconcile(self.term)?);
         if found.is_epoch_reused && remote.conflict().is_none() {
             // The batches may take long to compare.
             self.refuse(Conflict::Behind(found.ahead.map(|it| it.end)));
@@ -117,7 +117,7 @@ impl Leader<'_> {
             return self.continue_behind(rival, true).await;
         }
         remote.observe()?;
-        let found = remote.reconcile(self.term, None)?;
+        let found = remote.reconcile(self.term)?;
         match remote.ask(|_, log| remote.admission.borrow().judge(&found, log))? {
             Decision::Agree => self.agree()?,
             Decision::Continue(ahead) => self.continue_behind(ahead, false).await?,
@@ -216,7 +216,7 @@ impl Leader<'_> {
         let remote = self.remote;
         // No segment differs from that history.
         remote.catalogue.borrow_mut().forget_differences();
-        remote.with_view(self.term, None, |catalogue, log| {
+        remote.with_view(self.term, |catalogue, log| {
             let start = history.epochs.first().map_or(history.end, |it| it.1).max(log_start);
             let stored = catalogue.reconcile(&LeaderView {
                 start,

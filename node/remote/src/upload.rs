@@ -56,29 +56,16 @@ pub(crate) async fn upload(
     let tier = &remote.tier;
     let _permit = tier.uploads.acquire().await;
     wait_for_quota(remote, term, Instant::NEVER).await?;
-    let began = now();
-    match write_all(remote, term, base).await {
-        Ok((id, summary)) => {
-            debug!(prefix = remote.prefix, %base, end = %summary.end, took = ?now().since(began), "uploaded a segment");
-            tier.counters.succeeded(&remote.topic, RemoteWork::Copy, summary.bytes);
-            tier.base.node.status.has_uploaded.store(true, Relaxed);
-            remote.catalogue.borrow_mut().uploaded(id, summary, guarded_clock());
-            Ok(())
-        }
-        Err(RemoteError::Closed) => Err(RemoteError::Closed),
-        Err(error) => {
-            tier.counters.failed(&remote.topic, RemoteWork::Copy);
-            Err(error)
-        }
+    let written = write_all(remote, term, base).await;
+    if written.as_ref().is_err_and(|it| !matches!(it, RemoteError::Closed)) {
+        tier.counters.failed(&remote.topic, RemoteWork::Copy);
     }
+    written
 }
 
-async fn write_all(
-    remote: &RemoteLog,
-    term: Term,
-    base: Offset,
-) -> Result<(SegmentId, Summary), RemoteError> {
+async fn write_all(remote: &RemoteLog, term: Term, base: Offset) -> Result<(), RemoteError> {
     let tier = &remote.tier;
+    let began = now();
     tier.check().await?;
     let copy = remote.log_in(term)?.segment_copy(base).await?;
     let random =
@@ -91,7 +78,12 @@ async fn write_all(
     let written = tier.put(&key, json.into()).await;
     // The manifest may have arrived all the same.
     written.inspect_err(|_| remote.catalogue.borrow_mut().outdate_near(id.start))?;
-    Ok((id, Summary::of(&manifest)))
+    let summary = Summary::of(&manifest);
+    debug!(prefix = remote.prefix, %base, end = %summary.end, took = ?now().since(began), "uploaded a segment");
+    tier.counters.succeeded(&remote.topic, RemoteWork::Copy, summary.bytes);
+    tier.base.node.status.has_uploaded.store(true, Relaxed);
+    remote.catalogue.borrow_mut().uploaded(id, summary, guarded_clock());
+    Ok(())
 }
 
 /// Writes the first two objects.

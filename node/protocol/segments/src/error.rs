@@ -1,5 +1,6 @@
 //! Why the objects of a segment cannot be read.
 
+use crate::chunks::CHUNK_BYTES_MAX;
 use thiserror::Error;
 
 /// Why the objects of a segment cannot be read. The caller adds the object's name.
@@ -8,17 +9,12 @@ pub enum FormatError {
     /// The manifest is no JSON of the known version, or contradicts itself.
     #[error("the manifest is damaged or has an unknown format: {0}")]
     Manifest(String),
-    /// A chunk is read whole, and this one would take too much memory.
+    /// A chunk is read whole, and one of this size would take too much memory.
     #[error(
-        "the segment has compressed or encrypted chunks of {bytes} bytes, and Flowstone reads at most {limit}; \
+        "the segment has compressed or encrypted chunks of {0} bytes, and Flowstone reads at most {CHUNK_BYTES_MAX}; \
          mirror the topic instead"
     )]
-    ChunksTooLarge {
-        /// The size of a chunk.
-        bytes: u32,
-        /// The largest size that is read.
-        limit: u32,
-    },
+    ChunksTooLarge(u32),
     /// The keyring lacks the key pair with this id.
     #[error(
         "the segment is encrypted with the key pair {0:?}; add that pair to rsm.config.encryption.key.pairs"

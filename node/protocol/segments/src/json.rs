@@ -129,7 +129,7 @@ impl ChunkIndex {
         require(chunk_bytes > 0, SIZES)?;
         let bytes = chunk_bytes.min(segment_bytes);
         if (compressed || encrypted) && bytes > CHUNK_BYTES_MAX {
-            return Err(FormatError::ChunksTooLarge { bytes, limit: CHUNK_BYTES_MAX });
+            return Err(FormatError::ChunksTooLarge(bytes));
         }
         let stored = if encrypted { Stored::Encrypted } else { Stored::Plain };
         let mut chunks = Chunks { chunk_bytes, segment_bytes, stored };

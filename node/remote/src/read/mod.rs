@@ -25,7 +25,7 @@ use flowstone_types::Instant;
 
 pub use aborts::Aborts;
 pub(crate) use source::Source;
-pub use waiting::{RemoteFetch, RemoteRecords};
+pub use waiting::RemoteFetch;
 
 /// The consumers that a shard remembers.
 const CONSUMERS_MAX: usize = 4096;

@@ -12,7 +12,7 @@ use flowstone_runtime::{PAGE_BYTES, offload};
 use flowstone_segments::{Decoder, Manifest, Part, SegmentId, Span};
 use flowstone_store::Lru;
 use flowstone_tiering::RemoteSegment;
-use flowstone_types::{Offset, Timestamp, Uuid};
+use flowstone_types::{Offset, Timestamp};
 
 use super::cache::GETS_AHEAD_MAX;
 use crate::{RemoteError, RemoteLog};
@@ -27,8 +27,8 @@ const COMPRESSED_CHUNK_BYTES: usize = 16;
 const INDEX_COPIES: u64 = 3;
 const SNAPSHOT_COPIES: u64 = 8;
 
-/// The number of a remote log, and the base offset and id of a segment.
-pub type SegmentKey = (u64, Offset, Uuid);
+/// The number of a remote log, and one of its segments.
+pub type SegmentKey = (u64, SegmentId);
 
 /// A part of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,11 +109,12 @@ impl Source {
     /// Whether another task waits for the segment's manifest or key.
     pub fn is_opening(log: &RemoteLog, segment: &RemoteSegment) -> bool {
         let mut all = log.tier.reads.sources.0.borrow_mut();
-        all.get(key_of(log, segment)).is_some_and(|slot| slot.opening.try_acquire().is_none())
+        let slot = all.get((log.number, segment.segment_id()));
+        slot.is_some_and(|slot| slot.opening.try_acquire().is_none())
     }
 
     pub async fn open(log: &Rc<RemoteLog>, segment: RemoteSegment) -> Result<Self, RemoteError> {
-        let (reads, key) = (&log.tier.reads, key_of(log, &segment));
+        let (reads, key) = (&log.tier.reads, (log.number, segment.segment_id()));
         let known = reads.sources.0.borrow_mut().get(key).cloned();
         let slot = known.unwrap_or_else(|| {
             let slot = Rc::new(Slot { layout: OnceCell::new(), opening: Semaphore::new(1) });
@@ -242,8 +243,4 @@ fn decode(
             )
         }
     })
-}
-
-fn key_of(log: &RemoteLog, segment: &RemoteSegment) -> SegmentKey {
-    (log.number, segment.base, segment.id)
 }

@@ -57,13 +57,8 @@ pub struct RemoteFetch {
     pub epoch: Option<LeaderEpoch>,
 }
 
-/// What it gets.
-pub struct RemoteRecords {
-    /// As from a local log.
-    pub records: ReadOut,
-    /// The aborted transactions among them.
-    pub aborts: Aborts,
-}
+/// What it gets: records as from a local log, and the aborted transactions among them.
+type Served = Result<(ReadOut, Aborts), RemoteError>;
 
 /// The reads of a shard that have a task, and the fetches that wait.
 #[derive(Default)]
@@ -91,10 +86,7 @@ enum Outcome {
 
 impl RemoteLog {
     /// The records, if they are in memory. Otherwise begins to read them.
-    pub fn fetch(
-        self: &Rc<Self>,
-        fetch: RemoteFetch,
-    ) -> Option<Result<RemoteRecords, RemoteError>> {
+    pub fn fetch(self: &Rc<Self>, fetch: RemoteFetch) -> Option<Served> {
         if self.is_reading(&fetch) {
             return None;
         }
@@ -103,7 +95,7 @@ impl RemoteLog {
         if let Some(read) = finished {
             let served = self.serve(&fetch, read.result.borrow().as_ref()?);
             // The consumer asks again once its response has room.
-            if !served.as_ref().is_ok_and(|it| it.records.left_out > 0) {
+            if !served.as_ref().is_ok_and(|(records, _)| records.left_out > 0) {
                 reads.waiting.end(key);
             }
             return Some(served);
@@ -257,19 +249,10 @@ impl RemoteLog {
     }
 
     /// Cuts a result to the room of this fetch.
-    fn serve(
-        &self,
-        fetch: &RemoteFetch,
-        result: &Result<Outcome, RemoteError>,
-    ) -> Result<RemoteRecords, RemoteError> {
+    fn serve(&self, fetch: &RemoteFetch, result: &Result<Outcome, RemoteError>) -> Served {
         let (batches, found) = match result.as_ref().map_err(RemoteError::clone)? {
             Outcome::Records(batches, aborts) => (&**batches, aborts),
-            Outcome::Gap(end) => {
-                return Ok(RemoteRecords {
-                    records: ReadOut::nothing(*end),
-                    aborts: Aborts::default(),
-                });
-            }
+            Outcome::Gap(end) => return Ok((ReadOut::nothing(*end), Aborts::default())),
         };
         let mut records = ReadOut::nothing(fetch.from);
         for (batch, header) in headers(&batches.parts) {
@@ -301,7 +284,7 @@ impl RemoteLog {
             let (key, wanted) = ((fetch.consumer, self.number), fetch.from..fetch.below);
             tier.reads.cursors.served(key, source, wanted, (*position, end), found.is_some());
         }
-        Ok(RemoteRecords { records, aborts })
+        Ok((records, aborts))
     }
 
     /// Counts and logs a failed read, unless the records were deleted meanwhile.

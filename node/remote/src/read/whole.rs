@@ -30,7 +30,9 @@ impl RemoteLog {
             }
             self.catalogue.borrow_mut().judge(segment.segment_id(), Verdict::Different);
             self.change(Admission::suspect);
-            Err(RemoteError::Different(self.key(&segment, Part::Log)))
+            let key = self.key(&segment, Part::Log);
+            let why = "has other records than the log has at the same offsets";
+            Err(RemoteError::Unusable(format!("the object {key} {why}")))
         };
         // A log with other records may end inside of that batch, which is no damage.
         let mut source = Source::open(self, segment).await?;

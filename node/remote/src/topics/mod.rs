@@ -61,11 +61,11 @@ impl Tier {
                 if *known.borrow() != stored {
                     let current = known.borrow().clone();
                     match fs::write_atomic(&path, current.encode()).await {
-                    Ok(()) => stored = current,
-                    Err(error) => tier.lines.line(|left_out| {
-                        warn!(file = %path.display(), %error, left_out, "cannot write the list of tiered topics; will try again");
-                    }),
-                }
+                        Ok(()) => stored = current,
+                        Err(error) => tier.lines.line(|left_out| {
+                            warn!(file = %path.display(), %error, left_out, "cannot write the list of tiered topics; will try again");
+                        }),
+                    }
                 }
                 sleep(POLL_INTERVAL).await;
             }

@@ -6,7 +6,7 @@ use crate::partition::Partition;
 use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::Isolation;
-use flowstone_remote::{RemoteFetch, RemoteLog, RemoteRecords};
+use flowstone_remote::{RemoteFetch, RemoteLog};
 use flowstone_runtime::give_way;
 use flowstone_store::{ReadError, ReadOut};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
@@ -49,8 +49,7 @@ pub(super) async fn read(
 ) -> Result<(ReadOut, Vec<AbortedTransaction>), NotRead> {
     let (remote, fetch) = question(partition, reader, &offsets, bytes_max).ok_or(NotRead::Moved)?;
     let result = remote.fetch(fetch).ok_or(NotRead::Coming)?;
-    let RemoteRecords { records, aborts } =
-        result.map_err(|error| NotRead::Refused(error.into()))?;
+    let (records, aborts) = result.map_err(|error| NotRead::Refused(error.into()))?;
     give_way().await;
     let mut aborted = aborts.remote;
     if let Some(markers_from) = aborts.local_from {

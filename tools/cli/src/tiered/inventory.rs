@@ -73,17 +73,45 @@ impl Inventory {
         Ok(Self { log, local_start, told: told.unwrap_or_default(), ..stored })
     }
 
-    /// The same for a partition that the cluster lacks.
+    /// Reads the segments of a partition, and lists its start markers. The cluster may lack the partition.
     pub async fn without_log(
         store: &Store,
         topic: &str,
-        id: PartitionId,
+        partition: PartitionId,
         depth: Depth,
     ) -> Result<Self, ObjectError> {
-        let prefix = names::partition_prefix(topic, id);
-        let (segments, markers) = objects(store, &prefix, id, depth).await?;
+        let prefix = names::partition_prefix(topic, partition);
+        let mut listed = BTreeMap::<SegmentId, Sizes>::new();
+        let mut markers = Vec::new();
+        for object in store.objects.list_all(&prefix).await? {
+            match names::parse_key(&object.key) {
+                Some((_, _, Object::Segment(segment, part))) => {
+                    listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
+                }
+                Some((_, _, Object::Start(marker))) => markers.push(marker),
+                None => {}
+            }
+        }
+        let mut reads = listed.into_iter().map(|(id, sizes)| {
+            let (store, prefix, (done, read)) = (store.clone(), prefix.clone(), oneshot());
+            spawn(async move {
+                let mut segment = Segment { id, manifest: None, fault: None };
+                segment.fault = segment.read(&store, &prefix, partition, sizes, depth).await.err();
+                drop(done.send(segment));
+            });
+            read
+        });
+        let mut under_way: VecDeque<_> = reads.by_ref().take(SEGMENTS_AT_ONCE).collect();
+        let mut segments = Vec::new();
+        while let Some(read) = under_way.pop_front() {
+            match read.await.expect("each task sends its segment") {
+                Segment { fault: Some(Fault::Store(error)), .. } => return Err(error),
+                segment => segments.push(segment),
+            }
+            under_way.extend(reads.next());
+        }
         let (log, local_start, told) = (LeaderLog::EMPTY, Offset::ZERO, TieredPartition::default());
-        Ok(Self { id, prefix, segments, markers, log, local_start, told })
+        Ok(Self { id: partition, prefix, segments, markers, log, local_start, told })
     }
 
     /// What the leader decides by, too.
@@ -199,45 +227,6 @@ impl Inventory {
         };
         reconcile(&view, &stored.collect::<Vec<_>>(), &self.markers)
     }
-}
-
-/// Reads the segments below a partition's prefix, in the order of their ids, and lists its start markers.
-async fn objects(
-    store: &Store,
-    prefix: &str,
-    partition: PartitionId,
-    depth: Depth,
-) -> Result<(Vec<Segment>, Vec<StartMarker>), ObjectError> {
-    let mut listed = BTreeMap::<SegmentId, Sizes>::new();
-    let mut markers = Vec::new();
-    for object in store.objects.list_all(prefix).await? {
-        match names::parse_key(&object.key) {
-            Some((_, _, Object::Segment(segment, part))) => {
-                listed.entry(segment).or_default()[part as usize] = Some(object.bytes);
-            }
-            Some((_, _, Object::Start(marker))) => markers.push(marker),
-            None => {}
-        }
-    }
-    let mut reads = listed.into_iter().map(|(id, sizes)| {
-        let (store, prefix, (done, read)) = (store.clone(), prefix.to_owned(), oneshot());
-        spawn(async move {
-            let mut segment = Segment { id, manifest: None, fault: None };
-            segment.fault = segment.read(&store, &prefix, partition, sizes, depth).await.err();
-            drop(done.send(segment));
-        });
-        read
-    });
-    let mut under_way: VecDeque<_> = reads.by_ref().take(SEGMENTS_AT_ONCE).collect();
-    let mut segments = Vec::new();
-    while let Some(read) = under_way.pop_front() {
-        match read.await.expect("each task sends its segment") {
-            Segment { fault: Some(Fault::Store(error)), .. } => return Err(error),
-            segment => segments.push(segment),
-        }
-        under_way.extend(reads.next());
-    }
-    Ok((segments, markers))
 }
 
 impl Segment {
