@@ -16,6 +16,7 @@ const COPIED_BYTES_AT_ONCE: usize = 4 << 20;
 
 /// A partition of a mirror topic that is being filled.
 pub(crate) struct Filling<'a, N: Network> {
+    flow: &'a Flow<N>,
     cluster: &'a mut Cluster<N>,
     partition: (&'a str, i32),
     mark: &'a str,
@@ -31,6 +32,7 @@ pub(crate) struct Filling<'a, N: Network> {
 impl<'a, N: Network + Clone> Filling<'a, N> {
     /// `start` is the log start of the original. `progress` is told the bytes of each write.
     pub async fn new(
+        flow: &'a Flow<N>,
         cluster: &'a mut Cluster<N>,
         (partition, mark): ((&'a str, i32), &'a str),
         start: i64,
@@ -38,22 +40,22 @@ impl<'a, N: Network + Clone> Filling<'a, N> {
     ) -> Result<Self, Error> {
         let end = cluster.write_mirrored(partition, mark, 0, &Bytes::new()).await?;
         let first = start.max(end);
-        Ok(Self { cluster, partition, mark, progress, first, end, waiting: Vec::new() })
+        Ok(Self { flow, cluster, partition, mark, progress, first, end, waiting: Vec::new() })
     }
 
     /// Copies the batches before `until`, in this view.
     pub async fn copy(
         mut self,
-        flow: &Flow<N>,
-        (from, view): (&mut Reader<'_, N>, View<'_>),
+        from: &mut Reader<'_, N>,
+        view: View<'_>,
         until: i64,
     ) -> Result<(), Error> {
         self.first = self.first.max(from.start().await?);
         from.seek(self.first);
         while let Some(batch) = from.next_before(until).await? {
-            self.push(&flow.viewed(&batch, view).await?).await?;
+            self.push(&self.flow.viewed(&batch, view).await?).await?;
         }
-        self.finish(flow, from, until).await
+        self.finish(from, until).await
     }
 
     /// Appends a whole batch.
@@ -63,12 +65,7 @@ impl<'a, N: Network + Clone> Filling<'a, N> {
     }
 
     /// Lets the partition end at `until`, also if compaction has removed the last batches of `from` before that offset.
-    pub async fn finish(
-        mut self,
-        flow: &Flow<N>,
-        from: &mut Reader<'_, N>,
-        until: i64,
-    ) -> Result<(), Error> {
+    pub async fn finish(mut self, from: &mut Reader<'_, N>, until: i64) -> Result<(), Error> {
         self.flush().await?;
         let end = self.end;
         if end >= until {
@@ -80,7 +77,7 @@ impl<'a, N: Network + Clone> Filling<'a, N> {
                 "the records for {topic}-{index} end at offset {end} instead of {until}"
             )));
         }
-        self.write(&gap_batch(Offset(until), flow.host.wall_clock())).await
+        self.write(&gap_batch(Offset(until), self.flow.host.wall_clock())).await
     }
 
     async fn flush(&mut self) -> Result<(), Error> {

@@ -20,6 +20,7 @@ use crate::mark::{Mark, Stage, base_of};
 use crate::names::fork_topic;
 use crate::promotion::close;
 use crate::reader::{Reader, offset_of};
+use crate::refill::refill;
 use crate::return_steps::{Action, ForkTopic, Original, must_fill_again, new_fork, steps};
 use crate::rights::unless_refused;
 use crate::survey::Surveyed;
@@ -92,10 +93,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     async fn perform(&mut self, action: Action) -> Result<(), Error> {
         let name = self.name;
         match action {
-            Action::Close => {
-                self.ends =
-                    (0..).zip(close(&mut self.clients.1, name, &self.saving).await?).collect();
-            }
+            Action::Close => self.ends = close(&mut self.clients.1, name, &self.saving).await?,
             Action::Follow => self.follow().await?,
             Action::CreateFork => {
                 let new = like(self.original(), &self.fork_name, &self.configs, &self.saving);
@@ -142,9 +140,9 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let mut reading = flow.clients().1;
         let mark = saving.to_string();
         for (&index, &end) in &*ends {
-            let to = Filling::new(target, ((fork_name, index), &mark), 0, *progress).await?;
+            let to = Filling::new(flow, target, ((fork_name, index), &mark), 0, *progress).await?;
             let mut from = Reader::new(&mut reading, &topic.name, index);
-            to.copy(flow, (&mut from, View::Stored), end).await?;
+            to.copy(&mut from, View::Stored, end).await?;
         }
         let starts = target.offsets(&topic.name, &saved.indices(), EARLIEST).await?;
         keep_starts(target, fork_name, starts, ends).await?;
@@ -205,7 +203,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
             let until = forked.get(&index).map_or(end, |(fork, _)| *fork);
             let tokens = |from| View::Tokens(&promoted, from);
             let start = starts.get(&index).copied().unwrap_or(0);
-            let to = Filling::new(target, ((name, index), &mark), start, *progress).await?;
+            let to = Filling::new(flow, target, ((name, index), &mark), start, *progress).await?;
             let mut pair = Pair(
                 Reader::new(source, &promoted, index),
                 Reader::new(&mut reading, fork_name, index),
@@ -213,10 +211,10 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
             if let Some(topic) = topic.filter(|_| until > 0 && saving.is_compacted)
                 && topic.can_refill(&mut pair, until).await?
             {
-                Box::pin(flow.refill(&mut pair, to, until)).await?;
+                Box::pin(refill(&mut pair, to, until)).await?;
             } else {
                 let view = saving.promoted_at(index).map_or(View::Stored, tokens);
-                to.copy(flow, (&mut pair.1, view), until).await?;
+                to.copy(&mut pair.1, view, until).await?;
             }
             filled.insert(index, until);
         }
@@ -232,7 +230,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
         let Self { clients: (_, target), name, fork_name, ends, kept, .. } = self;
         let indices: Vec<i32> = ends.keys().copied().collect();
         // The promotion has aborted the transactions that were open at the fork. The original may have committed them.
-        let mut stable =
+        let stable =
             target.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;
         let filled = target.offsets(name, &indices, LATEST).await?;
         let mut has_any = false;
@@ -250,9 +248,7 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
             let saved = target.topic(fork_name).await?;
             return delete_topic(target, &saved).await;
         }
-        target
-            .retry(target.timeout, async |it| it.delete_records(fork_name, &mut stable).await)
-            .await
+        keep_starts(target, fork_name, stable, ends).await
     }
 
     async fn release(&mut self) -> Result<(), Error> {

@@ -15,7 +15,6 @@ use flowstone_wire::messages::describe_producers_response::ProducerState;
 
 use crate::config::Mode;
 use crate::flow::Flow;
-use crate::keys::View;
 use crate::lane::resume::LATEST;
 use crate::reader::{Reader, end_of, offset_of};
 use crate::state::{ADVICE, Shared};
@@ -128,9 +127,8 @@ impl<N: Network + Clone> Flow<N> {
         let end = offset_of(&mut source, &topic.source.name, index, LATEST).await?;
         let from = shared.borrow().copied.unwrap_or_else(|| shared.borrow().read).offset;
         // Before the keys are compared: what expires meanwhile is then noticed by the comparison or by a fetch.
-        let (expiring, end) = self
-            .expiring(Reader::new(&mut source, &topic.source.name, index).seek(from), end)
-            .await?;
+        let (expiring, end) =
+            expiring(Reader::new(&mut source, &topic.source.name, index).seek(from), end).await?;
         let open = match self.config.mode {
             Mode::Exact => self.abort_at_gap(&topic, index).await?,
             Mode::Copy => Vec::new(),
@@ -157,25 +155,6 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         Ok(Ok(Comparison { at_ms: self.host.wall_clock().0, end, expiring }))
-    }
-
-    /// The batches below `end` for [`Comparison::expiring`], and the offset up to which the list is complete.
-    async fn expiring(
-        &self,
-        source: &mut Reader<'_, N>,
-        end: i64,
-    ) -> Result<(Vec<(i64, i32)>, i64), Error> {
-        let mut all = Vec::new();
-        while let Some(batch) = source.next().await?.filter(|it| it.0.base_offset.0 < end) {
-            // A broker may leave an empty batch out of a response.
-            let mut expires = batch.0.count > 0 && batch.0.attributes.has_delete_horizon();
-            self.each_key(source, &batch, View::Stored, |_, it| expires |= it.is_tombstone).await?;
-            if expires && all.len() == EXPIRING_BATCHES_MAX {
-                return Ok((all, batch.0.base_offset.0));
-            }
-            all.extend(expires.then_some((end_of(&batch.0), batch.0.count)));
-        }
-        Ok((all, end))
     }
 
     /// Aborts the open transactions of a mirror topic whose markers the source may have removed. The abort markers take
@@ -228,6 +207,24 @@ impl<N: Network + Clone> Flow<N> {
         target.write_mirrored(to, topic.mark_text(), end, &markers.concat().into()).await?;
         Ok(kept)
     }
+}
+
+/// The batches below `end` for [`Comparison::expiring`], and the offset up to which the list is complete.
+async fn expiring(
+    source: &mut Reader<'_, impl Network>,
+    end: i64,
+) -> Result<(Vec<(i64, i32)>, i64), Error> {
+    let mut all = Vec::new();
+    while let Some(batch) = source.next().await?.filter(|it| it.0.base_offset.0 < end) {
+        // A broker may leave an empty batch out of a response.
+        let mut expires = batch.0.count > 0 && batch.0.attributes.has_delete_horizon();
+        source.each_key(&batch.1, |_, it| expires |= it.is_tombstone)?;
+        if expires && all.len() == EXPIRING_BATCHES_MAX {
+            return Ok((all, batch.0.base_offset.0));
+        }
+        all.extend(expires.then_some((end_of(&batch.0), batch.0.count)));
+    }
+    Ok((all, end))
 }
 
 /// Compaction removes a marker only after all records of its transaction. `end` is the end of the copy.

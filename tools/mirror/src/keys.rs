@@ -63,18 +63,17 @@ impl<N: Network + Clone> Flow<N> {
                 && let Some(batch) = source.next().await?
             {
                 for form in [View::Stored].into_iter().chain(tokens) {
-                    self.each_key(source, &batch, form, |hash, record| {
+                    source.each_key(&self.viewed(&batch, form).await?, |hash, record| {
                         values.remove(&hash);
                         if let Ok(same) = offsets.binary_search_by_key(&record.offset.0, |it| it.0)
                         {
                             values.remove(&offsets[same].1);
                         }
-                    })
-                    .await?;
+                    })?;
                 }
             }
             // The source removes nothing from its last stable offset on.
-            let removable = source.start().await?..if is_exact { source.end() } else { i64::MAX };
+            let removable = source.start().await?..if is_exact { source.end } else { i64::MAX };
             if let Some(offset) = values.into_values().filter(|it| removable.contains(it)).min() {
                 return Ok(Some(offset));
             }
@@ -91,7 +90,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<(Values, Option<u64>), Error> {
         let (mut values, mut next) = (Values::new(), None::<u64>);
         while let Some(batch) = reader.next().await? {
-            self.each_key(reader, &batch, view, |hash, record| {
+            reader.each_key(&self.viewed(&batch, view).await?, |hash, record| {
                 if record.is_tombstone {
                     values.remove(&hash);
                 } else if low <= hash && next.is_none_or(|next| hash < next) {
@@ -100,25 +99,9 @@ impl<N: Network + Clone> Flow<N> {
                 if values.len() > KEYS_AT_ONCE {
                     next = values.pop_last().map(|it| it.0);
                 }
-            })
-            .await?;
+            })?;
         }
         Ok((values, next))
-    }
-
-    /// Visits the records with a key in the batch that was read last, with the hash of that key.
-    pub(crate) async fn each_key(
-        &self,
-        reader: &Reader<'_, N>,
-        batch: &Batch,
-        view: View<'_>,
-        mut visit: impl FnMut(u64, Keyed<'_>),
-    ) -> Result<(), Error> {
-        let batch = self.viewed(batch, view).await?;
-        let visited = each_key(&batch, &Limits::default(), |record| {
-            record.key.into_iter().for_each(|key| visit(hash_of(key), record));
-        });
-        visited.map_err(|it| reader.damaged(&it))
     }
 
     /// A batch in this view.
@@ -151,6 +134,20 @@ impl<N: Network + Clone> Flow<N> {
         Err(Error::Invalid(format!(
             "the field rule of {topic} has not got its schemas. Check the schema registry"
         )))
+    }
+}
+
+impl<N: Network> Reader<'_, N> {
+    /// Visits the records with a key in the batch that was read last, with the hash of that key.
+    pub fn each_key(
+        &self,
+        batch: &Bytes,
+        mut visit: impl FnMut(u64, Keyed<'_>),
+    ) -> Result<(), Error> {
+        let visited = each_key(batch, &Limits::default(), |record| {
+            record.key.into_iter().for_each(|key| visit(hash_of(key), record));
+        });
+        visited.map_err(|it| self.damaged(&it))
     }
 }
 

@@ -357,7 +357,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 stage: None,
                 promotion: mark.promotion.max(topic.map_or(0, |it| it.source_mark.promotion)) + 1,
                 alias: flow.config.source.alias.clone(),
-                offsets: ends.into_iter().map(|end| (end, end)).collect(),
+                offsets: ends.into_values().map(|end| (end, end)).collect(),
                 base_configs: Some(base_of(configs)),
                 promoted_acls: acls.and_then(|it| it.digests(name)),
                 keeps_more: false,
@@ -471,13 +471,13 @@ pub(crate) async fn close(
     cluster: &mut Cluster<impl Network>,
     topic: &str,
     mark: &Mark,
-) -> Result<Vec<i64>, Error> {
-    let (mark, mut ends) = (mark.to_string(), Vec::new());
+) -> Result<BTreeMap<i32, i64>, Error> {
+    let (mark, mut ends) = (mark.to_string(), BTreeMap::new());
     cluster.mark_mirror(topic, &mark).await?;
     cluster.forget(topic);
     for index in cluster.topic_soon(topic).await?.indices() {
         // Only a leader with the mark takes this write. The response waits until all earlier records are committed.
-        ends.push(cluster.write_mirrored((topic, index), &mark, 0, &Bytes::new()).await?);
+        ends.insert(index, cluster.write_mirrored((topic, index), &mark, 0, &Bytes::new()).await?);
     }
     Ok(ends)
 }

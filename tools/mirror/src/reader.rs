@@ -27,8 +27,8 @@ pub struct Reader<'a, N: Network> {
     /// With it, `read_committed` continues after the last stable offset.
     pub unstable: Option<Unstable>,
     offset: i64,
-    /// The end offset in the last response.
-    end: i64,
+    /// Where the reading ends, according to the last response.
+    pub end: i64,
     fetch_bytes: i32,
     fetched: Bytes,
     aborted: AbortedTransactions,
@@ -67,11 +67,6 @@ impl<'a, N: Network> Reader<'a, N> {
 
     pub async fn start(&mut self) -> Result<i64, Error> {
         offset_of(self.cluster, self.topic, self.index, EARLIEST).await
-    }
-
-    /// Where the reading ends, according to the last response.
-    pub const fn end(&self) -> i64 {
-        self.end
     }
 
     pub async fn next(&mut self) -> Result<Option<Batch>, Error> {

@@ -16,8 +16,7 @@ use flowstone_client::{Error, Network};
 
 use crate::compare::Pair;
 use crate::filling::Filling;
-use crate::flow::Flow;
-use crate::keys::{KEYS_AT_ONCE, View, hash_of};
+use crate::keys::{KEYS_AT_ONCE, hash_of};
 use crate::lane::resume::is_same_batch;
 use crate::reader::{Batch, Reader, end_of};
 
@@ -39,75 +38,70 @@ impl Deleted {
     }
 }
 
-impl<N: Network + Clone> Flow<N> {
-    /// Gives `to` the records before `until` that either partition has. The first of `pair` is the promoted one.
-    pub(crate) async fn refill(
-        &self,
-        pair: &mut Pair<'_, N>,
-        mut to: Filling<'_, N>,
-        until: i64,
-    ) -> Result<(), Error> {
-        let mut from = to.first;
-        while from < until {
-            let deleted = self.deleted_keys(pair, from, until).await?;
-            let Pair(promoted, saved) = pair;
-            let end = deleted.end;
-            let mut theirs = next_with_records(promoted.seek(from), end).await?;
-            let mut ours = saved.seek(from).next_before(end).await?;
-            while ours.is_some() || theirs.is_some() {
-                let own = ours.take_if(|it| !is_after(it, theirs.as_ref()));
-                let other = theirs.take_if(|it| !is_after(it, own.as_ref()));
-                let united = unite(own.as_ref(), other.as_ref(), |it| deleted.spares(it));
-                if let Some(batch) = united.map_err(|it| saved.damaged(&it))? {
-                    to.push(&batch).await?;
-                }
-                if own.is_some() {
+/// Gives `to` the records before `until` that either partition has. The first of `pair` is the promoted one.
+pub(crate) async fn refill<N: Network + Clone>(
+    pair: &mut Pair<'_, N>,
+    mut to: Filling<'_, N>,
+    until: i64,
+) -> Result<(), Error> {
+    let mut from = to.first;
+    while from < until {
+        let deleted = deleted_keys(pair, from, until).await?;
+        let Pair(promoted, saved) = pair;
+        let end = deleted.end;
+        let mut theirs = next_with_records(promoted.seek(from), end).await?;
+        let mut ours = saved.seek(from).next_before(end).await?;
+        while ours.is_some() || theirs.is_some() {
+            let own = ours.take_if(|it| !is_after(it, theirs.as_ref()));
+            let other = theirs.take_if(|it| !is_after(it, own.as_ref()));
+            let united = unite(own.as_ref(), other.as_ref(), |it| deleted.spares(it));
+            if let Some(batch) = united.map_err(|it| saved.damaged(&it))? {
+                to.push(&batch).await?;
+            }
+            if own.is_some() {
+                ours = saved.next_before(end).await?;
+            }
+            if let Some((header, _)) = other {
+                theirs = next_with_records(promoted, end).await?;
+                // A mirror topic marks a gap with an empty batch, which may lie within a batch of the other topic.
+                while ours
+                    .as_ref()
+                    .is_some_and(|it| it.0.count == 0 && end_of(&it.0) <= end_of(&header))
+                {
                     ours = saved.next_before(end).await?;
                 }
-                if let Some((header, _)) = other {
-                    theirs = next_with_records(promoted, end).await?;
-                    // A mirror topic marks a gap with an empty batch, which may lie within a batch of the other topic.
-                    while ours
-                        .as_ref()
-                        .is_some_and(|it| it.0.count == 0 && end_of(&it.0) <= end_of(&header))
-                    {
-                        ours = saved.next_before(end).await?;
-                    }
-                }
             }
-            from = end;
         }
-        to.finish(self, &mut pair.1, until).await
+        from = end;
     }
+    to.finish(&mut pair.1, until).await
+}
 
-    /// Compares the keys of the saved batches from offset `from` on, as many as fit into the memory.
-    async fn deleted_keys(
-        &self,
-        Pair(promoted, saved): &mut Pair<'_, N>,
-        from: i64,
-        until: i64,
-    ) -> Result<Deleted, Error> {
-        let mut deleted = Deleted { hashes: BTreeSet::new(), start: 0, end: until };
-        let hashes = &mut deleted.hashes;
-        saved.seek(from);
-        while let Some(batch) = saved.next_before(until).await? {
-            self.each_key(saved, &batch, View::Stored, |hash, _| _ = hashes.insert(hash)).await?;
-            if hashes.len() >= KEYS_AT_ONCE && batch.0.count > 0 {
-                deleted.end = end_of(&batch.0);
-                break;
-            }
+/// Compares the keys of the saved batches from offset `from` on, as many as fit into the memory.
+async fn deleted_keys(
+    Pair(promoted, saved): &mut Pair<'_, impl Network>,
+    from: i64,
+    until: i64,
+) -> Result<Deleted, Error> {
+    let mut deleted = Deleted { hashes: BTreeSet::new(), start: 0, end: until };
+    let hashes = &mut deleted.hashes;
+    saved.seek(from);
+    while let Some(batch) = saved.next_before(until).await? {
+        saved.each_key(&batch.1, |hash, _| _ = hashes.insert(hash))?;
+        if hashes.len() >= KEYS_AT_ONCE && batch.0.count > 0 {
+            deleted.end = end_of(&batch.0);
+            break;
         }
-        // An aborted record does not keep a key.
-        promoted.seek_committed(0);
-        while !hashes.is_empty()
-            && let Some(batch) = promoted.next().await?
-        {
-            self.each_key(promoted, &batch, View::Stored, |hash, _| _ = hashes.remove(&hash))
-                .await?;
-        }
-        deleted.start = promoted.start().await?;
-        Ok(deleted)
     }
+    // An aborted record does not keep a key.
+    promoted.seek_committed(0);
+    while !hashes.is_empty()
+        && let Some(batch) = promoted.next().await?
+    {
+        promoted.each_key(&batch.1, |hash, _| _ = hashes.remove(&hash))?;
+    }
+    deleted.start = promoted.start().await?;
+    Ok(deleted)
 }
 
 async fn next_with_records(
