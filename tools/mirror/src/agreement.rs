@@ -7,7 +7,7 @@ use flowstone_client::mirror::{MirrorState, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network};
 
 use crate::config::Mode;
-use crate::flow::Flow;
+use crate::flow::{Clients, Flow};
 use crate::mark::Mark;
 use crate::progress::Changes;
 use crate::survey::{Step, Surveyed};
@@ -16,8 +16,7 @@ impl<N: Network + Clone> Flow<N> {
     /// A survey after which this process may write. Mirror topics get the fingerprints of its rules.
     pub(crate) async fn survey_for_writes(
         &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
+        (source, target): &mut Clients<N>,
     ) -> Result<Vec<Surveyed>, Error> {
         let mut topics = self.survey(source, target).await?;
         self.exclusions.borrow().refuse(&mut topics);

@@ -64,11 +64,6 @@ impl Surveyed {
         self.step == Step::Copy && self.returns
     }
 
-    /// Whether the mirror has created the topic in a rebuilt site, so that it needs no return.
-    pub fn is_in_rebuilt_site(&self) -> bool {
-        self.has_returned() && self.is_rebuilt
-    }
-
     /// Names an open transaction of the original in `target`, which prevents its return.
     pub async fn open_transaction(
         &self,

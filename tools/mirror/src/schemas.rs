@@ -36,24 +36,15 @@ enum InTarget {
 }
 
 impl<N: Network + Clone> Flow<N> {
-    /// Both clients have just read all topics. A failure leaves out only the schemas.
+    /// Both clients have just read all topics.
     pub(crate) async fn place_schemas(
         &self,
         source: &mut Cluster<N>,
         target: &mut Cluster<N>,
-    ) -> Placement {
-        if !source.topics().contains_key(SCHEMAS) || self.config.topics.excludes(SCHEMAS) {
-            return Placement::default();
-        }
-        let placed = Box::pin(self.placement(source, target)).await;
-        placed.unwrap_or_else(|error| self.left_behind(&error.to_string()))
-    }
-
-    async fn placement(
-        &self,
-        source: &mut Cluster<N>,
-        target: &mut Cluster<N>,
     ) -> Result<Placement, Error> {
+        if !source.topics().contains_key(SCHEMAS) || self.config.topics.excludes(SCHEMAS) {
+            return Ok(Placement::default());
+        }
         let (config, alias) = (&self.config, &self.config.target.alias);
         let [renamed, renamed_back] =
             [&config.source, &config.target].map(|it| config.policy.remote(&it.label, SCHEMAS));
@@ -94,7 +85,7 @@ impl<N: Network + Clone> Flow<N> {
         Ok(placement)
     }
 
-    fn left_behind(&self, why: &str) -> Placement {
+    pub(crate) fn left_behind(&self, why: &str) -> Placement {
         let alias = &self.config.target.alias;
         let why = format!("is not copied, so consumers in {alias} may lack their schemas: {why}");
         let mut remark = LeftOut::remark(SCHEMAS, why);

@@ -11,9 +11,6 @@ use crate::config::FlowConfig;
 use crate::flow::Flow;
 use crate::survey::Surveyed;
 
-const MISSING: &str = "missing";
-const HIDDEN: &str = "hidden";
-
 type Topics = BTreeMap<String, Topic>;
 
 /// A topic that the file asks for and that is not copied, or an entry that matches nothing.
@@ -55,7 +52,7 @@ impl<N: Network + Clone> Flow<N> {
             }
             match source.refresh(Some(std::slice::from_ref(&it.name))).await {
                 Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
-                    (it.state, it.is_fault) = (Some(HIDDEN), true);
+                    (it.state, it.is_fault) = (Some("hidden"), true);
                     it.why = format!(
                         "the mirror lacks Read on the topic {} in {alias}. Add an ACL, or remove the name from topics",
                         it.name
@@ -149,7 +146,7 @@ impl FlowConfig {
                 format!("{} does not list it. Create it, or correct topics", self.source.alias)
             }
         };
-        LeftOut { name, state: Some(MISSING), is_fault: true, why }
+        LeftOut { name, state: Some("missing"), is_fault: true, why }
     }
 
     fn without_match(&self, entry: &str, key: &str) -> LeftOut {

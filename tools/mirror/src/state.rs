@@ -112,8 +112,6 @@ pub struct Partition {
     pub topic: Rc<Surveyed>,
     pub index: i32,
     pub leaders: Leaders,
-    /// The leader epoch in the source.
-    pub leader_epoch: i32,
     /// When its lane asks the target where to continue. `None` while the partition is copied.
     pub resume_at: Option<Instant>,
     /// Grows whenever the partition pauses. A fetch of an older generation is discarded.
@@ -175,7 +173,6 @@ impl Partition {
             topic,
             index,
             leaders: (-1, -1),
-            leader_epoch: -1,
             resume_at: Some(Instant(0)),
             generation: 0,
             problem: None,

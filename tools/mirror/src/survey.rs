@@ -47,7 +47,7 @@ pub struct Surveyed {
     pub(crate) is_back: bool,
     /// The source's topic was a copy of a cluster that the target has replaced. In `mode = copy`, which has no `mirror return`,
     /// every target counts as such.
-    pub(crate) is_rebuilt: bool,
+    pub is_rebuilt: bool,
 }
 
 /// What the mirror does with a topic.
@@ -262,7 +262,9 @@ impl<N: Network + Clone> Flow<N> {
                 "{source} and {target} have the same cluster id, {source_id}. Check their bootstrap.servers"
             )));
         }
-        let schemas = self.place_schemas(source, target).await;
+        // A failure leaves out only the schemas.
+        let schemas = Box::pin(self.place_schemas(source, target)).await;
+        let schemas = schemas.unwrap_or_else(|error| self.left_behind(&error.to_string()));
         let name_in_target = |name: &str| match name {
             SCHEMAS => Some((schemas.name.clone()?, false)),
             _ => self.name_in_target(name),

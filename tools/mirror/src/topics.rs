@@ -39,7 +39,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut first_topics: Option<BTreeSet<String>> = None;
         loop {
             self.change(|state| state.is_stale = false);
-            match self.survey_for_writes(&mut clients.0, &mut clients.1).await {
+            match self.survey_for_writes(&mut clients).await {
                 Ok(mut topics) => {
                     if !self.config.finds_new_topics {
                         let first = first_topics.get_or_insert_with(|| {
@@ -302,7 +302,7 @@ impl<N: Network + Clone> Flow<N> {
                 });
                 let (mut partition, leaders) =
                     (shared.borrow_mut(), (source.leader, target.leader));
-                (partition.topic, partition.leader_epoch) = (Rc::clone(topic), source.epoch);
+                partition.topic = Rc::clone(topic);
                 if std::mem::replace(&mut partition.leaders, leaders) != leaders {
                     partition.pause(self.now(), Duration::ZERO);
                 }

@@ -42,7 +42,6 @@ pub async fn verify<N: Network>(
             IsolationLevel::ReadCommitted,
         ),
         records: VecDeque::new(),
-        end,
     });
     // Each cluster compacts at its own time.
     let is_compacted = is_compacted(&topic.source_configs);
@@ -55,7 +54,7 @@ pub async fn verify<N: Network>(
     let (mut records, mut dropped) = (0, 0);
     let difference = loop {
         let [original, copy] = &mut sides;
-        let offsets = (original.next(source).await?, copy.next(target).await?);
+        let offsets = (original.next(source, end).await?, copy.next(target, end).await?);
         let offset = offsets.0.min(offsets.1);
         if offset >= end {
             break None;
@@ -139,15 +138,12 @@ async fn range(
 struct Side {
     fetcher: Fetcher,
     records: VecDeque<Record>,
-    end: i64,
 }
 
 impl Side {
     /// The offset of the next record, or `end`.
-    async fn next(&mut self, cluster: &mut Cluster<impl Network>) -> Result<i64, Error> {
-        while self.records.is_empty()
-            && self.fetcher.positions.values().any(|next| *next < self.end)
-        {
+    async fn next(&mut self, cluster: &mut Cluster<impl Network>, end: i64) -> Result<i64, Error> {
+        while self.records.is_empty() && self.fetcher.positions.values().any(|next| *next < end) {
             let mut reset = None;
             let wait = Duration::from_millis(500);
             let poll = async |cluster: &mut _| {
@@ -163,6 +159,6 @@ impl Side {
             }
             self.records.extend(fetched.into_iter().flat_map(|it| it.records));
         }
-        Ok(self.records.front().map_or(self.end, |record| record.offset.0))
+        Ok(self.records.front().map_or(end, |record| record.offset.0))
     }
 }

@@ -51,8 +51,9 @@ impl<N: Network + Clone> Flow<N> {
             let (topic, read) = (&partition.topic.source, partition.read);
             let key = Key::new(version, &topic.name, topic.id, partition.index);
             asked.insert(key.clone(), (shared, partition.generation));
+            let layout = topic.partitions.get(partition.index as usize);
             let wanted = FetchPartition::default()
-                .with_current_leader_epoch(partition.leader_epoch)
+                .with_current_leader_epoch(layout.map_or(-1, |it| it.epoch))
                 .with_fetch_offset(read.offset)
                 .with_last_fetched_epoch(if version >= LAST_EPOCH_SINCE { read.epoch } else { -1 })
                 .with_partition_max_bytes(PARTITION_BYTES_MIN.max(bytes / partitions.len()) as i32);

@@ -157,8 +157,8 @@ impl Return {
             flow.left_out(&mut source).await?.iter().for_each(|why| note(why.to_string()));
         }
         if self.chosen.all && !found.wanted.is_empty() {
-            // The table of a second attempt has the topics that were left.
-            found.mirrored.retain(Surveyed::is_in_rebuilt_site);
+            // The table of a second attempt has the topics that were left. In a rebuilt site, the mirror may have created some.
+            found.mirrored.retain(|it| it.is_rebuilt);
         }
         let topics = found.wanted.iter().map(|it| &it.topic).chain(&found.mirrored);
         let names: Vec<_> = topics.map(|it| &it.name).collect();
