@@ -11,6 +11,8 @@ use flowstone_client::{Configs, Topic};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::topic_configs::VALIDATION;
+
 /// Kafka's limit for the value of a config, less some room for the origin and the stage.
 const BYTES_MAX: usize = 32_500;
 const STAGES: [(Stage, &str); 4] = [
@@ -180,7 +182,7 @@ impl fmt::Display for Mark {
 /// The value of [`Mark::base_configs`] for a topic with these own configs. Some configs are never copied, and may be long.
 pub fn base_of(mut own: Configs) -> Configs {
     let stays = |key: &str| key.starts_with("flowstone.") || key.ends_with(".throttled.replicas");
-    own.retain(|key, _| key == REGISTRY_OWNER || !stays(key));
+    own.retain(|key, _| key == REGISTRY_OWNER || VALIDATION.contains(&&**key) || !stays(key));
     own
 }
 

@@ -23,7 +23,8 @@ const CLEANUP_POLICY: &str = "cleanup.policy";
 /// With another value, a topic keeps other records.
 const POLICIES: [&str; 2] = [CLEANUP_POLICY, "message.timestamp.type"];
 /// The prefixes of the configs with which a broker validates the records of producers.
-const VALIDATION: [&str; 3] = ["confluent.key.", "confluent.value.", "flowstone.value.validation"];
+pub const VALIDATION: [&str; 3] =
+    ["confluent.key.", "confluent.value.", "flowstone.value.validation"];
 /// Further configs whose difference is reported even if both topics have their brokers' defaults.
 const GUARANTEES: [&str; 4] =
     [BATCH_LIMIT, "max.compaction.lag.ms", "min.insync.replicas", "unclean.leader.election.enable"];
@@ -330,6 +331,27 @@ mod tests {
                 Following { changed_since: Some(before.each_ref()), may_shorten: false };
             let it = decided("mode=exact", promoted, target, following, 0);
             assert_eq!((it.set, &*it.delete.concat()), (configs(set), delete), "{target}");
+        }
+    }
+
+    #[test]
+    fn a_validation_flows_back_only_if_it_was_changed() {
+        let (whole, key) = ("flowstone.value.validation=refuse", "flowstone.value.validation");
+        for (promoted, source, target, set, delete) in [
+            ("", "", whole, "", ""),
+            (whole, whole, "", "", ""),
+            ("", whole, "", whole, ""),
+            (whole, "", whole, "", key),
+        ] {
+            let before = [promoted, target].map(|it| crate::mark::base_of(configs(it)));
+            let following =
+                Following { changed_since: Some(before.each_ref()), may_shorten: false };
+            let it = decided("mode=exact", source, &format!("{target}|{key}=off"), following, 0);
+            assert_eq!(
+                (it.set, &*it.delete.concat()),
+                (configs(set), delete),
+                "{source} / {target}"
+            );
         }
     }
 
