@@ -13,13 +13,12 @@ from harness.cluster import LOGIN_MODULE, SCRAM, Cluster
 from harness.command import PATIENT, Command
 from harness.console import console, get
 from harness.load import Load
-from harness.places import FLOWSTONED, RELEASED, free_port
+from harness.places import FLOWSTONED, RELEASES, free_port
 from harness.repeat import Repeat
 from harness.roll import restart, roll
 from harness.tiered import MIB, Directory, History
 from harness.until import HANG_SECONDS, until
 
-RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8", "0.3.0": RELEASED / "ec4fdcb6"}
 PARTITIONS = 3
 SETTINGS = {
     "offsets.topic.replication.factor": "3",
