@@ -72,16 +72,17 @@ impl Inner {
         let frees_space =
             |state: &State| state.truncations.is_cutting() || state.has_early_batches();
         let may_borrow = self.is_apart() || frees_space(&self.state.borrow());
-        if !may_borrow && !dir.may_grow().await {
-            return Err(StorageError::DiskFull(self.log_path(base)));
-        }
         let end = (built + bytes).next_multiple_of(PAGE);
         self.step_beyond(end).await?;
         if self.state.borrow().has_space_for(bytes) {
             return Ok(());
         }
         self.hold(0);
-        dir.with_space(async || self.allocate(end).await).await
+        if may_borrow {
+            return dir.with_space(async || self.allocate(end).await).await;
+        }
+        dir.with_space(async || dir.beside_reserve(&self.log_path(base), self.allocate(end)).await)
+            .await
     }
 
     /// Begins the next step if the space ends soon. The log has just committed `bytes`.
@@ -146,9 +147,6 @@ impl Inner {
     /// Allocates what is granted ahead, if that reaches beyond `least`. A full disk is no error.
     async fn step_beyond(&self, least: u64) -> Result<(), StorageError> {
         let (dir, built) = (self.log_dir(), self.state.borrow().writer.built);
-        if dir.reserve().is_lent() {
-            return Ok(());
-        }
         let granted = if self.is_apart() {
             AHEAD_APART_BYTES.min(dir.space().free() / 2)
         } else {
@@ -158,12 +156,16 @@ impl Inner {
         };
         let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);
         let end = whole_pages(built + granted).min(segment_bytes.next_multiple_of(PAGE));
-        let mut done = if end > least { self.allocate(end).await } else { Ok(()) };
-        if matches!(done, Err(StorageError::DiskFull(_))) {
-            dir.space().refused();
-            done = self.cut_to_allocated().await; // ext4 and XFS keep the part that fitted.
-            dir.space().returned();
-        }
+        let step = async {
+            let mut done = self.allocate(end).await;
+            if matches!(done, Err(StorageError::DiskFull(_))) {
+                dir.space().refused();
+                done = self.cut_to_allocated().await; // ext4 and XFS keep the part that fitted.
+                dir.space().returned();
+            }
+            done
+        };
+        let done = if end > least { dir.beside_reserve(&self.path(), step).await } else { Ok(()) };
         let ahead = self.state.borrow().ahead();
         self.hold(ahead);
         match done {

@@ -35,7 +35,7 @@ pub(crate) async fn create(
             fs::create_dir_all(path).await.map_err(StorageError::io(Action::Make, path))?;
             write_partition_metadata(path, id).await
         };
-        dir.drive().turn(class, 0).await.run(make).await
+        dir.drive().turn(class, 0).await.run(dir.beside_reserve(path, make)).await
     };
     let made = dir.with_space(create).await;
     if made.is_err() {

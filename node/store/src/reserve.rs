@@ -1,22 +1,26 @@
 //! Disk space that a log directory holds back for steps that free space, but need a little first.
 //!
 //! Retention and a truncation write small files before they remove anything, and a deletion or a move renames a directory. On a
-//! full disk, the reserve is emptied for such a step and filled again after it. Meanwhile, other logs of the directory take no space.
+//! full disk, the reserve is emptied for such a step and filled again after it.
+//!
+//! Invariant: records, indexes and new partitions take space only while the reserve is whole. On a full disk, hundreds of logs ask
+//! for space twice a second. If they got a part of each loan, nothing would be left for the steps that free the disk.
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Mutex, MutexGuard};
 
 use flowstone_log::names;
-use flowstone_runtime::{File, OpenOptions, fs};
+use flowstone_runtime::{File, OpenOptions, fs, sleep};
 use tracing::warn;
 
 use crate::cleaning::discard;
-use crate::dir::LogDir;
+use crate::dir::{LogDir, lock};
 use crate::error::{Action, StorageError};
 use crate::home::flush_names;
 use crate::journal::pieces::trim;
 use crate::load::remove;
+use crate::space::POLL_INTERVAL;
 use crate::undelete::KeptLogs;
 
 /// Enough for a checkpoint of 50,000 partitions, and for what a follower has fetched.
@@ -26,19 +30,76 @@ const STEP_BYTES: u64 = 256 << 10;
 
 /// What the shards know of a directory's reserve.
 #[derive(Default)]
-pub(crate) struct Reserve {
-    /// Steps that use its space now.
-    borrowers: AtomicUsize,
-    /// The file has its size, or is getting it, or cannot get it on this file system.
-    is_kept: AtomicBool,
-    /// The directory is to have one.
-    is_wanted: AtomicBool,
+pub(crate) struct Reserve(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    content: Content,
+    is_being_filled: bool,
+    /// Steps that use the reserve's space, or wait for it.
+    borrowers: usize,
+    /// Steps that take space beside the reserve.
+    takers: usize,
 }
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Content {
+    /// The file has not been opened yet.
+    #[default]
+    Unknown,
+    /// The file lacks some of its space.
+    Short,
+    /// The file has its size, or cannot get it on this file system.
+    Whole,
+}
+
+/// Changes the state when a step ends, also if the step is given up on the way.
+struct AtEnd<'a>(&'a Reserve, fn(&mut State));
 
 impl Reserve {
     /// Whether the free space is meant for a step that has emptied the reserve.
     pub fn is_lent(&self) -> bool {
-        self.borrowers.load(SeqCst) > 0
+        self.state().borrowers > 0
+    }
+
+    fn begin_filling(&self) -> Option<AtEnd<'_>> {
+        let mut state = self.state();
+        let is_due = state.content != Content::Whole && state.borrowers == 0;
+        (is_due && !std::mem::replace(&mut state.is_being_filled, true))
+            .then(|| AtEnd(self, |state| state.is_being_filled = false))
+    }
+
+    fn begin_taking(&self) -> Option<AtEnd<'_>> {
+        let mut state = self.state();
+        (state.content != Content::Short && state.borrowers == 0).then(|| {
+            state.takers += 1;
+            AtEnd(self, |state| state.takers -= 1)
+        })
+    }
+
+    /// Returns once no running step would take the space that the reserve frees.
+    async fn borrow(&self) -> AtEnd<'_> {
+        self.state().borrowers += 1;
+        let loan = AtEnd(self, |state| state.borrowers -= 1);
+        self.wait_while(|state| state.takers > 0 || state.is_being_filled).await;
+        self.state().content = Content::Short;
+        loan
+    }
+
+    async fn wait_while(&self, is_busy: fn(&State) -> bool) {
+        while is_busy(&self.state()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0)
+    }
+}
+
+impl Drop for AtEnd<'_> {
+    fn drop(&mut self) {
+        self.1(&mut self.0.state());
     }
 }
 
@@ -46,10 +107,10 @@ impl LogDir {
     /// Makes the reserve, or fills it, unless it is whole. Call it again and again: the disk may have no space now.
     pub async fn keep_reserve(&self) {
         let reserve = self.reserve();
-        reserve.is_wanted.store(true, SeqCst);
-        if self.failure().is_some() || reserve.is_lent() || reserve.is_kept.swap(true, SeqCst) {
+        if self.failure().is_some() {
             return;
         }
+        let Some(_filling) = reserve.begin_filling() else { return };
         let path = self.path().join(names::RESERVE);
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let fill = async {
@@ -57,28 +118,37 @@ impl LogDir {
             // In steps: the last borrower may have kept a part of the space.
             let from = file.len().await? / STEP_BYTES * STEP_BYTES;
             for at in (from..RESERVE_BYTES).step_by(STEP_BYTES as usize) {
+                reserve.state().content = Content::Short;
                 file.allocate(at, STEP_BYTES).await?;
             }
             Ok::<(), std::io::Error>(())
         };
-        let error = match fill.await {
-            Err(error) if error.kind() != ErrorKind::Unsupported => error,
-            Ok(()) | Err(_) => return,
-        };
-        match StorageError::io(Action::Allocate, &path)(error) {
-            error if error.may_pass() => reserve.is_kept.store(false, SeqCst),
-            error => {
+        let error = fill.await.err().filter(|error| error.kind() != ErrorKind::Unsupported);
+        match error.map(StorageError::io(Action::Allocate, &path)) {
+            Some(error) if error.may_pass() => return,
+            Some(error) => {
                 warn!(%error, "no disk space is reserved: on a full disk, retention and truncations wait for space");
             }
+            None => {}
         }
+        reserve.state().content = Content::Whole;
     }
 
-    /// Whether a log may take more space now. The reserve is filled first, so new records do not use it up over time.
-    pub(crate) async fn may_grow(&self) -> bool {
-        if self.reserve().is_wanted.load(SeqCst) {
-            self.keep_reserve().await;
+    /// Runs a step that takes space for `path` and keeps it. The disk counts as full unless the reserve has all of its own space.
+    pub(crate) async fn beside_reserve<T>(
+        &self,
+        path: &Path,
+        step: impl Future<Output = Result<T, StorageError>>,
+    ) -> Result<T, StorageError> {
+        let reserve = self.reserve();
+        let mut taking = reserve.begin_taking();
+        if taking.is_none() {
+            Box::pin(self.keep_reserve()).await;
+            reserve.wait_while(|state| state.is_being_filled).await;
+            taking = reserve.begin_taking();
         }
-        !self.reserve().is_lent()
+        let Some(_taking) = taking else { return Err(StorageError::DiskFull(path.to_owned())) };
+        step.await
     }
 
     /// [`LogDir::with_space`] for a step that leads to free space. If the disk stays full, does the step once more with the reserve.
@@ -92,7 +162,7 @@ impl LogDir {
         }
         let Some(file) = open(self.path()).await else { return done };
         let done = {
-            let _loan = Loan::of(self.reserve());
+            let _loan = self.reserve().borrow().await;
             if file.set_len(0).await.is_ok() { step().await } else { done }
         };
         self.keep_reserve().await;
@@ -141,21 +211,4 @@ pub(crate) async fn with_space_at_start<T>(
 async fn open(dir: &Path) -> Option<File> {
     let options = OpenOptions { write: true, ..OpenOptions::default() };
     File::open(&dir.join(names::RESERVE), options).await.ok()
-}
-
-/// Counts in [`Reserve::borrowers`]: also of a step that is given up on the way.
-struct Loan<'a>(&'a Reserve);
-
-impl<'a> Loan<'a> {
-    fn of(reserve: &'a Reserve) -> Self {
-        reserve.borrowers.fetch_add(1, SeqCst);
-        Self(reserve)
-    }
-}
-
-impl Drop for Loan<'_> {
-    fn drop(&mut self) {
-        self.0.is_kept.store(false, SeqCst);
-        self.0.borrowers.fetch_sub(1, SeqCst);
-    }
 }

@@ -67,7 +67,10 @@ impl Inner {
         let log = self.clone();
         spawn(async move {
             if let Err(error) = log.store_left().await {
-                tracing::warn!(log = %log.path().display(), %error, "indexes of a full segment not written: next attempt in a second");
+                // On a full disk, all logs fail alike.
+                if log.shard.unstored.borrow().is_empty() {
+                    tracing::warn!(log = %log.path().display(), %error, "indexes of a full segment not written: next attempt in a second");
+                }
                 log.shard.fail_dir(log.dir(), &error);
                 log.shard.unstored.borrow_mut().push(log.clone());
             }
@@ -104,7 +107,8 @@ impl Inner {
     pub async fn store_segment(self: &Rc<Self>, sealed: &Sealed) -> Result<(), StorageError> {
         let store = async {
             self.cut_file(sealed.segment.base, sealed.segment.bytes).await?;
-            store_files(&self.path(), sealed).await
+            let path = self.path();
+            self.log_dir().beside_reserve(&path, store_files(&path, sealed)).await
         };
         let stored = store.await;
         if stored.is_err() && sealed.epochs.is_some() {

@@ -30,7 +30,7 @@ const FULL_BYTES: u64 = 16 << 20;
 /// time starts again whenever some space comes back.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How often a file operation on a full disk checks whether space has come back.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The pause after a shard has given space back, before it checks all its logs again.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 

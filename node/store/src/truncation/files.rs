@@ -9,12 +9,12 @@
 use std::rc::Rc;
 
 use flowstone_log::{FileKind, names};
-use flowstone_runtime::now;
+use flowstone_runtime::{fs, now};
 use flowstone_types::Offset;
 
 use super::History;
 use super::rest::Rest;
-use crate::error::StorageError;
+use crate::error::{Action, StorageError};
 use crate::home::{segment_files, write_file};
 use crate::load::remove;
 use crate::log::Inner;
@@ -35,9 +35,10 @@ pub(super) async fn cut_to(
     log.note_offsets(rest.end, start.min(rest.end), committed.min(to));
     log.log_dir().checkpoint().await?;
     epochs.truncate_from_end(rest.end);
-    epochs.mark_dirty(); // A segment that ended had them stored with it, and perhaps goes unstored.
-    if let Some(text) = epochs.take_dirty() {
-        write_file(&log.path(), names::EPOCHS, text).await?;
+    // Without this file, recovery reads the epochs from the batches. A new file for each log would use up the reserve of a full disk.
+    let file = log.path().join(names::EPOCHS);
+    if fs::exists(&file).await.map_err(StorageError::io(Action::Read, &file))? {
+        write_file(&log.path(), names::EPOCHS, epochs.encode()).await?;
     }
     let files = segment_files(&log.path()).await?;
     let mut gone: Vec<Offset> = logs(&files).filter(|base| *base > segment).collect();

@@ -275,6 +275,7 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
     state.core.truncate(to, rest.active, rest.producers);
     // An epoch of which only the batch that held `to` was here goes with it.
     state.core.epochs.truncate_from_end(rest.end);
+    state.core.epochs.mark_dirty(); // A segment that ended was to store them, and perhaps goes unstored.
     state.writer = Writer::at(segment, bytes, is_made);
     if base != segment {
         let sealed = state.core.begin_segment(wall_clock());

@@ -42,6 +42,38 @@ fn a_log_is_truncated_on_a_full_disk() {
     }
 }
 
+/// Leaders change on a full disk, so many logs are truncated while many others ask for space again and again.
+#[test]
+fn truncations_beside_logs_that_wait_for_space_leave_the_reserve_whole() {
+    live_in(1, |control, machine| async move {
+        let (dir, store) = store_in(Path::new("/data")).await;
+        dir.keep_reserve().await;
+        let mut logs = Vec::new();
+        for index in 0..60 {
+            let (log, ear) = open_at(&store, "topic", index, LogConfig::default()).await;
+            append(&log, batch(0, 100));
+            ear.until_durable(1).await;
+            logs.push((log, ear));
+        }
+        for (log, ear) in &logs {
+            while !ear.stalled.get() {
+                control.set_capacity(machine, Some(control.disk_used(machine)));
+                append(log, batch(1, 50_000));
+                ear.until(|ear| ear.stalled.get() || ear.durable.get() == log.log_end().0).await;
+            }
+        }
+        control.set_capacity(machine, Some(control.disk_used(machine)));
+        for (log, _) in &logs[..40] {
+            log.truncate(log.durable_end()).await.unwrap();
+            sleep(Duration::from_millis(33)).await;
+        }
+        // The first truncation has created the checkpoint files of the directory.
+        let kept = file_bytes(Path::new("/data"), "flowstone-reserve").await
+            + fs::space(Path::new("/data")).await.unwrap().usable;
+        assert!(kept >= (4 << 20) - 3 * 4096, "{kept} bytes");
+    });
+}
+
 /// A power failure has undone the allocation of a segment whose records are in the journal. There is no reserve file.
 #[test]
 fn a_start_on_a_full_disk_frees_the_space_that_recovery_needs() {
