@@ -10,6 +10,7 @@ use crate::Common;
 use crate::client::{Cluster, until};
 use crate::failure::Failure;
 use crate::output::Table;
+use crate::survey;
 use crate::time::Time;
 
 const EXAMPLES: &str = "\
@@ -55,9 +56,10 @@ impl Trim {
             return Err(Failure::Usage(text.to_owned()).into());
         }
         self.before_time.map_or(Ok(()), |time| time.check(cluster, &[&self.topic]))?;
-        let starts = cluster.offsets(&self.topic, &indices, -2)?;
         // The ends come before the times: a record that arrives between the two requests is not deleted.
-        let ends = cluster.offsets(&self.topic, &indices, -1)?;
+        let (ends, unavailable) = self.ends(cluster, &indices)?;
+        indices.retain(|index| ends.contains_key(index));
+        let starts = cluster.offsets(&self.topic, &indices, survey::START)?;
         let at_time = self.before_time.map(|time| cluster.offsets(&self.topic, &indices, time.ms));
         let at_time = at_time.transpose()?.unwrap_or_default();
         let mut new_starts = BTreeMap::new();
@@ -82,7 +84,7 @@ impl Trim {
         };
         let offsets: i64 = new_starts.iter().map(|(index, new)| new - starts[index]).sum();
         let consequence = format!("Up to {offsets} records will be deleted for ever.");
-        let mut failures = Vec::new();
+        let mut failures = Vec::from_iter(unavailable);
         if self.confirm.ask(&table(&new_starts), &consequence)? {
             let mut left = new_starts.clone();
             let done = until(cluster.timeout, || cluster.delete_records(&self.topic, &mut left));
@@ -91,5 +93,26 @@ impl Trim {
         }
         report(common, self.confirm.dry_run, &table(&new_starts), ("Partitions", "trimmed"))?;
         fail_with_last(failures)
+    }
+
+    /// The end offsets of the partitions that are available, and why another one is not. If the disks of all replicas are full, some
+    /// leaders have no end offset until the other partitions have been trimmed.
+    fn ends(
+        &self,
+        cluster: &mut Cluster,
+        indices: &[i32],
+    ) -> Result<(BTreeMap<i32, i64>, Option<Failure>), Failure> {
+        let failure = match cluster.offsets(&self.topic, indices, survey::END) {
+            Err(failure) if failure.may_pass() && self.partition.is_empty() => failure,
+            ends => return Ok((ends?, None)),
+        };
+        cluster.topic(&self.topic)?;
+        let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
+        let ends = survey::offsets(cluster, &brokers, |it| it == self.topic, survey::END);
+        if ends.is_empty() {
+            return Err(failure);
+        }
+        let unavailable = (ends.len() < indices.len()).then_some(failure);
+        Ok((ends.into_iter().map(|((_, index), end)| (index, end)).collect(), unavailable))
     }
 }

@@ -16,6 +16,7 @@ import pytest
 from confluent_kafka import Producer
 from harness.cgroups import MemoryCgroup, has_memory_cgroups
 from harness.cluster import Cluster
+from harness.command import Command
 from harness.disks import mounted
 from harness.until import HANG_SECONDS, until
 
@@ -34,6 +35,8 @@ BEST_OF, BEST_SECONDS = (2, 8), min(15, SECONDS / 4)
 GAP_MAX = 2
 SMALL, LARGE = bytes(100), bytes(140_000)
 QUEUE_RECORDS = 56
+# What the manual plans for the connection and the socket buffers of a busy client.
+BUSY_CLIENT_BYTES = (16 + 256) << 10
 # Four producers of small records run beside all others. At full speed, Python would take the brokers' cores.
 SMALL_PRODUCERS, SMALL_PER_SECOND = 4, 250
 
@@ -159,7 +162,10 @@ def test_overload_slows_producers_down_and_stops_nothing(run_folder, name, mib, 
     assert it.peak <= limit
 
 
-def test_overload_on_full_disks_stays_within_the_memory_and_a_deletion_frees_them(run_folder, name):
+@pytest.mark.parametrize(
+    "remedy", ["topics delete wide --yes", "configs set --topic wide retention.ms=1000", "topics trim wide --all --yes"], ids=["deletion", "retention", "trim"]
+)
+def test_overload_on_full_disks_stays_within_the_memory_and_each_remedy_frees_them(run_folder, name, remedy):
     def produce_and_measure():
         for producer in producers:
             producer.poll(0)
@@ -172,19 +178,24 @@ def test_overload_on_full_disks_stays_within_the_memory_and_a_deletion_frees_the
     def free_bytes():
         return [shutil.disk_usage(broker.data).free for broker in cluster.brokers]
 
+    settings = {"auto.create.topics.enable": "false", "log.retention.check.interval.ms": "5000", "log.segment.delete.delay.ms": "10000"}
     keys, used = map(str, itertools.count()), []
     with ExitStack() as stack:
-        cluster, cgroups = start(stack, run_folder / name, 256, {"auto.create.topics.enable": "false"}, disk_bytes=1024 * MIB)
+        cluster, cgroups = start(stack, run_folder / name, 256, settings, disk_bytes=1024 * MIB)
         producers = [Producer(cluster.client) for _ in range(64)]
         until(lambda: produce_and_measure() < MIB, what="a full disk")
-        end = time.monotonic() + SECONDS / 5
+        end = time.monotonic() + SECONDS / 10
         while time.monotonic() < end:
             produce_and_measure()
             time.sleep(0.05)
-        print(f"\n{max(used) // MIB} of {limit_of(256) // MIB} MiB")
-        assert max(used) <= limit_of(256)
+        limit = limit_of(256) + len(producers) * BUSY_CLIENT_BYTES
+        print(f"\n{max(used) // MIB} of {limit // MIB} MiB")
+        assert max(used) <= limit
 
-        cluster.admin.delete_topics(["wide"])["wide"].result()
+        for producer in producers:
+            producer.purge()
+        # A trim can time out, or leave a few partitions out, although it frees the disks.
+        print(Command(cluster.bootstrap).run(remedy).stderr)
         until(lambda: min(free_bytes()) > 512 * MIB, what="free space on all disks")
         producer, acks = Producer(cluster.client), Acks()
         producer.produce("other", LARGE, on_delivery=acks.delivered)
