@@ -194,8 +194,8 @@ def test_overload_on_full_disks_stays_within_the_memory_and_each_remedy_frees_th
 
         for producer in producers:
             producer.purge()
-        # A trim can time out, or leave a few partitions out, although it frees the disks.
-        print(Command(cluster.bootstrap).run(remedy).stderr)
+        # The first trim leaves out the partitions whose new leaders have no end offset yet (docs/repair.md).
+        until(lambda: Command(cluster.bootstrap).run(remedy).returncode == 0, what=remedy)
         until(lambda: min(free_bytes()) > 512 * MIB, what="free space on all disks")
         producer, acks = Producer(cluster.client), Acks()
         producer.produce("other", LARGE, on_delivery=acks.delivered)
