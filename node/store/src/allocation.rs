@@ -69,8 +69,11 @@ impl Inner {
             dir.with_space(create).await?;
             self.state.borrow_mut().writer.created = true;
         }
-        let frees_space =
-            |state: &State| state.truncations.is_cutting() || state.has_early_batches();
+        // A truncation writes the batches that stay. A commit that runs before it may write batches that are about to be dropped.
+        let is_commit = self.tasks.has(Activity::Commit);
+        let frees_space = |state: &State| {
+            state.truncations.is_cutting() && !is_commit || state.has_early_batches()
+        };
         let may_borrow = self.is_apart() || frees_space(&self.state.borrow());
         let end = (built + bytes).next_multiple_of(PAGE);
         self.step_beyond(end).await?;

@@ -74,6 +74,22 @@ fn truncations_beside_logs_that_wait_for_space_leave_the_reserve_whole() {
     });
 }
 
+/// Records that are about to be dropped could take the space that their own truncation needs.
+#[test]
+fn a_commit_that_a_truncation_waits_for_does_not_use_the_reserve() {
+    live_in(1, |control, machine| async move {
+        let (dir, store) = store_in(Path::new("/data")).await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
+        // The reserve grows in steps of 256 KiB, so it lacks space, and leaves enough for the batch.
+        control.set_capacity(machine, Some(control.disk_used(machine) + 200_000));
+        dir.keep_reserve().await;
+        append(&log, batch(0, 100_000));
+        sleep(Duration::from_micros(1)).await; // The commit has begun, and creates the segment.
+        log.truncate(Offset::ZERO).await.unwrap();
+        assert!(ear.stalled.get(), "the batch has got space");
+    });
+}
+
 /// A power failure has undone the allocation of a segment whose records are in the journal. There is no reserve file.
 #[test]
 fn a_start_on_a_full_disk_frees_the_space_that_recovery_needs() {
