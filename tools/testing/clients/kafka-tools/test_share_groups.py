@@ -12,6 +12,7 @@ from harness.tools import LOGGING, QUICK_START, Tools
 from harness.until import until
 
 SETTINGS = {
+    "offsets.topic.replication.factor": "3",
     "share.coordinator.state.topic.replication.factor": "3",
     "share.coordinator.state.topic.min.isr": "2",
     "share.coordinator.state.topic.num.partitions": "5",
