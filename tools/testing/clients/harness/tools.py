@@ -8,6 +8,7 @@ import subprocess
 from dataclasses import dataclass
 
 from harness.places import HERE, KAFKA_LIBS, RUNNER
+from harness.until import until
 
 # Script in Kafka's bin/ -> the main class it starts.
 MAINS = {
@@ -52,19 +53,30 @@ QUICK_START = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 def metadata_tree(file):
     """All that kafka-metadata-shell shows of a metadata log or snapshot, but for where its records end.
 
-    In a JVM of its own, and more than once: that of Kafka 4.3.1 does not wait for its own threads, so that it may show an image in which
-    nothing is loaded yet (at offset -1), or never end.
+    The shell of Kafka 4.3.1 does not wait for its own threads, so it may show an image in which nothing is loaded yet (at offset -1), or
+    never end. So it runs interactively in a JVM of its own, is asked until it has an image, and is then killed.
     """
-    command = ["java", "-Xmx256m", *QUICK_START, LOGGING, "-cp", f"{KAFKA_LIBS}/*", "org.apache.kafka.shell.MetadataShell", "--snapshot", str(file), "tree", "/image"]
-    for _ in range(20):
+
+    def up_to_prompt():
+        printed = b""
+        while not printed.endswith(b"\n>> "):
+            more = shell.stdout.read(1 << 16)
+            assert more, f"kafka-metadata-shell has ended without showing {file}: {printed}"
+            printed += more
+        return printed.removesuffix(b">> ").decode()
+
+    def loaded_tree():
+        shell.stdin.write(b"tree /image\n")
+        shown, loaded = re.subn(r"(?m)^provenance:\n  offset \d.*\n", "", up_to_prompt())
+        return loaded and shown
+
+    command = ["java", "-Xmx256m", *QUICK_START, LOGGING, "-cp", f"{KAFKA_LIBS}/*", "org.apache.kafka.shell.MetadataShell", "--snapshot", str(file)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as shell:
         try:
-            out = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=20, check=False).stdout
-        except subprocess.TimeoutExpired:
-            continue
-        shown, loaded = re.subn(r"(?m)^provenance:\n  offset \d.*\n", "", out)
-        if loaded:
-            return shown
-    raise AssertionError(f"kafka-metadata-shell never showed {file}")
+            up_to_prompt()
+            return until(loaded_tree, what=f"the image of {file}")
+        finally:
+            shell.kill()
 
 
 @dataclass
