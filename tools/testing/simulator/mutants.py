@@ -25,6 +25,7 @@ CPU_SECONDS_MAX = 600  # A broken core may also run in circles: that is seen, to
 # What core-sim plays, and the store's tests on a simulated disk. All other scenarios are those of flowstone-simulator.
 CORE_SCENARIO = "raft"
 STORE_SCENARIO = "conflicts"
+STORE_CPU_SECONDS_MAX = 30
 STORE_TESTS = TARGET / "store-tests"
 ENTRIES = tomllib.loads((HERE / "mutants.toml").read_text())
 CONFLICT = {"scenario": STORE_SCENARIO, "seeds": 1, "file": "storage/log/src/activities.rs", "replace": ""}
@@ -63,8 +64,11 @@ def build() -> None:
 
 def find(scenario: str, seeds: int, number: int, first: int = 0, history: str | None = None) -> str | None:
     """Plays the seeds from `first` on with the mutant of this number, or with none for 0. Returns the first rule that is broken."""
+    seconds_max, test = CPU_SECONDS_MAX, ""
     if scenario == STORE_SCENARIO:
-        command = [str(STORE_TESTS), f"{scenario}::"]
+        # Only the mutant's own test runs, because another one may never end.
+        seconds_max, test = STORE_CPU_SECONDS_MAX, MUTANTS[number - 1]["rule"] if number else ""
+        command = [str(STORE_TESTS), f"{scenario}::{test}"]
     elif scenario == CORE_SCENARIO:
         command = [str(TARGET / "mutants" / "core-sim"), "--seeds", str(seeds), "--brief"]
     else:
@@ -73,9 +77,9 @@ def find(scenario: str, seeds: int, number: int, first: int = 0, history: str | 
         command += ["--one-process", "--from", str(first)] if number else []
         command += ["--history", history] if history else []
     env = os.environ | {VARIABLE: str(number)}
-    done = subprocess.run(["prlimit", f"--cpu={CPU_SECONDS_MAX}", *command], env=env, capture_output=True, text=True, check=False)
+    done = subprocess.run(["prlimit", f"--cpu={seconds_max}", *command], env=env, capture_output=True, text=True, check=False)
     if done.returncode in (-signal.SIGXCPU, -signal.SIGKILL):
-        return "it runs in circles"
+        return f"{test or 'it'} runs in circles"
     if done.returncode == 0:
         return None
     pattern = r"^---- \w+::(\w+) stdout" if scenario == STORE_SCENARIO else r"^[\w-]+: (seeds? [\d.]+ failed: .*)$"
