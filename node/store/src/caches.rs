@@ -12,7 +12,7 @@ use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError, is_exhausted};
 use crate::indexes::Indexes;
-use crate::log::{Inner, State};
+use crate::log::{Inner, Log, State};
 use crate::store::Shard;
 
 /// How long a segment's file waits for a file descriptor, and how often it is tried. Past that its log waits, as for
@@ -35,7 +35,7 @@ const READS_SHARE: usize = 4;
 const GROWTH_SHARE: usize = 4096;
 
 impl Shard {
-    /// Notes that a commit has added up to `bytes` to the cached records.
+    /// Notes that a commit or a copy has added up to `bytes` to the records in memory.
     pub fn cache_has_grown(&self, bytes: usize) {
         self.grown_bytes.update(|grown| grown + bytes);
         if self.grown_bytes.get() >= self.memory_bytes.get() / GROWTH_SHARE {
@@ -148,6 +148,13 @@ impl Shard {
         let mut kept = self.indexes.borrow_mut();
         kept.put((log, base), indexes.clone(), indexes.memory());
         while kept.excess().is_some() {}
+    }
+}
+
+impl Log {
+    /// Notes that a reader has copied `bytes` of records into memory of its own, so that the cache leaves room for them.
+    pub fn note_copy(&self, bytes: usize) {
+        self.0.shard.cache_has_grown(bytes);
     }
 }
 

@@ -2,7 +2,9 @@
 //!
 //! Invariant: a response counts with the whole of each buffer that it has a slice of, wherever the buffer is from.
 
+use bytes::Bytes;
 use flowstone_base::budget::{Budget, Held};
+use flowstone_runtime::Buffer;
 use flowstone_store::ReadOut;
 use std::rc::Rc;
 
@@ -95,22 +97,34 @@ impl Allowance {
         self.0 / 4 * 3
     }
 
-    /// Counts records, which are no larger than what is left.
-    pub(super) fn spend(&mut self, records: &mut ReadOut) {
-        if records.held_bytes > self.0.min(records.bytes * HELD_TIMES_MAX) {
-            let copy = records.parts.concat();
+    /// Counts records, which are no larger than what is left. Returns whether they were copied.
+    pub(super) fn spend(&mut self, records: &mut ReadOut) -> bool {
+        let is_copied = records.held_bytes > self.0.min(records.bytes * HELD_TIMES_MAX);
+        if is_copied {
+            let copy = copy_of(records);
             records.parts.clear();
-            records.parts.push(copy.into());
+            records.parts.push(copy);
             records.held_bytes = records.bytes;
         }
         self.0 = self.0.checked_sub(records.held_bytes).expect("a read keeps to its limit");
+        is_copied
     }
+}
+
+/// A large copy takes the shard's own pages, which the cache can use again. The allocator would keep them resident after the response
+/// is sent or parked, beside a cache that has grown again.
+fn copy_of(records: &ReadOut) -> Bytes {
+    if records.bytes < DISK_READ_BYTES_MIN {
+        return records.parts.concat().into();
+    }
+    let mut copy = Buffer::for_read(records.bytes);
+    records.parts.iter().for_each(|part| copy.extend_from_slice(part));
+    copy.freeze()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use flowstone_types::Offset;
 
     const MIB: usize = 1 << 20;

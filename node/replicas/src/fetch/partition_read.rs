@@ -298,7 +298,9 @@ async fn read_records<K>(
             return Ok(Again::WithMemory(bytes_max));
         }
     };
-    memory.spend(&mut records);
+    if memory.spend(&mut records) {
+        partition.log.note_copy(records.bytes);
+    }
     if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 && next >= local_start {
         read.aborted = log.aborted(from.max(local_start)..records.next).await?;
     }
