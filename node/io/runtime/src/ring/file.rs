@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::call::{Call, FileCall};
 use super::disks::{Lane, Transfer, disk_of, disks};
 use super::op::{Operation, Orphan, Step, at_once, submit, submit_detached};
-use super::parts::Parts;
+use super::parts::{Parts, bytes_of};
 use super::shard::current;
 use crate::file::OpenOptions;
 use crate::memory::{Buffer, PAGE_BYTES};
@@ -88,7 +88,7 @@ impl File {
         dsync: bool,
     ) -> io::Result<()> {
         let file = Rc::clone(&self.0);
-        let transfer = disks()[file.disk].transfer(parts.iter().map(Bytes::len).sum());
+        let transfer = disks()[file.disk].transfer(bytes_of(&parts));
         let parts = Parts::new(parts, usize::MAX);
         if parts.is_empty() {
             return Ok(());

@@ -7,6 +7,10 @@ use super::op::at_once;
 /// Maximum number of vectors for one submission (UIO_MAXIOV).
 const VECTORS_MAX: usize = 1024;
 
+pub(super) fn bytes_of(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
+}
+
 /// What is left to write or send.
 pub(super) struct Parts {
     /// None is empty from `first` on.

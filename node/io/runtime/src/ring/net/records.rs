@@ -14,6 +14,7 @@ use super::{Connection, is_on_this_host, send_zc, splice};
 use crate::memory::is_zero_copy;
 use crate::net::Sent;
 use crate::ring::now;
+use crate::ring::parts::bytes_of;
 
 /// Fewer consecutive bytes than this are copied, because the system calls for zero-copy would cost
 /// more than the copy.
@@ -39,10 +40,6 @@ impl Connection {
         }
         self.send(parts).await.map(|()| Sent::copy(bytes))
     }
-}
-
-pub(super) fn bytes_of(parts: &[Bytes]) -> usize {
-    parts.iter().map(Bytes::len).sum()
 }
 
 /// Whether these parts are large enough that sending them without a copy is cheaper.

@@ -13,12 +13,12 @@ use std::sync::Once;
 
 use bytes::Bytes;
 
-use super::records::{Pause, are_large, bytes_of, tell_refusal};
+use super::records::{Pause, are_large, tell_refusal};
 use super::{Send, Sending, Socket, shut_down};
 use crate::memory::shard_share;
 use crate::net::Sent;
 use crate::ring::op::{Notified, submit};
-use crate::ring::parts::Parts;
+use crate::ring::parts::{Parts, bytes_of};
 use crate::ring::shard::shard;
 
 /// The size of one send. The kernel reports on each as a whole.

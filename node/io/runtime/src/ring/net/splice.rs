@@ -19,11 +19,12 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, getpeername, sendmsg};
 use tracing::info;
 
 use super::loans::Loans;
-use super::records::{Pause, are_large, bytes_of, tell_refusal};
+use super::records::{Pause, are_large, tell_refusal};
 use super::socket_table::SocketTable;
 use super::{SEND_BYTES_MAX, Sending, Socket, shut_down};
 use crate::memory::{Lent, has_cache};
 use crate::net::{Sent, Unsent};
+use crate::ring::parts::bytes_of;
 use crate::yield_now;
 
 /// The size of the pipe, and so of one splice. An unprivileged user has room for 128 such pipes by default.
