@@ -40,12 +40,11 @@ impl<N: Network + Clone> Flow<N> {
         let stops = state.partitions.iter().filter_map(|(name, partition)| {
             let partition = partition.borrow();
             let why = partition.problem.as_ref()?;
-            Some((name, if partition.topic.rule.is_some() { String::new() } else { why.clone() }))
+            let why = if partition.topic.rule.is_some() { "" } else { why };
+            Some((name.clone(), why.to_owned()))
         });
         let refused = state.refused_topics.iter();
-        let refused: Vec<(Name, &String)> =
-            refused.map(|(topic, why)| ((topic.clone(), WHOLE_TOPIC), why)).collect();
-        let refused = refused.iter().map(|(name, why)| (name, (*why).clone()));
+        let refused = refused.map(|(topic, why)| ((topic.clone(), WHOLE_TOPIC), why.clone()));
         let (stopped, unlisted) = listed(stops.chain(refused));
         let flow = self.config.to_report();
         json!({ "source": source_id, "flow": flow, "stopped": stopped, "unlisted": unlisted })
@@ -176,7 +175,7 @@ fn reports(group: &DescribedGroup) -> impl Iterator<Item = Value> {
 }
 
 /// The stops that fit into a report, and the number of the others.
-fn listed<'a>(stops: impl Iterator<Item = (&'a Name, String)>) -> (Vec<Value>, u64) {
+fn listed(stops: impl Iterator<Item = (Name, String)>) -> (Vec<Value>, u64) {
     let (mut all, mut unlisted, mut bytes) = (Vec::new(), 0, 0);
     for ((topic, index), mut why) in stops {
         bytes += STOP_BYTES + topic.len();
@@ -209,7 +208,8 @@ mod tests {
     #[test]
     fn a_report_of_many_stops_is_short_and_counts_all() {
         let names: Vec<Name> = (0..10_000).map(|index| ("orders".to_owned(), index)).collect();
-        let (stopped, unlisted) = listed(names.iter().map(|name| (name, "why ".repeat(50))));
+        let (stopped, unlisted) =
+            listed(names.iter().map(|name| (name.clone(), "why ".repeat(50))));
         let report = json!({ "stopped": stopped });
         assert!(report.to_string().len() <= STOPS_BYTES_MAX);
         let read: Vec<_> = stops_of(&report).collect();
