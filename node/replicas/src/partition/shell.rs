@@ -391,13 +391,12 @@ impl Shell {
     fn go_on(&self, done: Option<(Rc<Log>, Option<Copying>)>) {
         let held = self.held.take();
         let is_offline = matches!(self.replica().role(), Role::Offline(_));
-        match done {
-            Some(_) if is_offline => {}
-            Some((_, Some((epoch, records)))) => self.copy(epoch, records),
-            Some((log, None)) => {
-                self.run(|replica, effects| replica.truncated(&EpochsOf(&log), effects));
+        if let Some((log, copying)) = done.filter(|_| !is_offline) {
+            match copying {
+                Some((epoch, records)) => self.copy(epoch, records),
+                None => self.run(|replica, effects| replica.truncated(&EpochsOf(&log), effects)),
             }
-            None => {}
+            self.durable(log.durable_end());
         }
         // These inputs are held again if further disk work has begun.
         for input in held.into_iter().flatten() {
@@ -540,8 +539,12 @@ impl Awaited for Shell {
 
 impl Watcher for Shell {
     fn durable(&self, end: Offset) {
+        if self.holds_inputs() {
+            // The disk work may remove these records. `go_on` asks the log what is durable afterwards.
+            return;
+        }
         self.replication.borrow_mut().flushed(&self.replica(), end);
-        self.tell(move |replica, effects| replica.durable(end, effects));
+        self.run(|replica, effects| replica.durable(end, effects));
     }
 
     fn stalled(&self, _error: &StorageError) {

@@ -294,6 +294,28 @@ fn a_replica_that_is_too_far_behind_starts_anew() {
     });
 }
 
+/// Saving the records delays the truncation, so their flush ends after the replica has given them up.
+#[test]
+fn a_flush_that_ends_during_a_truncation_makes_no_dropped_record_durable() {
+    live("late-flush", |folder| async move {
+        let first = image(&[1, 2]);
+        let [one, two] = two(&folder, &first.clone().into()).await;
+        one.append("a");
+        two.follow(&one, |it| it.high_watermark() == Offset(1)).await;
+        one.append("b");
+        two.fetch(&one).await;
+        two.apply(&led_by(&first, 1).into());
+        two.work.saves_truncated.set(true);
+        two.partition
+            .leader_range(LeaderEpoch(1), LeaderRange { start: Offset(0), end: Offset(2) });
+        while two.partition.fetch_position().is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let position = two.partition.fetch_position().unwrap();
+        assert_eq!((position.offset, position.durable), (Offset(1), Offset(1)));
+    });
+}
+
 #[test]
 fn timing_a_leader_that_learns_of_it_later_is_asked_again_soon() {
     live("new-leader", |folder| async move {
