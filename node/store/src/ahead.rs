@@ -95,7 +95,8 @@ impl Inner {
                 break true;
             }
             let at_least_one = wanted.at_least_one && is_first;
-            let segment = if is_first { base } else { out.next }..segment.end;
+            // A batch that begins earlier would overlap the one that the reader has got last.
+            let segment = out.next..segment.end;
             let found =
                 ahead.cut(Wanted { from: out.next, bytes_max, at_least_one, ..wanted }, &segment);
             match found.end {

@@ -5,7 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use crate::common::*;
-use flowstone_runtime::{deadline, fs, now, sleep};
+use flowstone_batch::BatchBuilder;
+use flowstone_runtime::{deadline, fs, now, sleep, wall_clock};
 use flowstone_store::{Durability, LogConfig, ReadError, StorageError};
 use flowstone_types::{LeaderEpoch, Offset};
 use proptest::prelude::*;
@@ -298,6 +299,40 @@ fn damage_in_a_sealed_segment_is_reported_and_the_rest_is_served() {
         assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
         let after = log.read(Offset(27), end, 1 << 20, true).await.unwrap();
         assert_eq!(numbers(&after.parts.concat()), (27..42).collect::<Vec<_>>());
+    });
+}
+
+/// The checksum does not cover the base offset. Only the previous batch shows that it is too low.
+#[test]
+fn a_lowered_base_offset_is_not_served_to_a_reader_that_continues_there() {
+    let eight_records = || {
+        let mut batch = BatchBuilder::new(Offset::ZERO);
+        (0..8).for_each(|_| batch.push(wall_clock(), None, Some(&[7; 1000]), &[]));
+        checked(batch.build())
+    };
+    let folder = Folder::new("lowered");
+    live(&folder, move |path| async move {
+        let (dir, store) = store_in(&path).await;
+        let (log, ear) = open(&store, config()).await;
+        for _ in 0..20 {
+            append(&log, eight_records());
+        }
+        ear.until_durable(160).await;
+        store.shutdown().await.unwrap();
+        dir.close(-1).await.unwrap();
+    });
+    let third = 2 * std::fs::metadata(&segments(&folder)[0]).unwrap().len() / 8;
+    let lower = |base: &mut [u8]| {
+        assert_eq!(base, 16_i64.to_be_bytes());
+        base[7] = 12;
+    };
+    change(&segments(&folder)[0], third, lower, 8);
+    live(&folder, |path| async move {
+        let (_, store) = store_in(&path).await;
+        let (log, _) = open(&store, config()).await;
+        let read = |from| log.read(Offset(from), Offset(160), 1 << 20, true);
+        assert_eq!(read(0).await.unwrap().next, Offset(16));
+        assert!(matches!(read(16).await, Err(ReadError::Corrupt { .. })));
     });
 }
 
