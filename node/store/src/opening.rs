@@ -389,7 +389,8 @@ impl Shard {
         }
         // Not where nothing can be written, unless it is so everywhere.
         let burden = |dir: &LogDir| {
-            (dir.failure().is_some(), dir.is_cordoned(), dir.is_slow(), dir.partition_count())
+            let is_offline = dir.failure().is_some();
+            (is_offline, dir.is_cordoned(), dir.is_full(), dir.is_slow(), dir.partition_count())
         };
         let burdens = dirs.iter().map(burden).enumerate();
         Ok(burdens.min_by_key(|(_, burden)| *burden).map_or(0, |(at, _)| at))

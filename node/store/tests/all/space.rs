@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::common::*;
 use flowstone_runtime::sim::{Control, DiskOperation, MachineId};
 use flowstone_runtime::{fs, sleep, wall_clock};
-use flowstone_store::{Log, LogConfig, LogState, Store, StoreConfig};
+use flowstone_store::{Log, LogConfig, LogDir, LogState, Store, StoreConfig};
+use flowstone_types::Uuid;
 
 const DATA: &str = "/data";
 const MIB: u64 = 1 << 20;
@@ -75,6 +76,21 @@ fn evenly_loaded_partitions_fill_the_volume_before_a_write_is_refused() {
         }
         assert!(stored > VOLUME / 100 * 94, "{stored} of {VOLUME} bytes");
         assert!(store.usage().commits.journaled > 0, "the journal has had its part");
+    });
+}
+
+/// Both directories are on one simulated volume. Each keeps the free space that it has measured when it was opened.
+#[test]
+fn new_partitions_avoid_a_full_directory() {
+    live_in(1, |control, machine| async move {
+        control.set_capacity(machine, Some(8 * MIB));
+        let full = LogDir::open("/full", Uuid(1)).await.unwrap();
+        control.set_capacity(machine, None);
+        let free = LogDir::open("/free", Uuid(2)).await.unwrap();
+        let store = Store::new(StoreConfig::new(vec![full, free]));
+        for (log, _) in open_all(&[&store], 2).await {
+            assert_eq!(log.directory_id(), Uuid(2));
+        }
     });
 }
 
