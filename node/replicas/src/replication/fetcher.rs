@@ -21,7 +21,7 @@ use crate::partition::Partition;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Node;
 use flowstone_config::Settings;
-use flowstone_links::{Address, Link, Links};
+use flowstone_links::{Address, CallError, Link, Links};
 use flowstone_partition::{FetchError, FetchPosition};
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, spawn, turn_began, yield_now};
@@ -225,7 +225,11 @@ impl Fetcher {
         let max_bytes =
             self.size.borrow_mut().for_request(settings.replica_fetch_response_bytes_max);
         let request = request(&self.context.base.node, settings, wait, max_bytes, asking);
-        link.fetch(&request, timeout).await.map_err(|why| why.to_string())
+        let response = link.fetch(&request, timeout).await;
+        if matches!(response, Err(CallError::TimedOut { .. })) {
+            self.size.borrow_mut().timed_out(max_bytes);
+        }
+        response.map_err(|why| why.to_string())
     }
 
     /// The link to the leader. A new link is made if the leader's address has changed.

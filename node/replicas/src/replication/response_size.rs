@@ -12,36 +12,51 @@ const BYTES_MIN: u64 = 64 << 10;
 const BEHIND_SHARE: u64 = 2;
 /// The same for any other connection.
 const CAUGHT_UP_SHARE: u64 = 8;
+/// After a timeout, each large response raises the size by one in this many of its bytes.
+const GROWTH_SHARE: u64 = 16;
 
 /// The memory for the responses of one connection.
-pub struct ResponseSize(Held);
+pub struct ResponseSize {
+    held: Held,
+    /// The size that the link is likely to carry within `replica.socket.timeout.ms`.
+    link_bytes: u64,
+}
 
 impl ResponseSize {
     /// Holds nothing of `budget` yet.
     pub fn new(budget: &Rc<Budget>) -> Self {
-        Self(Held::none(budget))
+        Self { held: Held::none(budget), link_bytes: u64::MAX }
     }
 
     /// The `max_bytes` of the next request. `configured` is `replica.fetch.response.max.bytes`.
     pub fn for_request(&mut self, configured: i32) -> i32 {
-        if self.0.bytes() == 0 {
+        if self.held.bytes() == 0 {
             self.answered(0, configured);
         }
-        configured.min(self.0.bytes() as i32)
+        configured.min(self.held.bytes() as i32)
     }
 
     /// The leader has sent all that it had, or all that it could: `bytes` of records.
     pub fn answered(&mut self, bytes: usize, configured: i32) {
-        let own = self.0.bytes();
+        let own = self.held.bytes();
         let is_behind = bytes as u64 > own / 2;
         let share = if is_behind { BEHIND_SHARE } else { CAUGHT_UP_SHARE };
-        let part = (own + self.0.budget().free()) / share;
-        self.0.set(part.max(BYTES_MIN).min(configured.unsigned_abs().into()));
+        if is_behind {
+            self.link_bytes = self.link_bytes.saturating_add(own / GROWTH_SHARE);
+        }
+        let part = ((own + self.held.budget().free()) / share).min(self.link_bytes);
+        self.held.set(part.max(BYTES_MIN).min(configured.unsigned_abs().into()));
+    }
+
+    /// The response to a request with this `max_bytes` has not arrived in time. On a slow link, a smaller one may.
+    pub fn timed_out(&mut self, max_bytes: i32) {
+        self.link_bytes = (u64::from(max_bytes.unsigned_abs()) / 2).max(BYTES_MIN);
+        self.release();
     }
 
     /// The connection has no replicas any more.
     pub fn release(&mut self) {
-        self.0.set(0);
+        self.held.set(0);
     }
 }
 
@@ -79,6 +94,24 @@ mod tests {
     #[test]
     fn with_enough_memory_the_configured_size_counts() {
         assert_eq!(asked(32, 2, 2), [CONFIGURED; 2]);
+    }
+
+    /// The link carries 1 MiB within the timeout, and later any size.
+    #[test]
+    fn few_responses_time_out_on_a_slow_link() {
+        let mut size = ResponseSize::new(&Budget::new(1 << 30));
+        let mut arrives = |link_bytes: i32| {
+            let asked = size.for_request(CONFIGURED);
+            if asked > link_bytes {
+                size.timed_out(asked);
+                return None;
+            }
+            size.answered(asked as usize, CONFIGURED);
+            Some(asked)
+        };
+        // Four timeouts halve the configured size. Afterwards, one request in twelve tries too much.
+        assert_eq!((0..100).filter(|_| arrives(MIB).is_none()).count(), 4 + 8);
+        assert!((0..60).any(|_| arrives(i32::MAX) == Some(CONFIGURED)));
     }
 
     #[test]
