@@ -3,7 +3,8 @@
 //! Apache Kafka takes a whole log directory offline after any I/O error. Here a single log may fail, and the logs of a full
 //! disk can still be read. The controller is told that such a replica is in a lost directory. Then the replica leaves the
 //! ISR, and another one leads. Once its log takes records again, the controller is told the real directory, and the replica
-//! follows. Without another replica that can lead, nothing changes.
+//! follows. Without another replica that can lead, nothing changes. A leader on a full disk first waits until each possible
+//! successor has its durable records.
 
 use super::controller_link;
 use super::stalls::slow_replicas;
@@ -52,7 +53,10 @@ pub fn tell(broker: &Rc<Broker>) {
     let (mut found, now) = (Vec::new(), now());
     work.to_place.borrow_mut().retain(|id, since| {
         let condition = condition(broker, *id, *since, now);
-        let directory = condition.and_then(|is| directory_to_tell(&image, *id, broker.node.id, is));
+        let is_behind =
+            |node| broker.replicas.find(*id).is_some_and(|it| it.replica().is_ahead_of(node));
+        let directory =
+            condition.and_then(|is| directory_to_tell(&image, *id, broker.node.id, is, is_behind));
         found.extend(directory.map(|directory| (*id, directory)));
         // What is in trouble is looked at until it is over.
         directory.is_some()
@@ -121,12 +125,14 @@ fn condition(shard: &Shard, id: PartitionId, since: Instant, now: Instant) -> Op
     }
 }
 
-/// The directory to tell the controller, unless the metadata has it already.
+/// The directory to tell the controller, unless the metadata has it already. `is_behind` says whether a follower can still get
+/// acknowledged records from this replica.
 fn directory_to_tell(
     image: &Image,
     id: PartitionId,
     me: NodeId,
     condition: Condition,
+    is_behind: impl Fn(NodeId) -> bool,
 ) -> Option<Uuid> {
     let partition = image.topics.partition(id)?;
     let told = |node: NodeId| {
@@ -142,7 +148,8 @@ fn directory_to_tell(
     let hands_over = if is_lost {
         partition.leader != NodeId::NONE // Otherwise this replica can at least be read.
     } else {
-        partition.isr.contains(&me) && next.iter().any(can_lead)
+        let successors = || next.iter().copied().filter(can_lead);
+        partition.isr.contains(&me) && successors().next().is_some() && !successors().any(is_behind)
     };
     let right = match condition {
         Condition::Full(_) | Condition::Failed if hands_over => LOST_DIRECTORY,
@@ -229,8 +236,19 @@ mod tests {
             (image(Uuid(1004), 1, &[1, 2], &[]), Condition::Offline(MINE), Some(MINE)),
             (image(LOST_DIRECTORY, 2, &[2], &[]), Condition::Offline(MINE), None),
         ] {
-            let got = directory_to_tell(&image, ID, ME, condition);
+            let got = directory_to_tell(&image, ID, ME, condition, |_| false);
             assert_eq!(got, told, "{condition:?} {:?}", image.topics.partition(ID));
+        }
+    }
+
+    #[test]
+    fn a_full_leader_waits_only_for_followers_that_may_be_elected() {
+        for (isr, eligible) in [(&[1, 2, 3][..], &[][..]), (&[1], &[2, 3])] {
+            let image = image(MINE, 1, isr, eligible);
+            let told = |behind| {
+                directory_to_tell(&image, ID, ME, Condition::Full(MINE), |it| it == NodeId(behind))
+            };
+            assert_eq!([told(2), told(3)], [None, Some(LOST_DIRECTORY)]);
         }
     }
 }

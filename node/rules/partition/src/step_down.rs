@@ -166,11 +166,22 @@ impl<A, W> Replica<A, W> {
     /// many of its records `successor` may lack.
     pub fn lacks_without_hand_over(&self, successor: NodeId) -> Option<i64> {
         let leader = self.leader_or_refused().ok()?;
-        let committed = self.high_watermark;
-        let end = leader.follower(successor).map_or(committed, |it| end_of(it, committed));
+        let end = self.end_at(leader, successor);
         let is_handed_over =
             leader.step_down.is_some_and(|it| it.stage >= Stage::Asked && end >= it.end);
         (!is_handed_over).then_some(self.log.end.0 - end.0)
+    }
+
+    /// Whether this replica leads, and `follower` may lack some of its durable records. Producers with `acks=1` count on those.
+    pub fn is_ahead_of(&self, follower: NodeId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        self.end_at(leader, follower) < self.log.durable
+    }
+
+    /// The end of the records that an in-sync or eligible replica has.
+    fn end_at(&self, leader: &Leader, follower: NodeId) -> Offset {
+        let committed = self.high_watermark;
+        leader.follower(follower).map_or(committed, |it| end_of(it, committed))
     }
 
     /// Refuses the batch of such a producer meanwhile.

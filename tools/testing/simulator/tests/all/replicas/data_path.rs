@@ -359,6 +359,37 @@ fn retention_frees_disks_that_acks_1_has_filled_at_the_same_time() {
     Cluster::with(|cluster| fill_and_free(cluster, 1, [2, 2, 2]));
 }
 
+/// The followers' disks fill first. One of them gets space, and is eligible to lead long before it has caught up.
+#[test]
+fn a_full_leader_stays_until_its_successor_has_the_records_of_acks_1() {
+    Cluster::with(async |cluster| {
+        assert!(cluster.configure(2, "min.insync.replicas", "2").await);
+        sleep(Duration::from_secs(2)).await;
+        let (control, (leader, brokers)) = (&cluster.control, cluster.led().await);
+        let machine = |id| cluster.broker(id).unwrap().0.machine;
+        for &id in &brokers {
+            let free = if id == leader { 40 << 20 } else { 2 << 20 };
+            control.set_capacity(machine(id), Some(control.disk_used(machine(id)) + free));
+        }
+        let (address, mut end) = (cluster.broker(leader).unwrap().1, 1);
+        while cluster.produce_with(address, 500_000, 1).await == Some(ErrorCode::None) {
+            end += 1;
+            sleep(Duration::from_millis(200)).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        for id in brokers.into_iter().filter(|id| *id != leader) {
+            control.cut(machine(leader), machine(id));
+            control.set_capacity(machine(id), None);
+            sleep(Duration::from_secs(5)).await;
+            control.heal(machine(leader), machine(id));
+        }
+        cluster.until("it takes records", async |it| it.produce(10).await).await;
+        let latest = list_offsets_request("t", 0, -1);
+        let found = cluster.ask(cluster.led().await.0, 1, &latest).await;
+        assert!(found.topics[0].partitions[0].offset > end, "{found:?} after {end}");
+    });
+}
+
 #[test]
 fn retention_frees_full_disks_under_other_load_with_the_default_timeouts() {
     Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
