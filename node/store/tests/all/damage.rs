@@ -507,11 +507,11 @@ fn damage_is_known_until_it_is_mended_or_deleted() {
                     let mut reader = log.segment_copy(Offset(21)).await.unwrap().reader;
                     while reader.read(&log).await.is_ok_and(|bytes| !bytes.is_empty()) {}
                 }
-                _ => store.clean(flowstone_runtime::wall_clock()).await,
+                _ => store.clean(wall_clock()).await,
             }
             let wait = async || {
                 for _ in 0..2 {
-                    store.tick(flowstone_runtime::wall_clock()).await;
+                    store.tick(wall_clock()).await;
                     sleep(std::time::Duration::from_mins(5)).await;
                 }
             };
