@@ -219,7 +219,8 @@ def test_many_readers_at_random_places_all_progress(own_node, name, tmp_path, ch
     topic = Topic(node, name, options=f"--config segment.bytes={16 * MIB} --config max.message.bytes={8 * MIB}")
     for _ in range(3):
         topic.write(100).write(1, 5 * MIB)
-    whole = topic.write(80).reader.replay(name)
+    # The last large record and these exceed a segment, so one ends behind that record wherever the others have rolled.
+    whole = topic.write(120).reader.replay(name)
     topic.tier(303)
 
     def read(seed):
