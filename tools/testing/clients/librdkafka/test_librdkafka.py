@@ -24,8 +24,9 @@ TESTS = CLIENTS / "librdkafka" / "tests"
 
 # Enough of the suite to find a broken broker within a minute. The others are marked `whole`.
 QUICK = {"0001", "0005", "0008", "0012", "0013", "0015", "0017", "0022", "0026", "0030", "0031", "0054", "0063", "0073", "0090", "0099", "0130"}
-# These tests need an idle machine. 0127 allows 60 ms for a fetch. In 0137, one thread must seek before another gets its first record.
-TIMING = {"0127", "0137"}
+# These tests need an idle machine. 0103 allows the library's own thread 1 ms, and 0127 allows 60 ms for a fetch. In 0115, a second record
+# must be queued before the first one is refused. In 0137, one thread must seek before another gets its first record.
+TIMING = {"0103", "0115", "0127", "0137"}
 # These tests need SASL.
 SCENARIOS = dict.fromkeys(("0081", "0135", "0142"), "sasl")
 # These tests need ACLs without SASL.
@@ -46,6 +47,8 @@ SETTINGS = {
     "transaction.state.log.num.partitions": "4",
     "share.coordinator.state.topic.num.partitions": "4",
 }
+# The tests expect that no leader changes, also if this machine's disk stalls. A new leader repeats a share group's first deliveries, which 0174 counts.
+SETTINGS |= {"flowstone.silence.ms": "0"}
 SCENARIO_SETTINGS = {
     "noautocreate": {"auto.create.topics.enable": "false"},
     "acls": {"allow.everyone.if.no.acl.found": "true", "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"},
