@@ -104,6 +104,10 @@ pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Resul
         );
     }
     start_beating(broker);
+    if node.config.roles.controller {
+        // The leader of the quorum refuses an unfenced broker as a voter, unless it has registered as a controller.
+        ask_to_register_controller(broker).await;
+    }
     open_logs(broker, quorum).await;
     broker.membership().is_ready.set(true);
     broker.membership().changed.notify_all();
@@ -352,12 +356,16 @@ async fn register_as_controller(broker: Rc<Broker>, quorum: MetadataQuorum) {
         known.is_some_and(|known| known.incarnation_id == node.incarnation)
     };
     while !quorum.is_stopping() && !known(&broker.view.image()) {
-        // Before metadata.version 3.7-IV0, controllers are not registered.
-        if broker.view.image().metadata_version().has_controller_registration() {
-            // Whatever fails is tried again.
-            let _ = controller_link::ask(&broker, controller_registration(node)).await;
-        }
+        ask_to_register_controller(&broker).await;
         sleep(RETRY).await;
+    }
+}
+
+/// Asks once. [`register_as_controller`] asks again after a failure.
+async fn ask_to_register_controller(broker: &Rc<Broker>) {
+    // Before metadata.version 3.7-IV0, controllers are not registered.
+    if broker.view.image().metadata_version().has_controller_registration() {
+        let _ = controller_link::ask(broker, controller_registration(&broker.node)).await;
     }
 }
 

@@ -252,6 +252,18 @@ def test_a_broker_is_no_voter(start):
     assert sorted(row["node"] for row in flowstone("cluster quorum")["replicas"] if row["role"] != "observer") == [1, 2]
 
 
+def test_a_new_node_with_both_roles_registers_as_a_controller_before_it_is_unfenced(run_folder, name, request):
+    """Otherwise the leader would refuse it as a voter."""
+    site = Site(run_folder / name, None, ["controller", "broker,controller"])
+    request.addfinalizer(site.close)
+    for host, option in zip(site.hosts.values(), ["--standalone", "--no-initial-controllers"], strict=True):
+        host.format(option)
+        host.start()
+    dump = f"log dump --records {site.hosts[1].data}/__cluster_metadata-0"
+    before = until(lambda: Command(None).run(dump).stdout.split('"fenced":-1')[:-1], HANG_SECONDS, "the record that unfences the broker")
+    assert 'RegisterControllerRecord {"controller_id":2' in before[0]
+
+
 @pytest.mark.whole
 def test_a_voter_that_has_lost_the_controller_role_does_not_count(start):
     hosts, flowstone = start(["controller", "controller", "broker,controller"])
