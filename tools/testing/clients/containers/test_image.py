@@ -103,8 +103,8 @@ def test_bitnamis_init_scripts_run_once_and_a_failure_stops_the_start(docker, tm
 def test_three_nodes_run_with_the_secured_file_of_the_manual(docker, tmp_path):
     secured = (REPO / "packaging/ansible/playbooks/roles/flowstone/files/secured.properties").read_text()
     own = (REPO / "docs/install.md").read_text().split("server.properties\nnode.id=1\n")[1].split("END\n")[0]
-    # The containers share this machine's memory, and Docker forbids io_uring.
-    text = secured.split("flowstone.memory")[0] + "node.id=1\n" + own
+    # The containers share this machine's memory and have no encrypted disk, and Docker forbids io_uring.
+    text = secured.split("flowstone.memory")[0] + "node.id=1\n" + own.replace("flowstone.data.encryption=required\n", "")
     ca = Authority(tmp_path / "etc")
     nodes = ca.sign("n1", "/CN=nodes", "DNS:*.example.com")
     (ca.folder / "node.pem").write_text(nodes.key.read_text() + nodes.certificate.read_text())
