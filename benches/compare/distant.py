@@ -39,6 +39,8 @@ ROUNDS = 5
 AHEAD_KEPT_SECONDS = 10
 # The topic lasts for one replay, and is 48 times as large as the broker's memory for it.
 SEGMENTS, SEGMENT_MIB = 48, 64
+# A segment rolls up to an eighth early, so only so many MiB are in each segment.
+SEGMENT_MIB_MIN = SEGMENT_MIB * 7 // 8 - 1
 # With `pretouch`, as in the packages. On a virtual machine, the first touch of a huge page stops the producer's shard for 5 ms.
 MEMORY = {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2", "flowstone.memory.pretouch": "true"}
 
@@ -118,7 +120,7 @@ def signed(port: int, path: str) -> dict[str, str]:
 def bare_rate(port: int, paths: list[str], connections: int, seconds: float = SECONDS) -> float:
     """The MB/s of GETs of 1 MiB."""
     ranges = itertools.cycle(
-        [(path, signed(port, path) | {"range": f"bytes={at * MIB}-{at * MIB + MIB - 1}"}) for path in paths for at in range(SEGMENT_MIB - 1)]
+        [(path, signed(port, path) | {"range": f"bytes={at * MIB}-{at * MIB + MIB - 1}"}) for path in paths for at in range(SEGMENT_MIB_MIN)]
     )
 
     def read(_: int) -> int:
@@ -153,15 +155,16 @@ def measured(broker: Broker, port: int, names: Callable[[str], list[str]]) -> di
     configs = ["remote.storage.enable=true", "retention.ms=-1", f"local.retention.bytes={MIB}", f"segment.bytes={SEGMENT_MIB * MIB}"]
     directory = "old-{id}/0".format(**flowstone(f"topics create old -p 1 --config {' --config '.join(configs)}"))
     flowstone("topics create new -p 1")
-    large, small, tiered = batch([os.urandom(MIB // 8 - 100)]), batch([b"a"], timestamp=int(time.time() * 1000)), SEGMENTS * SEGMENT_MIB * 8
+    large, small, records = batch([os.urandom(MIB // 8 - 100)]), batch([b"a"], timestamp=int(time.time() * 1000)), SEGMENTS * SEGMENT_MIB * 8
 
     def write(count: int) -> bool:
         with Reader(broker.port) as connection:
             return all(produce(connection, "old", large)[0] == 0 for _ in range(count))
 
     with ThreadPoolExecutor(8) as pool:
-        assert all(pool.map(write, [tiered // 8 + 2] * 8))
-    until(lambda: reader.offset("old", EARLIEST_LOCAL) == tiered, what="the uploads")
+        assert all(pool.map(write, [records // 8 + 2] * 8))
+    until(lambda: reader.offset("old", EARLIEST_LOCAL) > records - records // SEGMENTS, what="the uploads")
+    tiered = reader.offset("old", EARLIEST_LOCAL)
     paths = [f"/{s3.BUCKET}/{directory}/{name}" for name in names(directory) if name.endswith(".log")]
 
     def replay() -> float:
