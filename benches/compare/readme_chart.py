@@ -6,7 +6,9 @@ from pathlib import Path
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 CHART = DOCS / "cpu-time.svg"
 # A line of the table: the workload, the benchmark, and the CPU time of Flowstone and of Kafka.
-LINE = re.compile(r"^\| (.+?) \| `omb-[\w-]+` \| CPU-us/record \| ([\d.]+) \| ([\d.]+) \|", re.M)
+# The chart shows only medians of several rounds, which have a range.
+MEDIAN = r"([\d.]+) \([\d.-]+\)"
+LINE = re.compile(rf"^\| (.+?) \| `omb-[\w-]+` \| CPU-us/record \| {MEDIAN} \| {MEDIAN} \|", re.M)
 BROKERS = (("Flowstone", "#0b6e99"), ("Apache Kafka", "#d9822b"))
 WIDTH, BARS_LEFT, BAR_WIDTH_MAX, LINE_HEIGHT = 720, 130, 490, 28
 
@@ -15,7 +17,7 @@ def chart(page: str) -> str:
     """One pair of bars for each workload, all on one scale, as SVG."""
     workloads = LINE.findall(page)
     if not workloads:
-        raise ValueError("the page has no CPU-us/record of the OpenMessaging Benchmark")
+        raise ValueError("the page has no CPU-us/record of the OpenMessaging Benchmark with a range")
     longest = max(float(time) for _, *times in workloads for time in times)
     parts = [
         '<text x="16" y="30" font-size="18" font-weight="bold">CPU time of the broker for one record (less is better)</text>',

@@ -424,7 +424,6 @@ ROWS = [
                 Metric("p50_ms", "end-to-end p50 ms", 0),
                 Metric("p99_ms", "end-to-end p99 ms", 0),
             ),
-            rounds_max=1,
         )
         for name, title, workload, p99_factor in (
             ("plain", "no keys", omb.Workload(20_000), 3),

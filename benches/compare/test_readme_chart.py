@@ -10,5 +10,10 @@ def test_the_chart_is_up_to_date():
 
 
 def test_all_bars_have_one_scale():
-    page = "| a | `omb-a` | CPU-us/record | 1 | 2 |\n| b | `omb-b` | CPU-us/record | 5 | 10 |\n"
+    page = "| a | `omb-a` | CPU-us/record | 1 (1-2) | 2 (1-3) |\n| b | `omb-b` | CPU-us/record | 5 (4-6) | 10 (9-11) |\n"
     assert re.findall(r'width="(\d+)" height="22"', chart(page)) == ["49", "98", "245", "490"]
+
+
+def test_a_single_round_is_not_drawn():
+    page = "| a | `omb-a` | CPU-us/record | 1.5 (1.4-1.9) | 3 (2-4) |\n| b | `omb-b` | CPU-us/record | 5 | 10 |\n"
+    assert re.findall(r">([\d.]+) µs<", chart(page)) == ["1.5", "3"]

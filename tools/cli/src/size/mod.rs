@@ -38,9 +38,9 @@ pub struct Hardware {
 /// CPU seconds for a GB that is appended, beside those of its batches.
 const APPEND_SECONDS: f64 = 0.7;
 /// CPU seconds for each batch that is appended.
-const BATCH_SECONDS: f64 = 11e-6;
+const BATCH_SECONDS: f64 = 7e-6;
 /// CPU seconds for a GB that is read, mostly from disk. A read from memory costs less.
-const READ_SECONDS: f64 = 0.33;
+const READ_SECONDS: f64 = 0.25;
 /// Share of the cores that is used at the given rate. The rest is for peaks, and for the load of a node that is away.
 const CORES_USED: f64 = 0.5;
 /// Share of the disks that is filled. `flowstone host check` and the alert warn from 75 %, and ext4 keeps 5 % for itself.
@@ -74,7 +74,7 @@ pub fn assumptions(node: &Hardware) -> [String; 7] {
         format!("partitions: {PARTITIONS_MAX:.0} a node, copies included"),
         "many cores: each adds as much as the first, which needs many partitions and connections"
             .to_owned(),
-        "measured on a virtual machine: `flowstone bench` measures yours".to_owned(),
+        "measured on a virtual machine with AMD EPYC: `flowstone bench` measures yours".to_owned(),
     ]
 }
 
@@ -158,8 +158,9 @@ mod tests {
         assert_eq!(nodes(Workload { replicas: 3, ..WORKLOAD }), 3);
         // 40 readers take 32 Gbit/s; a node sends 12.5.
         assert_eq!(nodes(Workload { readers: 40.0, ..WORKLOAD }), 3);
-        // One record a batch: 100,000 batches of 1 kB a second cost 1.1 cores.
-        assert_eq!(nodes(Workload { batch_bytes: 100.0, ..WORKLOAD }), 2);
+        // A million batches a second cost 7 cores, and a node gives 8.
+        assert_eq!(nodes(Workload { batch_bytes: 100.0, ..WORKLOAD }), 1);
+        assert_eq!(nodes(Workload { batch_bytes: 80.0, ..WORKLOAD }), 2);
     }
 
     #[test]
