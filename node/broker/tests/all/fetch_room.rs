@@ -53,7 +53,7 @@ fn a_long_poll_of_many_partitions_ends_when_another_needs_the_memory() {
     assert!(began.elapsed() >= PAUSE);
 }
 
-/// Returns a fetch that needs response memory, and the consumers that hold all of it. Each second, a dozen of them is closed.
+/// Returns a fetch that needs response memory, and the consumers that hold all of it. Every 0.1 s, a dozen responses are parked.
 fn use_up_response_memory(daemon: &Daemon) -> (Fetch<'static>, Vec<TcpStream>) {
     const CONSUMERS: usize = 60;
     let fetch = Fetch { from: &[("t", 0, 0)], max_wait_ms: i32::MAX, ..Fetch::default() };
@@ -67,6 +67,8 @@ fn use_up_response_memory(daemon: &Daemon) -> (Fetch<'static>, Vec<TcpStream>) {
 fn timing_a_client_that_is_gone_stops_waiting_for_memory() {
     let daemon = with_one_batch_on_disk(&fresh_dir("memory-no-room-gone"));
     let (fetch, _deaf) = use_up_response_memory(&daemon);
+    // The daemon looks for the client after a second of waiting. These consumers keep the memory short for longer.
+    let _queued = send_from_each(&daemon, 400, fetch);
     let fetch = Fetch { from: &[("t", 0, 0), (LONG_NAME, 0, 0)], ..fetch };
     let mut gone = daemon.connect();
     fetch.send(&mut gone);
