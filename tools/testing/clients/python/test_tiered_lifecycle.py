@@ -178,6 +178,10 @@ def test_records_expire_and_the_problem_stays_while_the_store_refuses_deletions(
     until(lambda: sum(key.endswith(".log") for key in list(server.objects)) == 2, what="the deletion")
 
 
+def listed_prefixes(broker):
+    return [json.loads(line)["prefix"] for line in broker.log.read_text().splitlines() if "listed remote segments" in line]
+
+
 @pytest.mark.timing
 def test_uploads_begin_at_once_keep_the_quota_and_leave_an_idle_store_alone(new_broker, store):
     settings = {"flowstone.log.filter": "info,flowstone_remote=debug", "remote.log.manager.copy.max.bytes.per.second": str(MIB)}
@@ -191,9 +195,12 @@ def test_uploads_begin_at_once_keep_the_quota_and_leave_an_idle_store_alone(new_
     history.write(22 * MIB)
     history.wait_until_tiered()
     assert time.monotonic() - began > 8
-    listings = broker.log.read_text().count("listed remote segments")
+    listed = listed_prefixes(broker)
+    # While segments are uploaded, their copies are checked twice a second, with up to two listings.
+    assert 0 < sum(prefix.startswith("large-") for prefix in listed) <= 4 * (time.monotonic() - began) + 2
     time.sleep(3)
-    assert 0 < broker.log.read_text().count("listed remote segments") == listings < 50
+    assert listed_prefixes(broker) == listed
+    assert len(set(listed)) == 2, "a partition without records was listed"
 
 
 @pytest.fixture
