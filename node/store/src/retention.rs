@@ -79,14 +79,7 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
             if !state.goes_on() || log.shard.closed.get() || log.is_suspended() {
                 return Ok(());
             }
-            // As in Kafka, DeleteRecords leaves the active segment. But a full disk needs its space.
-            let is_deleted =
-                state.core.active().bytes > 0 && state.core.start() >= state.core.end();
-            if may_roll && is_deleted && log.log_dir().is_full() {
-                Expired::Active
-            } else {
-                state.core.expired(now, state.committed(), may_roll)
-            }
+            state.core.expired(now, state.committed(), may_roll)
         };
         if may_roll && is_stuck(log) {
             if roll_before_waiting(log, expired == Expired::Active, now) {

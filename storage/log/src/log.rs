@@ -417,6 +417,10 @@ impl Log {
     /// only what is below `durable`. The active segment can go once it ended: [`Expired::Active`] asks for
     /// that where `may_roll`.
     pub fn expired(&self, now: Timestamp, durable: Offset, may_roll: bool) -> Expired {
+        // Kafka keeps an active segment whose records are all deleted. But their deletion may be the remedy for a full disk.
+        if may_roll && self.active.bytes > 0 && self.start >= self.end {
+            return Expired::Active;
+        }
         let next_of =
             |at: usize| self.sealed.get(at + 1).map_or(self.active.base, |next| next.base);
         let mut count = 0;

@@ -190,6 +190,20 @@ fn delete_records_raises_the_start_and_frees_whole_segments() {
     assert_eq!(log.locate(Offset(7)).base, Offset(6));
 }
 
+#[test]
+fn the_active_segment_goes_once_all_its_records_are_deleted() {
+    let mut log = ten(LogConfig { retention_ms: -1, ..LogConfig::default() });
+    log.advance_start(Offset(9), log.end());
+    assert_eq!(log.expired(NOW, log.end(), true), Expired::Oldest(4), "one record is left");
+    log.advance_start(Offset(10), log.end());
+    assert_eq!(log.expired(NOW, log.end(), false), Expired::Oldest(4));
+    assert_eq!(log.expired(NOW, log.end(), true), Expired::Active);
+    drop(log.roll(NOW));
+    assert_eq!(log.expired(NOW, log.end(), true), Expired::Oldest(5));
+    drop(log.forget(5));
+    assert_eq!(log.expired(NOW, log.end(), true), Expired::Nothing);
+}
+
 /// An active segment of 1 GiB in batches of 4.3 KB, whose indexes get less and less memory: every lookup starts at or
 /// before what it looks for, and not far before.
 #[test]

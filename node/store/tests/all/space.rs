@@ -181,6 +181,20 @@ fn the_space_ahead_shrinks_with_the_free_space() {
     });
 }
 
+/// An earlier deletion may have freed a little of a full disk. The next one must free the rest.
+#[test]
+fn deleting_all_records_frees_their_space_also_on_a_disk_that_is_not_full() {
+    live_in(1, |_, _| async move {
+        let (_, store) = store_in(Path::new(DATA)).await;
+        let logs = open_all(&[&store], 1).await;
+        assert!(write_all(&logs, 900_000).await);
+        let log = &logs[0].0;
+        log.advance_log_start(log.log_end()).await.unwrap();
+        store.retain(wall_clock()).await;
+        assert_eq!((log.size(), log.log_start().0, log.log_end().0), (0, 1, 1));
+    });
+}
+
 /// Each partition has only its active segment, and no write of its own waits for space.
 #[test]
 fn deleting_all_records_of_an_idle_topic_frees_a_full_disk() {
