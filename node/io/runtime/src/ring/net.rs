@@ -659,12 +659,16 @@ mod tests {
         assert_eq!(sockopt::socket_keepalive(&accepted.0.fd), Ok(true));
     }
 
-    /// Sends until the window of `accepted` is closed.
-    fn fill(client: &std::net::TcpStream, accepted: &Connection) {
-        while !is_window_closed(&accepted.0.fd) {
+    fn send_until(client: &std::net::TcpStream, is_done: impl Fn() -> bool) {
+        while !is_done() {
             let _ = rustix::net::send(client, &[0; 16 << 10], rustix::net::SendFlags::DONTWAIT);
             std::thread::sleep(Duration::from_micros(100));
         }
+    }
+
+    /// Sends until the window of `accepted` is closed.
+    fn fill(client: &std::net::TcpStream, accepted: &Connection) {
+        send_until(client, || is_window_closed(&accepted.0.fd));
     }
 
     #[test]
@@ -699,17 +703,16 @@ mod tests {
         let accepted = Connection::new(listener.accept().unwrap().0.into()).unwrap();
         let fd = &accepted.0.fd;
         accepted.make_room(2 << 20);
-        let mut is_limited = false;
-        while !is_limited {
-            let _ = rustix::net::send(&client, &[0; 16 << 10], rustix::net::SendFlags::DONTWAIT);
-            std::thread::sleep(Duration::from_micros(100));
-            is_limited = accepted.unread() > 512 << 10 && accepted.limit_receive_buffer(256 << 10);
-        }
+        send_until(&client, || {
+            accepted.unread() > 512 << 10 && accepted.limit_receive_buffer(256 << 10)
+        });
         assert!(accepted.unread() > 1 << 20, "{}", accepted.unread());
         while accepted.unread() > 0 {
             recv(fd, &mut [0; 16 << 10], RecvFlags::DONTWAIT).unwrap();
         }
-        fill(&client, &accepted);
+        // Linux 6.1 closes the window of so small a buffer while a third is free, which `is_full_and_quiet` does not see.
+        let is_quiet = || accepted.unread() > 0 && tcp_info(fd).tcpi_last_data_recv >= 2000;
+        send_until(&client, || is_window_closed(fd) || is_quiet());
         assert!(accepted.unread() < 512 << 10, "{}", accepted.unread());
     }
 
