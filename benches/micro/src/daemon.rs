@@ -130,6 +130,8 @@ impl Daemon {
             Run::Natively => Command::new(&program),
         };
         let mut command = flowstone_launcher::dev(command, &directory.join("data"), &[]);
+        // The records have a fixed, old timestamp. Retention would delete them, perhaps during a count.
+        command.arg("--set=log.retention.ms=-1");
         command.args(arguments).current_dir(&directory).env("TMPDIR", &directory);
         let process = Process::spawn(command).context(NO_VALGRIND)?;
         Ok(Self {
