@@ -66,6 +66,8 @@ impl Raft {
     ) {
         assert!(leader != self.me.id, "nobody follows itself");
         self.enter_epoch(epoch);
+        // A hand-over has ended. If this leader is lost too, any voter may follow it.
+        self.successor = None;
         let follower = self.follower(leader, address, now);
         self.enter(State::Follower(follower));
     }

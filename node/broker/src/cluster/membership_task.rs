@@ -355,8 +355,16 @@ async fn register_as_controller(broker: Rc<Broker>, quorum: MetadataQuorum) {
         let known = image.controllers.get(&node.id);
         known.is_some_and(|known| known.incarnation_id == node.incarnation)
     };
+    // Beside the unfenced broker of an earlier start, a new registration would look as if the node had given up the controller role.
+    let may_ask = |image: &Image| {
+        let as_broker = image.brokers.get(&node.id);
+        !node.config.roles.broker
+            || as_broker.is_some_and(|it| it.incarnation_id == node.incarnation)
+    };
     while !quorum.is_stopping() && !known(&broker.view.image()) {
-        ask_to_register_controller(&broker).await;
+        if may_ask(&broker.view.image()) {
+            ask_to_register_controller(&broker).await;
+        }
         sleep(RETRY).await;
     }
 }

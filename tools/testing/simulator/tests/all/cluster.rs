@@ -13,11 +13,18 @@ fn the_first_seeds_pass() {
     assert!(stats.acknowledged > 2_000, "{stats:?}");
 }
 
+/// 124: a node with both roles was refused as a voter after a crash, because its new controller had registered before its broker.
 /// 2378: a new leader learned its high watermark during a search by time, and found nothing.
 /// 3223: a flush for the journal came between the end of a segment and the file of the next, and took the log offline.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    pass_each(play, &[2378, 3223]);
+    pass_each(play, &[124, 2378, 3223]);
+}
+
+/// The witness hands the quorum over, and the site of its successor is lost two seconds later.
+#[test]
+fn a_witness_votes_for_another_voter_once_its_successor_has_led() {
+    pass_each(stalls::play, &[755]);
 }
 
 /// A follower continues behind a remote segment whose epochs begin above the log start of its leader, and then leads.
