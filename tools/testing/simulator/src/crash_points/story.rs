@@ -330,9 +330,11 @@ pub async fn open_log(
     boot: u32,
     told: Rc<Told>,
 ) -> Result<Log, StorageError> {
+    // No two topics share an id, because the journal's marks name a partition by its id alone.
+    let number = (u128::from(partition) << 32) + u128::from(life) + 100;
     let spec = LogSpec {
         topic: format!("topic-{partition}").into(),
-        id: PartitionId { topic: Uuid((100 + u128::from(life)).wrapping_mul(FAR_APART)), index: 0 },
+        id: PartitionId { topic: Uuid(number.wrapping_mul(FAR_APART)), index: 0 },
         config: plan.config.clone(),
         leader_epoch: LeaderEpoch(boot as i32),
         whereabouts: Whereabouts::Untold,

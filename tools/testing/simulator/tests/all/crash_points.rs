@@ -30,3 +30,10 @@ fn the_seed_that_found_something_loses_nothing() {
     let stats = play(2, 100);
     assert!(stats.points >= 80, "{stats:?}");
 }
+
+/// The journal has the mark of a deleted topic, and batches of other topics whose directories are not durable yet.
+#[test]
+fn a_deletion_beside_new_topics_loses_nothing() {
+    let stats = play(923_964_627, 100);
+    assert!(stats.points >= 80, "{stats:?}");
+}
