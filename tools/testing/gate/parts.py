@@ -280,14 +280,15 @@ def fips(run: Run) -> None:
 
 def packages(run: Run) -> None:
     packaging = REPO / "packaging"
+    tests = packaging / "tests"
     whole = [] if IS_QUICK else ["package-tests", "machine", "fips", "released"]
     run.step(setup("kcat", "packages", "repository", "release-tests", "ansible", "python", "promtool", *whole))
     run.step(PROGRAMS)
     if not IS_QUICK:
         run.step(FIPS_PROGRAMS)
-    path = {"PYTHONPATH": f"{packaging}:{packaging / 'monitoring'}"}
-    files = files_of(listed_tests(packaging, slow(), ".", **path))
-    run.steps("Packages and monitoring", [pytest(f"Packages: {file}", packaging / file, slow(), **path) for file in files])
+    path = {"PYTHONPATH": f"{tests}:{packaging}:{packaging / 'monitoring'}"}
+    files = files_of(listed_tests(tests, slow(), ".", **path))
+    run.steps("Packages and monitoring", [pytest(f"Packages: {file}", tests / file, slow(), **path) for file in files])
 
 
 def containers(run: Run) -> None:

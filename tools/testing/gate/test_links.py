@@ -6,7 +6,8 @@ from functools import cache
 from run import REPO
 
 MANUAL = sorted((REPO / "docs").glob("*.md"))
-PAGES = [*REPO.glob("*.md"), *MANUAL, REPO / "benches/README.md", *REPO.glob("tools/testing/*/README.md")]
+READMES = ["benches/README.md", "packaging/README.md", "tools/testing/README.md", "tools/testing/*/README.md"]
+PAGES = [*REPO.glob("*.md"), *MANUAL, *(page for pattern in READMES for page in REPO.glob(pattern))]
 
 
 def prose(page):

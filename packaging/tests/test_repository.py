@@ -7,14 +7,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from pathlib import Path
 
 import pytest
 import stand_ins
 from build import ARCHITECTURES
+from folders import PACKAGING
 from repository import RPM_KEYS, sha256
 
-SCRIPT = Path(__file__).with_name("repository.py")
+SCRIPT = PACKAGING / "repository.py"
 MACHINE = platform.machine()
 OLD, NEW = "0.2.0~rc.1", "0.2.0"
 DEB, RPM = f"flowstone_{NEW}-1_{ARCHITECTURES[MACHINE]}.deb", f"flowstone-{NEW}-1.{MACHINE}.rpm"

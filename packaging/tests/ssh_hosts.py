@@ -16,7 +16,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from quick_build import BUILD, HERE
+from folders import REPO
+from quick_build import BUILD
 from scratch_root import ScratchRoot
 
 ANSIBLE = BUILD / "clients/ansible/bin"
@@ -91,7 +92,7 @@ class Hosts:
 
     def __init__(self, folder: Path, count: int) -> None:
         """Only the computer sees the repository and the build directory as they change."""
-        self.computer = ScratchRoot(folder / "computer", ["--machine=computer", f"--bind-ro={HERE.parent}", f"--bind-ro={BUILD}"])
+        self.computer = ScratchRoot(folder / "computer", ["--machine=computer", f"--bind-ro={REPO}", f"--bind-ro={BUILD}"])
         self.servers = {number: ScratchRoot(folder / str(number), [f"--machine=n{number}", f"--bind-ro={LOGIN}"]) for number in range(1, count + 1)}
 
     def __enter__(self) -> Self:

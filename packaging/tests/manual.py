@@ -7,11 +7,12 @@ import shlex
 import shutil
 
 import pytest  # type: ignore[import-not-found]
+from folders import REPO
 from observed import PROMETHEUS, until
-from quick_build import HERE, packages
+from quick_build import packages
 from ssh_hosts import ANSIBLE, Hosts, name
 
-PAGE = HERE.parent / "docs/install.md"
+PAGE = REPO / "docs/install.md"
 # Later than each release. The page's inventory names it.
 VERSION = "0.4.0"
 

@@ -8,8 +8,9 @@ import sys
 from functools import cache
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or HERE.parent / "target").resolve()
+from folders import PACKAGING, REPO
+
+BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 FOLDER = BUILD / "test-packages"
 # The commit of each release.
 RELEASED = {"0.1.0": "743f2ae5", "0.2.0": "250488b8", "0.3.0": "ec4fdcb6"}
@@ -40,7 +41,7 @@ def build(out: Path, version: str, is_fips: bool = False) -> dict[str, Path]:
     """The packages of this source."""
     # tools/testing/clients/fips.py makes the programs of the FIPS build.
     source = [str(BUILD / "fips-programs" / "bin"), "--fips"] if is_fips else [str(programs())]
-    return pack(HERE / "build.py", source, out, version)
+    return pack(PACKAGING / "build.py", source, out, version)
 
 
 @cache
@@ -57,5 +58,5 @@ def released_packages(version: str) -> dict[str, Path]:
     folder = FOLDER / commit
     shutil.rmtree(folder, ignore_errors=True)
     (source := folder / "source").mkdir(parents=True)
-    subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", commit], cwd=HERE.parent), check=True)
+    subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", commit], cwd=REPO), check=True)
     return pack(source / "packaging/build.py", [str(BUILD / "released" / commit)], folder / "packages", version)

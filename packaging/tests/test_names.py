@@ -2,7 +2,8 @@
 
 import json
 
-from test_alerts import HERE, needs_promtool, promtool, series
+from folders import MONITORING
+from test_alerts import needs_promtool, promtool, series
 
 pytestmark = needs_promtool
 
@@ -12,7 +13,7 @@ def check(tmp_path, rules, inputs, wanted):
     checks = [{"expr": f"sum({query})", "eval_time": "5m", "exp_samples": [{"labels": "{}", "value": value}]} for query, value in wanted.items()]
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
     file = tmp_path / "tests.yml"
-    file.write_text(json.dumps({"rule_files": [str(HERE / rules)], "evaluation_interval": "1m", "tests": [test]}))
+    file.write_text(json.dumps({"rule_files": [str(MONITORING / rules)], "evaluation_interval": "1m", "tests": [test]}))
     promtool("test", "rules", file)
 
 

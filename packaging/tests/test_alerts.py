@@ -3,15 +3,14 @@
 import json
 import re
 import subprocess
-from pathlib import Path
 from typing import NamedTuple
 
 import boards
 import pytest
 import test_live
+from folders import MONITORING
 from harness.places import BUILD
 
-HERE = Path(__file__).resolve().parent
 PROMTOOL = BUILD / "tools" / "prometheus" / "usr" / "bin" / "promtool"
 # Minutes that are well, that are not, and that are well again.
 BEFORE, DURING, AFTER = 20, 40, 60
@@ -110,7 +109,7 @@ def promtool(*words):
 
 
 def test_every_alert_has_a_reason_here():
-    assert re.findall(r"^ +- alert: (\w+)$", (HERE / "alerts.yml").read_text(), re.M) == list(REASONS)
+    assert re.findall(r"^ +- alert: (\w+)$", (MONITORING / "alerts.yml").read_text(), re.M) == list(REASONS)
 
 
 def test_every_alert_is_tried_on_real_nodes():
@@ -156,7 +155,7 @@ def test_alerts_fire_and_clear(tmp_path):
     for lag, fires in ((counter(0, 1), True), (gauge(1, 1), False)):
         tests.append(case("FlowstoneConsumersStopped", gauge(3, 3).well, fires=fires, other=members | {("kafka_consumergroup_lag_sum", GROUP): lag}))
     file = tmp_path / "tests.yml"
-    file.write_text(json.dumps({"rule_files": [str(HERE / "alerts.yml")], "evaluation_interval": "1m", "tests": tests}))
+    file.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "evaluation_interval": "1m", "tests": tests}))
     promtool("test", "rules", file)
 
 

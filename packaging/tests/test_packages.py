@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 
 import pytest
+from folders import PACKAGING, REPO
 from quick_build import RELEASED, build, packages, released_packages
 from scratch_root import ScratchRoot
 
-HERE = Path(__file__).resolve().parent
 CONFIG = "/etc/flowstone/server.properties"
 FORMAT = "runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c"
 READ = "flowstone consume orders --from beginning --exit"
@@ -37,14 +37,14 @@ def root(tmp_path):
 @pytest.mark.whole
 def test_lintian_and_rpmlint_are_content():
     lintian = ["lintian", "--allow-root", "--fail-on", "error,warning", packages(OLD)["flowstone.deb"]]
-    rpmlint = ["rpmlint", "--strict", "--config", HERE / "rpm/rpmlint.toml", packages(OLD)["flowstone.rpm"]]
+    rpmlint = ["rpmlint", "--strict", "--config", PACKAGING / "rpm/rpmlint.toml", packages(OLD)["flowstone.rpm"]]
     for command in (lintian, rpmlint):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_the_manuals_upgrade_asks_nothing_about_an_edited_configuration(tmp_path):
-    options = re.search(r"sudo dpkg (.*) flowstone\.deb", (HERE.parent / "docs/upgrade.md").read_text())[1].split()
+    options = re.search(r"sudo dpkg (.*) flowstone\.deb", (REPO / "docs/upgrade.md").read_text())[1].split()
     tree, host = tmp_path / "package", tmp_path / "host"
     for folder in (tree / "DEBIAN", tree / "etc/flowstone", host / "var/lib/dpkg"):
         folder.mkdir(parents=True)
@@ -73,11 +73,11 @@ def test_a_disk_that_appears_late_is_mounted_at_the_next_attempt(root):
     """A bind mount stands for the disk, and `cat` for a node that needs its log directory."""
     units = "/etc/systemd/system"
     for name in ("flowstone.service", "flowstone-mount.service", "flowstone.slice"):
-        root.run(f"mv {root.copy_in(HERE / 'service' / name)} {units}")
+        root.run(f"mv {root.copy_in(PACKAGING / 'service' / name)} {units}")
     disk = "/var/lib/flowstone/disk1"
     node = f"[Service]\\nType=oneshot\\nRemainAfterExit=true\\nRestartSec=3\\nExecStart=\\nExecStart=/bin/cat {disk}/meta.properties\\n"
     root.run(f"mkdir -p {units}/flowstone.service.d {disk}; printf '{node}' >{units}/flowstone.service.d/node.conf")
-    root.run(f"systemd-sysusers {root.copy_in(HERE / 'service/flowstone.sysusers')}; systemctl daemon-reload")
+    root.run(f"systemd-sysusers {root.copy_in(PACKAGING / 'service/flowstone.sysusers')}; systemctl daemon-reload")
     root.run(f"echo '/srv/late {disk} none bind,nofail,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice 0 0' >>/etc/fstab")
     root.run("systemctl start --no-block flowstone; until [ $(systemctl show --value -p NRestarts flowstone) -gt 0 ]; do sleep 0.2; done")
     root.run("mkdir /srv/late; touch /srv/late/meta.properties; until systemctl is-active flowstone; do sleep 0.2; done")

@@ -11,11 +11,12 @@ from contextlib import contextmanager
 
 import manual
 import pytest
+from folders import PACKAGING, TESTS
 from manual import VERSION, block, needs_hosts, over_ssh
-from quick_build import HERE, packages, released_packages
+from quick_build import packages, released_packages
 from ssh_hosts import ANSIBLE, SHELL, Hosts, killed_at, name
 
-CREATE_SECRETS = HERE / "ansible/playbooks/roles/flowstone/files/create-secrets"
+CREATE_SECRETS = PACKAGING / "ansible/playbooks/roles/flowstone/files/create-secrets"
 ADMIN = "flowstone --command-config secrets/clients/admin.properties"
 PROCESS = "systemctl show --value -p InvocationID flowstone"
 
@@ -75,7 +76,7 @@ class Fleet:
     @contextmanager
     def load(self, step):
         """An application writes meanwhile, and loses nothing. `pytest -s` shows its longest wait."""
-        command = self.hosts.computer.enter(f"{SHELL} '{sys.executable} {HERE}/steady_client.py'")
+        command = self.hosts.computer.enter(f"{SHELL} '{sys.executable} {TESTS}/steady_client.py'")
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
             print(file=client.stdin, flush=True)
             client.stdout.readline()
@@ -88,7 +89,8 @@ class Fleet:
 @pytest.mark.skipif(not ANSIBLE.exists(), reason="needs Ansible")
 def test_ansible_lint_is_content(tmp_path):
     env = os.environ | {"PATH": f"{ANSIBLE}:{os.environ['PATH']}", "ANSIBLE_HOME": str(tmp_path / "home")}
-    done = subprocess.run(["ansible-lint", "--strict"], cwd=shutil.copytree(HERE / "ansible", tmp_path / "ansible"), env=env, capture_output=True, text=True)
+    collection = shutil.copytree(PACKAGING / "ansible", tmp_path / "ansible")
+    done = subprocess.run(["ansible-lint", "--strict"], cwd=collection, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 from harness.places import BUILD, FLOWSTONE, FLOWSTONED, free_port
 from harness.until import HANG_SECONDS
 
-HERE = Path(__file__).resolve().parent
 PROMETHEUS = BUILD / "tools" / "prometheus" / "usr" / "bin" / "prometheus"
 CLUSTER = "MkU3OEVBNTcwNTJENDM2Qg"
 T = TypeVar("T")

@@ -5,9 +5,10 @@ import re
 from pathlib import Path
 
 import mirror_board
-from test_alerts import AFTER, BEFORE, DURING, HERE, counter, gauge, needs_promtool, promtool, series
+from folders import MONITORING, REPO
+from test_alerts import AFTER, BEFORE, DURING, counter, gauge, needs_promtool, promtool, series
 
-RULES = HERE / "mirror-alerts.yml"
+RULES = MONITORING / "mirror-alerts.yml"
 LABELS = 'source="a", target="b", topic="t"'
 # The metrics of each alert, with a good and a bad value.
 REASONS = {
@@ -43,7 +44,7 @@ def test_alerts_fire_and_clear(tmp_path: Path) -> None:
 
 @needs_promtool
 def test_each_panel_shows_the_metrics_of_the_manual(tmp_path: Path) -> None:
-    manual = (HERE / "../../docs/hybrid.md").read_text().split("| metric, after")[1].split("\n\n")[0]
+    manual = (REPO / "docs/hybrid.md").read_text().split("| metric, after")[1].split("\n\n")[0]
     names = [name for row in manual.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[1])]
     inputs = [series("flowstone-mirror", "host", metric, "1+1x9", LABELS) for metric in ("up", *(f"flowstone_mirror_{name}" for name in names))]
     mirror_board.write(tmp_path)

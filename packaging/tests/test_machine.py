@@ -11,8 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from folders import PACKAGING
 from machine import PATIENCE, Machine, image
-from quick_build import BUILD, HERE, packages
+from quick_build import BUILD, packages
 from ssh_hosts import ANSIBLE, killed_at
 
 CONFIG = "/etc/flowstone/server.properties"
@@ -152,7 +153,7 @@ def test_ansible_encrypts_only_an_empty_disk_and_hands_over_its_key(machine, tmp
     (inventory := tmp_path / "inventory.json").write_text(json.dumps({"flowstone": {"hosts": {"server": host}}}))
 
     def play(*before):
-        command = [*before, ANSIBLE / "ansible-playbook", "-vvv", "--diff", "-i", inventory, HERE / "ansible/playbooks/install.yml"]
+        command = [*before, ANSIBLE / "ansible-playbook", "-vvv", "--diff", "-i", inventory, PACKAGING / "ansible/playbooks/install.yml"]
         env = os.environ | {"ANSIBLE_HOME": str(tmp_path / "home"), "ANSIBLE_SSH_CONTROL_PATH_DIR": str(machine.sockets), "LC_ALL": "C.UTF-8"}
         return subprocess.run(command, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
 

@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 import pytest
 import test_live
+from folders import MONITORING
 from harness.command import Command
 from harness.console import console, get
 from harness.places import free_port
-from observed import HERE, Node, Prometheus, hastened, until
+from observed import Node, Prometheus, hastened, until
 
 pytestmark = test_live.pytestmark
 
@@ -39,7 +40,7 @@ class Scene:
         dirs = {1: [folder / "1"], 2: [folder / "2", self.disk.folder / "data"], 3: [folder / "3"]}
         self.nodes = self.asked, self.node, self.third = [Node(folder, own, number, voters) for number, own in dirs.items()]
         # The window of this alert must hold three starts, also on a busy machine.
-        rules = hastened(HERE / "alerts.yml", folder / "alerts.yml")
+        rules = hastened(MONITORING / "alerts.yml", folder / "alerts.yml")
         rules.write_text(re.sub(r"(process_start_time_seconds\S+)\[15s]", r"\1[15m]", rules.read_text()))
         self.prometheus = Prometheus(folder, self.nodes, [rules])
 

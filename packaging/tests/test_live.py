@@ -16,12 +16,12 @@ from pathlib import Path
 import boards
 import pytest
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
+from folders import MONITORING
 from harness import wire
 from harness.places import free_port
 from harness.tiered import MIB, Directory, History
 from observed import PROMETHEUS, Node, Prometheus, hastened, until
 
-HERE = Path(__file__).resolve().parent
 DISK_MIB = 512
 # The disk of this machine may be full or slow.
 OF_THIS_MACHINE = {"FlowstoneDiskFilling", "FlowstoneDiskAlmostFull", "FlowstoneSlowDisk", "FlowstoneDiskHangs"}
@@ -86,7 +86,7 @@ class Scene:
             cleanup.callback(subprocess.run, ["umount", folder / name], check=True)
         _, self.disk, self.audit = self.disks
         self.node = Node(folder, [disk.folder / "data" for disk in self.disks[:2]], audit=self.audit.folder / "audit")
-        rules = [hastened(HERE / "alerts.yml", folder / "alerts.yml"), HERE / "kafka-names.yml", HERE / "confluent-names.yml"]
+        rules = [hastened(MONITORING / "alerts.yml", folder / "alerts.yml"), MONITORING / "kafka-names.yml", MONITORING / "confluent-names.yml"]
         self.prometheus = Prometheus(folder, [self.node], rules)
         cleanup.callback(self.node.kill)
         cleanup.callback(self.prometheus.kill)
@@ -467,7 +467,7 @@ def test_kafka_ui_finds_the_traffic_of_topics(scene):
 
 
 def test_each_rule_for_confluents_boards_records_something(scene):
-    rules = re.findall(r"^ +- record: (\w+)\n((?: {8}.*\n)+)", (HERE / "confluent-names.yml").read_text(), re.M)
+    rules = re.findall(r"^ +- record: (\w+)\n((?: {8}.*\n)+)", (MONITORING / "confluent-names.yml").read_text(), re.M)
     # No client has a quota here.
     names = [name for name, rule in rules if "kafka_server_quota_" not in rule]
     assert len(names) > 30
@@ -484,7 +484,7 @@ def cluster(tmp_path, request):
     """Three nodes, each a broker and a controller. A parameter has more keys for each."""
     voters = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     nodes = [Node(tmp_path, [tmp_path / str(number)], number, voters) for number in (1, 2, 3)]
-    prometheus = Prometheus(tmp_path, nodes, [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
+    prometheus = Prometheus(tmp_path, nodes, [hastened(MONITORING / "alerts.yml", tmp_path / "alerts.yml")])
     try:
         for node, keys in zip(nodes, getattr(request, "param", [{}] * 3), strict=True):
             node.configure({"auto.leader.rebalance.enable": "false"} | keys)
@@ -553,7 +553,7 @@ def test_alerts_fire_for_a_silent_broker_in_another_rack(cluster):
 
 
 def test_an_alert_fires_if_no_node_is_scraped(tmp_path):
-    prometheus = Prometheus(tmp_path, [], [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
+    prometheus = Prometheus(tmp_path, [], [hastened(MONITORING / "alerts.yml", tmp_path / "alerts.yml")])
     prometheus.start()
     try:
         until(lambda: prometheus.alerts("firing") == {"FlowstoneNotScraped"})
@@ -602,7 +602,7 @@ def test_sums_over_all_nodes_count_each_partition_once(cluster):
 
 def test_the_alerts_and_the_board_of_tiered_storage(tmp_path):
     node, store = Node(tmp_path, [tmp_path / "data"]), Directory(tmp_path / "store")
-    prometheus = Prometheus(tmp_path, [node], [hastened(HERE / "alerts.yml", tmp_path / "alerts.yml")])
+    prometheus = Prometheus(tmp_path, [node], [hastened(MONITORING / "alerts.yml", tmp_path / "alerts.yml")])
 
     def firing():
         return prometheus.alerts("firing") & OF_TIERING

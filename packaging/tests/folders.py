@@ -1,0 +1,8 @@
+"""Where the tests find the files that they test."""
+
+from pathlib import Path
+
+TESTS = Path(__file__).resolve().parent
+PACKAGING = TESTS.parent
+MONITORING = PACKAGING / "monitoring"
+REPO = PACKAGING.parent
