@@ -1,4 +1,4 @@
-"""Certificates and stores for tests, made with openssl as docs/tls.md says."""
+"""Certificates and stores for tests, made with openssl."""
 
 import subprocess
 from dataclasses import dataclass

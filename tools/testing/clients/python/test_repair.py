@@ -97,6 +97,15 @@ def recover_metadata(site: Site, *, new_disks: list[Host]) -> str:
     return operator.run(recover)
 
 
+def add_controller_1() -> list[str]:
+    """The commands of install.md, to which the page links, for a dedicated controller without security."""
+    ((format_disk, start_node, add_voter),) = procedures("install.md")["Add a controller"]
+    format_disk = format_disk.replace("$(sudo cat /etc/flowstone/cluster-id)", "$CLUSTER").replace("/etc/flowstone/", "")
+    add_voter = add_voter.replace("quorum add 2", "-b b4:9092 quorum add 1").replace("n2.example.com", "c1")
+    lines = [f"{format_disk} # on each new disk", f"{start_node} # on each new disk", add_voter]
+    return [line.removeprefix("sudo ") for line in lines]
+
+
 def assert_exits_with_its_metadata(host: Host) -> None:
     """Starts a node beside controllers that were formatted again."""
     host.launch()
@@ -336,6 +345,8 @@ def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
     cluster.hosts[1].lose_disk()
     cluster.create("meanwhile", 2)
     (lines,) = PAGE["With static voters"] if static else PAGE["One controller is lost"]
+    if not static:
+        lines = [*lines, *add_controller_1()]
     Operator(cluster.site, each_new_disk=[cluster.hosts[1]]).run(lines)
     cluster.assert_whole()
     cluster.hosts[2].kill()
